@@ -82,11 +82,20 @@ pub(crate) const FILE_BYTES_MAX: usize = 128 << 20;
 pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
     // The memory limit has only two values, because the compiler generates the decoder of `T` once
     // for each value.
-    match bytes.len() {
-        0..0x10_0000 => decode_with_limit::<T, 0x100_0000>(bytes),
-        0x10_0000..=FILE_BYTES_MAX => decode_with_limit::<T, 0x7fff_ffff>(bytes),
-        bytes => Err(WireError::TooLong { bytes, max: FILE_BYTES_MAX }),
+    if bytes.len() < 0x10_0000 {
+        decode_with_limit::<T, 0x100_0000>(bytes)
+    } else {
+        decode_large(bytes)
     }
+}
+
+/// Like [`decode_first`], but the memory limit is 2 GiB for all `bytes`. The compiler therefore
+/// generates only one decoder of `T`.
+pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
+    if FILE_BYTES_MAX < bytes.len() {
+        return Err(WireError::TooLong { bytes: bytes.len(), max: FILE_BYTES_MAX });
+    }
+    decode_with_limit::<T, 0x7fff_ffff>(bytes)
 }
 
 /// Decodes the text at the start of `bytes` without an allocation. Returns the text and its encoded

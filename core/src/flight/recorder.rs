@@ -232,7 +232,7 @@ impl Recorder {
     /// Removes the pending outputs from an encoded state. Replaces the payloads by stand-ins if
     /// [`Payloads::Hashed`] is set.
     fn redacted(&self, state: &[u8]) -> Vec<u8> {
-        let decoded = codec::decode_first::<Node>(state);
+        let decoded = codec::decode_large::<Node>(state);
         let (mut node, _) = decoded.expect("this recorder has encoded the state");
         node.redact(|payload| {
             if self.settings.payloads == Payloads::Hashed {

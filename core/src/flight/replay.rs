@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::iter;
 
 use crate::api::{ConfigError, Input, Output};
-use crate::codec::decode_first;
+use crate::codec::decode_large;
 use crate::flight::dump::{Dump, DumpReason};
 use crate::node::Node;
 use crate::types::Time;
@@ -19,7 +19,7 @@ impl Dump {
     /// # Panics
     ///
     /// If the dump was taken because the node panicked, the replay panics at the same input. The
-    /// replay may also panic if the dump was not created by a recorder.
+    /// replay may also panic, or allocate up to 2 GiB, if no recorder has created the dump.
     pub fn replay(&self) -> Result<Node, ReplayError> {
         self.replay_with(|_, _, _| ())
     }
@@ -65,7 +65,7 @@ impl Dump {
         let Some(state) = &self.state else {
             return Ok(Node::new(self.config.clone(), self.seed, self.created_at));
         };
-        let decoded = decode_first::<Node>(state);
+        let decoded = decode_large::<Node>(state);
         let (mut node, used) = decoded.or(Err(ReplayError::MalformedState))?;
         if used != state.len() || !node.supply_code(&self.config) {
             return Err(ReplayError::MalformedState);
