@@ -5,7 +5,6 @@
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem;
 
@@ -13,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{Config, Holder};
 use crate::spec::{FencingToken, Outcome, Precedence, Rank, Rule};
-use crate::types::{Blob, ChildId, ProcessId, Scope, Stamp, Table, TableSecret};
+use crate::types::{Blob, ChildId, ProcessId, Scope, Set, Stamp, Table, TableSecret};
 use crate::wire::entry::{DeletionReason, RankInputs};
 use crate::wire::message::ClaimKey;
 
@@ -107,12 +106,12 @@ impl From<Claimants> for Vec<Claimant> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ClaimIndex {
     claim_keys: Table<ClaimKey, Claimants>,
-    pub(crate) contested: BTreeSet<ClaimKey>,
+    pub(crate) contested: Set<ClaimKey>,
 }
 
 impl ClaimIndex {
     pub(crate) fn new(secret: TableSecret) -> Self {
-        Self { claim_keys: Table::new(secret), contested: BTreeSet::new() }
+        Self { claim_keys: Table::new(secret), contested: Set::new() }
     }
 
     /// Replaces the claim of the process `before` on `claim_key` with the claim `after`. If this

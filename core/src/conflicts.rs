@@ -16,7 +16,7 @@
 //! resumes. A process that has lost a conflict sends no notices and merges no state, so two
 //! processes never stop each other.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,20 +26,20 @@ use crate::effect::Effect;
 use crate::processes::Registry;
 use crate::spec::{Outcome, Rule};
 use crate::supervisor::Supervisor;
-use crate::types::{Blob, ChildKey, MemberId, MemberKey, ProcessId};
+use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, ProcessId};
 use crate::wire::entry::{DeletionReason, Key, MergedEntry};
 use crate::wire::message::{ClaimKey, ConflictNotice, LoserState, Message};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Conflicts {
     /// The losers on this node, by process number. Each loser is stopping or has stopped.
-    pub(crate) frozen: BTreeMap<u64, FrozenLoser>,
+    pub(crate) frozen: Map<u64, FrozenLoser>,
     /// Conflict notices that arrived before the claim of the winner, by the loser's process number
     /// and the winner's incarnation.
-    notices: BTreeMap<u64, BTreeMap<MemberId, ConflictNotice>>,
+    notices: Map<u64, Map<MemberId, ConflictNotice>>,
     /// The losers that processes on this node have merged, by the loser's incarnation and process
     /// number.
-    pub(crate) merged: BTreeMap<(MemberKey, u64), MergedLoser>,
+    pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
     rounds: u64,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -110,7 +110,7 @@ impl Conflicts {
     }
 
     pub(crate) fn notices(&self) -> usize {
-        self.notices.values().map(BTreeMap::len).sum()
+        self.notices.values().map(Map::len).sum()
     }
 
     /// Repeats the notices to losers, and the offers of state to winners, that were not answered.
@@ -163,7 +163,7 @@ impl Conflicts {
         let Some(winner) = &winner else {
             // Keep the notice until the claim of the winner, and the specification of its child,
             // have arrived.
-            self.notices.entry(notice.loser).or_default().insert(from.clone(), notice);
+            self.notices.get_or_default(notice.loser).insert(from.clone(), notice);
             return;
         };
         if !own.claim_index.beats(&notice.claim_key, winner, loser)

@@ -1,6 +1,5 @@
 //! Copies of other nodes' journals.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
 
@@ -8,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::crdt::delta::{Change, Delta, DeltaError, Version, Written};
 use crate::crdt::journal::Journal;
-use crate::types::Blob;
 use crate::types::limits::JOURNAL_ENTRIES_MAX;
+use crate::types::{Blob, Map};
 
 /// A copy of a journal that another node writes.
 ///
@@ -206,7 +205,7 @@ impl JournalCopy {
         assert!(staged.until <= staged.to, "staged data is complete before it closes");
         let mut head_before = self.head();
         // The version and the value that readers have seen for each changed key.
-        let mut seen = BTreeMap::new();
+        let mut seen = Map::new();
         if staged.replaces {
             let empty = Journal::with_secret(self.closed.secret());
             for (key, version, value) in mem::replace(&mut self.closed, empty).iter() {

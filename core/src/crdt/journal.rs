@@ -1,6 +1,5 @@
 //! A map with a single writer, which keeps its entries in the order in which they were written.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -9,7 +8,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::crdt::delta::{Change, Delta, DeltaEntry, DeltaLimits, Version, Written};
-use crate::types::{Blob, MemberId, TableSecret, hash64_seeded};
+use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 
 /// A map that one incarnation writes and all other members copy.
 ///
@@ -32,7 +31,7 @@ pub struct Journal {
     fingerprint: u64,
     slots: Vec<Slot>,
     places: HashTable<u32>,
-    tombstones: BTreeSet<Version>,
+    tombstones: Set<Version>,
     secret: TableSecret,
 }
 

@@ -1,11 +1,9 @@
 //! Tokens that let a client read its own writes on every node.
 
-use alloc::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::crdt::delta::Version;
-use crate::types::MemberId;
+use crate::types::{Map, MemberId};
 
 /// Identifies writes, so that a client can wait until another node has received them.
 ///
@@ -16,18 +14,18 @@ use crate::types::MemberId;
 ///
 /// A token contains the version of one or more journals, and takes about 40 bytes per journal.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub struct CausalToken(BTreeMap<MemberId, Version>);
+pub struct CausalToken(Map<MemberId, Version>);
 
 impl CausalToken {
     /// Returns a token for the writes up to `version` in the journal of `member_id`.
     pub(crate) fn of(member_id: MemberId, version: Version) -> Self {
-        Self(BTreeMap::from([(member_id, version)]))
+        Self(Map::from_iter([(member_id, version)]))
     }
 
     /// Adds the writes that `other` covers.
     pub fn join(&mut self, other: &Self) {
         for (member_id, &version) in &other.0 {
-            let own = self.0.entry(member_id.clone()).or_default();
+            let own = self.0.get_or_default(member_id.clone());
             *own = version.max(*own);
         }
     }

@@ -1,6 +1,6 @@
 //! The lease holder: requests leases from the voters, and tracks when they expire.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::spec::Voters;
 use crate::types::limits::REFUSALS_MAX;
-use crate::types::{ChildKey, NodeId, Time};
+use crate::types::{ChildKey, Map, NodeId, Time};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message, UngrantedClaim};
 
 /// Minimum time between two lease requests, unless there are new claims and a majority of the
@@ -29,9 +29,9 @@ pub(crate) struct LeaseHolder {
     attempt: u64,
     /// The lease requests that voters can still answer, by id. Answers to different requests are
     /// not counted together.
-    attempts: BTreeMap<u64, LeaseAttempt>,
+    attempts: Map<u64, LeaseAttempt>,
     /// The claims of this node, by the short form of their keys ([`ClaimKey::wire_key`]).
-    claims: BTreeMap<ChildKey, HolderClaim>,
+    claims: Map<ChildKey, HolderClaim>,
     /// When to send the next lease request.
     next: Time,
     /// Whether there are claims that were made after the last request.
@@ -48,14 +48,14 @@ struct LeaseAttempt {
     sent: Time,
     /// The head of this node's journal when the request was sent.
     head: Version,
-    replies: BTreeMap<NodeId, VoterReply>,
+    replies: Map<NodeId, VoterReply>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct VoterReply {
     have: Version,
     /// The refused claims of this node.
-    refused: BTreeMap<ChildKey, UngrantedClaim>,
+    refused: Map<ChildKey, UngrantedClaim>,
     /// Number of parts of the answer. `parts_received` has one bit for each part that has arrived.
     parts: u32,
     parts_received: u64,
@@ -72,7 +72,7 @@ struct HolderClaim {
     /// The highest ballot that voters have reported in refusals of the claim.
     outbid: u64,
     /// The time at which each voter can grant the claim, according to its first refusal.
-    grantable_at: BTreeMap<NodeId, Time>,
+    grantable_at: Map<NodeId, Time>,
     state: ClaimState,
 }
 
@@ -133,8 +133,8 @@ impl LeaseHolder {
         Self {
             voters,
             attempt: 0,
-            attempts: BTreeMap::new(),
-            claims: BTreeMap::new(),
+            attempts: Map::new(),
+            claims: Map::new(),
             next: now,
             has_unsent_claims: false,
             earliest: None,
@@ -176,7 +176,7 @@ impl LeaseHolder {
         }
         let state =
             ClaimState::Pending { give_up_at: now + self.voters.period().saturating_mul(2) };
-        let (made, outbid, grantable_at) = (now, 0, BTreeMap::new());
+        let (made, outbid, grantable_at) = (now, 0, Map::new());
         let claim = HolderClaim { key, number, version, ballot, made, outbid, grantable_at, state };
         self.claims.insert(wire_key, claim);
         self.has_unsent_claims = true;
@@ -205,7 +205,7 @@ impl LeaseHolder {
     /// Returns whether there are new claims, and the next request may be sent at `now`.
     pub(crate) fn wants_flush(&self, now: Time) -> bool {
         let is_due = || {
-            self.attempts.values().next_back().is_none_or(|last| {
+            self.attempts.last_value().is_none_or(|last| {
                 let answered = last.replies.values().filter(|reply| reply.is_complete()).count();
                 self.voters.majority() <= answered || last.sent + RETRY_MIN <= now
             })
@@ -257,7 +257,7 @@ impl LeaseHolder {
         }
         self.attempt = self.attempt.wrapping_add(1);
         self.has_unsent_claims = false;
-        let attempt = LeaseAttempt { sent: now, head, replies: BTreeMap::new() };
+        let attempt = LeaseAttempt { sent: now, head, replies: Map::new() };
         self.attempts.insert(self.attempt, attempt);
         let waits = |claim: &HolderClaim| matches!(claim.state, ClaimState::Pending { .. });
         let period = self.voters.period();
@@ -283,7 +283,7 @@ impl LeaseHolder {
         if attempt.head < reply.have || attempt.sent + self.voters.lease <= now {
             return;
         }
-        let grants = attempt.replies.entry(from.clone()).or_default();
+        let grants = attempt.replies.get_or_default(from.clone());
         let is_other = (grants.have, grants.parts) != (reply.have, reply.parts);
         if grants.is_complete() || 0 < grants.parts_received && is_other {
             return;
@@ -312,7 +312,7 @@ impl LeaseHolder {
         let mut wait = |claim: &mut HolderClaim, remaining_ms: u64| {
             let ClaimState::Pending { give_up_at } = &mut claim.state else { return };
             let at = now + Duration::from_millis(remaining_ms);
-            let first = *claim.grantable_at.entry(from.clone()).or_insert(at);
+            let first = *claim.grantable_at.get_or_insert_with(from.clone(), || at);
             if first + period < at {
                 *give_up_at = (*give_up_at).min(claim.made + period.saturating_mul(2));
             } else {
@@ -333,7 +333,7 @@ impl LeaseHolder {
                 wait(claim, refusal.remaining_ms);
             }
         }
-        if let (Some(at), Some(last)) = (soonest, self.attempts.values().next_back()) {
+        if let (Some(at), Some(last)) = (soonest, self.attempts.last_value()) {
             self.next = self.next.min(at.max(last.sent + RETRY_MIN));
         }
     }
@@ -350,7 +350,7 @@ impl LeaseHolder {
         }
         let until = attempt.sent + self.voters.lease;
         let (mut renews, mut except) = (false, Vec::new());
-        for (key, claim) in &mut self.claims {
+        for (key, claim) in self.claims.iter_mut() {
             let replies = whole.iter().filter(|reply| claim.version <= reply.have);
             let grants = replies.filter(|reply| !reply.refused.contains_key(key)).count();
             match claim.state {

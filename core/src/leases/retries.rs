@@ -1,6 +1,5 @@
 //! Back-offs of lease requests that were not granted, and pending requests for names with leases.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -8,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::Replicas;
 use crate::spec::Voters;
-use crate::types::{Blob, Name, Random, Scope, Stamp, Time};
+use crate::types::{Blob, Map, Name, Random, Scope, Set, Stamp, Time};
 
 /// The first back-off, before jitter, if a claim was refused only because its ballot was too low.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
@@ -23,8 +22,8 @@ pub(crate) struct LeaseRetries<K: Ord> {
     pub(crate) period: Duration,
     /// The longest back-off, before jitter.
     back_off_max: Duration,
-    keys: BTreeMap<K, Retry>,
-    timers: BTreeSet<(Time, K)>,
+    keys: Map<K, Retry>,
+    timers: Set<(Time, K)>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,7 +43,7 @@ impl<K: Clone + Ord> LeaseRetries<K> {
     pub(crate) fn new(voters: Option<&Voters>) -> Self {
         let period = voters.map_or(Duration::ZERO, Voters::period);
         let back_off_max = voters.map_or(Duration::ZERO, Voters::promise);
-        Self { period, back_off_max, keys: BTreeMap::new(), timers: BTreeSet::new() }
+        Self { period, back_off_max, keys: Map::new(), timers: Set::new() }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
@@ -71,7 +70,7 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         is_outbid: bool,
         random: &mut Random,
     ) {
-        let retry = self.keys.entry(key.clone()).or_default();
+        let retry = self.keys.get_or_default(key.clone());
         let least = if is_outbid { BACK_OFF_MIN } else { self.period };
         let wait = least.saturating_mul(1 << retry.refusals.min(10)).min(self.back_off_max);
         retry.refusals = retry.refusals.saturating_add(1);
@@ -90,7 +89,7 @@ impl<K: Clone + Ord> LeaseRetries<K> {
     /// Returns when this node began to wait for its turn to request the lease on `key`. If this
     /// node is not waiting yet, the wait begins at `now`.
     pub(crate) fn waits_since(&mut self, key: K, now: Time) -> Time {
-        *self.keys.entry(key).or_default().waits_since.get_or_insert(now)
+        *self.keys.get_or_default(key).waits_since.get_or_insert(now)
     }
 
     /// Stops waiting for the lease on `key`, but keeps the number of refusals.
@@ -103,7 +102,7 @@ impl<K: Clone + Ord> LeaseRetries<K> {
 
     pub(crate) fn set_timer(&mut self, key: K, at: Time) {
         self.cancel_timer(&key);
-        self.keys.entry(key.clone()).or_default().timer = Some(at);
+        self.keys.get_or_default(key.clone()).timer = Some(at);
         self.timers.insert((at, key));
     }
 
@@ -143,7 +142,7 @@ impl<K: Clone + Ord> LeaseRetries<K> {
 pub(crate) struct LeaseRequests {
     /// The highest ballot that this node has used.
     ballot: u64,
-    requests: BTreeMap<(Scope, Name), NameRequest>,
+    requests: Map<(Scope, Name), NameRequest>,
     /// The back-offs of requests that were not granted.
     pub(crate) retries: LeaseRetries<(Scope, Name)>,
 }
@@ -161,7 +160,7 @@ pub(crate) struct NameRequest {
 
 impl LeaseRequests {
     pub(crate) fn new(voters: Option<&Voters>) -> Self {
-        Self { ballot: 0, requests: BTreeMap::new(), retries: LeaseRetries::new(voters) }
+        Self { ballot: 0, requests: Map::new(), retries: LeaseRetries::new(voters) }
     }
 
     /// Returns a ballot for a new claim: at least `stamp`, and higher than all known ballots.

@@ -1,6 +1,5 @@
 //! The voter: records which leases it has promised to which incarnation.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -10,7 +9,7 @@ use crate::crdt::Version;
 use crate::leases::ClaimSummary;
 use crate::spec::Voters;
 use crate::types::limits::REFUSALS_MAX;
-use crate::types::{MemberId, Time, millis};
+use crate::types::{Map, MemberId, Set, Time, millis};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, UngrantedClaim};
 
 /// How long a voter keeps the ballot of an unclaimed name, or of an unclaimed child that may have
@@ -33,17 +32,17 @@ pub(crate) struct Voter {
     /// The earliest time at which the voter grants leases. Promises from before its restart have
     /// expired by this time.
     abstains_until: Time,
-    incarnations: BTreeMap<MemberId, IncarnationClaims>,
-    key_states: BTreeMap<ClaimKey, KeyState>,
+    incarnations: Map<MemberId, IncarnationClaims>,
+    key_states: Map<ClaimKey, KeyState>,
     /// The keys without a claim, each with the time at which its last claim was removed.
-    idle: BTreeMap<ClaimKey, Time>,
+    idle: Map<ClaimKey, Time>,
 }
 
 /// The claims of an incarnation, and when its promises expire.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct IncarnationClaims {
     until: Time,
-    open: BTreeSet<ClaimKey>,
+    open: Set<ClaimKey>,
     /// Whether the incarnation has stopped or was forgotten. A stopped incarnation gets no new
     /// promises, but its earlier promises stay valid until they expire.
     has_stopped: bool,
@@ -61,7 +60,7 @@ struct KeyState {
     /// The claims on the key, by incarnation. A claim is `None` if this node cannot decode it, for
     /// example because a later version of Ordu wrote it. A claim that cannot be decoded is never
     /// granted.
-    claims: BTreeMap<MemberId, Option<ClaimSummary>>,
+    claims: Map<MemberId, Option<ClaimSummary>>,
 }
 
 impl Voter {
@@ -70,9 +69,9 @@ impl Voter {
         Self {
             promise: voters.promise(),
             abstains_until: began + voters.promise(),
-            incarnations: BTreeMap::new(),
-            key_states: BTreeMap::new(),
-            idle: BTreeMap::new(),
+            incarnations: Map::new(),
+            key_states: Map::new(),
+            idle: Map::new(),
         }
     }
 
@@ -84,11 +83,11 @@ impl Voter {
         key: ClaimKey,
         claim: Option<ClaimSummary>,
     ) {
-        let own = self.incarnations.entry(session.clone()).or_default();
+        let own = self.incarnations.get_or_default(session.clone());
         if own.has_stopped {
             return;
         }
-        let key_state = self.key_states.entry(key.clone()).or_default();
+        let key_state = self.key_states.get_or_default(key.clone());
         self.idle.remove(&key);
         let before = key_state.claims.insert(session.clone(), claim);
         let ballot = |claim: Option<ClaimSummary>| claim.map(|claim| claim.ballot);
@@ -112,7 +111,7 @@ impl Voter {
             key_state.holder = None;
         }
         if key_state.claims.is_empty() {
-            self.idle.entry(key.clone()).or_insert(now);
+            self.idle.get_or_insert_with(key.clone(), || now);
         }
     }
 
@@ -159,7 +158,7 @@ impl Voter {
             refused: Vec::new(),
             abstains_ms: millis(self.abstains_until.since(now)),
         };
-        let own = self.incarnations.entry(session.clone()).or_default();
+        let own = self.incarnations.get_or_default(session.clone());
         if now < self.abstains_until || own.has_stopped {
             return Vec::from([nothing]);
         }

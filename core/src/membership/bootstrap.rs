@@ -9,13 +9,12 @@
 //! journals that only this member listed. If no missing data arrives for the failure timeout, the
 //! node completes the bootstrap without that data.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::crdt::Version;
-use crate::types::{MemberId, Time};
+use crate::types::{Map, MemberId, Time};
 
 /// The journals that a bootstrapping node still lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,12 +23,12 @@ pub(crate) struct Bootstrap {
     progressed: Time,
     /// For each member that has sent a digest: the journals that are still incomplete on this node,
     /// and the heads to reach.
-    missing: BTreeMap<MemberId, BTreeMap<MemberId, Version>>,
+    missing: Map<MemberId, Map<MemberId, Version>>,
 }
 
 impl Bootstrap {
     pub(crate) fn new(now: Time) -> Self {
-        Self { progressed: now, missing: BTreeMap::new() }
+        Self { progressed: now, missing: Map::new() }
     }
 
     /// Handles a digest of `member`. `ahead` contains the journals with entries that this node
@@ -83,12 +82,12 @@ impl Bootstrap {
 
     /// Returns whether `member` has sent a digest and all journals in the digest are copied.
     pub(crate) fn has_all_from(&self, member: &MemberId) -> bool {
-        self.missing.get(member).is_some_and(BTreeMap::is_empty)
+        self.missing.get(member).is_some_and(Map::is_empty)
     }
 
     /// Returns whether all journals in the received digests are copied.
     pub(crate) fn has_all(&self) -> bool {
-        self.missing.values().all(BTreeMap::is_empty)
+        self.missing.values().all(Map::is_empty)
     }
 
     /// Returns whether no missing data has arrived for `patience`.

@@ -307,7 +307,7 @@ impl Membership {
             return Err("the cluster has the maximum number of members");
         }
 
-        let known = self.nodes.entry(node.clone()).or_default();
+        let known = self.nodes.get_or_default(node.clone());
         let before = known.current.replace(key);
         known.since = self.now;
         self.forgotten.remove(node);

@@ -214,10 +214,10 @@ impl Membership {
         let is_late = self.join_deadline(joining).is_some_and(|at| at <= self.now);
         let have_answered = || self.sessions().all(|session| session.has_answered);
         let has_seeds = !self.seeds.is_empty() || self.settings.awaits_seeds;
-        let tried = self.seeds.values().filter(|is_refused| !**is_refused);
+        let tried = || self.seeds.values().filter(|is_refused| !**is_refused).count();
         let is_time = match (joining.first_welcome, &joining.refusal) {
             (Some(_), _) => have_answered(),
-            (None, Some(_)) => have_answered() && tried.count() <= self.sessions().count(),
+            (None, Some(_)) => have_answered() && tried() <= self.sessions().count(),
             (None, None) => {
                 self.settings.may_create_cluster && !has_seeds && self.sessions().next().is_none()
             }
@@ -257,7 +257,7 @@ impl Membership {
         let incarnation = Incarnation { counter, nonce: self.random.draw() | 1 };
         let member_id = MemberId::new(self.settings.id.clone(), incarnation);
         let key = member_id.key();
-        self.nodes.entry(self.settings.id.clone()).or_default().current = Some(key);
+        self.nodes.get_or_default(self.settings.id.clone()).current = Some(key);
         let (silence, state) = (Duration::ZERO, Liveness::Alive);
         let record = IncarnationRecord::new(member_id.clone(), self.now, silence, state);
         self.incarnations.insert(key, IncarnationRecord { role: self.settings.role, ..record });

@@ -5,7 +5,6 @@
 //! the last frame on the direct link. A node stores about 20 bytes per link: 200 kB for 100
 //! members, 20 MB for 1,024.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -14,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::LinkView;
 use crate::membership::{IncarnationRecord, Liveness, Membership};
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{MemberId, MemberKey, Time};
+use crate::types::{Map, MemberId, MemberKey, Time};
 use crate::wire::message::{Heartbeat, Link};
 
 /// The state of a member's direct links, from its last heartbeat.
@@ -22,7 +21,7 @@ use crate::wire::message::{Heartbeat, Link};
 pub(super) struct LinkReports {
     /// When the heartbeat arrived.
     at: Time,
-    heard: BTreeMap<MemberKey, LinkReport>,
+    heard: Map<MemberKey, LinkReport>,
 }
 
 /// The state of one direct link, as reported by its receiver.

@@ -20,7 +20,7 @@ mod policy;
 mod session;
 mod view;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use core::time::Duration;
 
@@ -34,7 +34,7 @@ use crate::api::{Config, Event, ExitReason, Output};
 use crate::crdt::Version;
 use crate::quorum::SharedSettings;
 use crate::types::{
-    Address, Incarnation, MemberId, MemberKey, NodeId, Random, Role, Stamp, Time, WallTime,
+    Address, Incarnation, Map, MemberId, MemberKey, NodeId, Random, Role, Stamp, Time, WallTime,
 };
 use crate::wire::message::Message;
 
@@ -119,19 +119,19 @@ pub(crate) struct Membership {
     last_heartbeat: Time,
     next_heartbeat: Time,
     /// The seed addresses, and whether each seed has refused a connection or a handshake.
-    seeds: BTreeMap<Address, bool>,
+    seeds: Map<Address, bool>,
     /// When this node next dials a disconnected peer.
     next_redial: Option<Time>,
-    nodes: BTreeMap<NodeId, NodeRecord>,
+    nodes: Map<NodeId, NodeRecord>,
     /// The latest known incarnation of each node.
-    incarnations: BTreeMap<MemberKey, IncarnationRecord>,
+    incarnations: Map<MemberKey, IncarnationRecord>,
     rival: Option<Rival>,
     /// The minimum time for which this node keeps an incarnation, even if there is a rival. The
     /// minimum doubles with each rival, from the failure timeout to `forget_after`.
     rival_pause: Duration,
     /// The last incarnation counter of each forgotten node. Incarnations with a higher counter are
     /// accepted.
-    forgotten: BTreeMap<NodeId, u64>,
+    forgotten: Map<NodeId, u64>,
     /// The time of the next check for silent members.
     next_check: Time,
     /// The earliest time at which this node marks a member as down.
@@ -337,13 +337,13 @@ impl Membership {
             heartbeat: 0,
             last_heartbeat: now,
             next_heartbeat: now + first,
-            seeds: BTreeMap::new(),
+            seeds: Map::new(),
             next_redial: None,
-            nodes: BTreeMap::new(),
-            incarnations: BTreeMap::new(),
+            nodes: Map::new(),
+            incarnations: Map::new(),
             rival: None,
             rival_pause: Duration::ZERO,
-            forgotten: BTreeMap::new(),
+            forgotten: Map::new(),
             next_check: now + config.failure_timeout,
             grace_until: now,
             takeover_after: now,

@@ -4,14 +4,14 @@
 //! evicted or unlisted node leaves in the normal way, and the other members wait until it has left.
 //! A node that is down or was evicted immediately is retired at once. An unlisted node cannot join.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
 use crate::api::ExitReason;
 use crate::membership::{JoinPhase, Liveness, Membership, MembershipOutput};
-use crate::types::{Incarnation, MemberKey, NodeId};
+use crate::types::{Incarnation, Map, MemberKey, NodeId};
 use crate::wire::entry::EvictionEntry;
 use crate::wire::message::{Excluded, Message};
 
@@ -20,7 +20,7 @@ use crate::wire::message::{Excluded, Message};
 pub(super) struct Policy {
     /// The nodes that may be members; `None` permits all.
     listed: Option<BTreeSet<NodeId>>,
-    evicted: BTreeMap<NodeId, EvictionEntry>,
+    evicted: Map<NodeId, EvictionEntry>,
 }
 
 impl Policy {

@@ -1,6 +1,5 @@
 //! Sessions: dials peers, and exchanges the greetings that open a session.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,7 +14,7 @@ use crate::membership::{
 use crate::placement::Ring;
 use crate::spec::VoterSet;
 use crate::types::limits::MEMBERS_MAX;
-use crate::types::{Address, Incarnation, NodeId, Time, WallTime};
+use crate::types::{Address, Incarnation, NodeId, Set, Time, WallTime};
 use crate::wire::message::{Hello, Link, Message};
 
 /// Minimum time between two heartbeats, even if many links fail in a short time.
@@ -34,7 +33,7 @@ impl Membership {
             self.emit(Output::Disconnect { peer: peer.clone() });
             return;
         }
-        let known = self.nodes.entry(peer.clone()).or_default();
+        let known = self.nodes.get_or_default(peer.clone());
         known.since = now;
         known.session = Some(PeerSession { since: now, heard: now, ..PeerSession::default() });
         known.redial_at = None;
@@ -204,7 +203,7 @@ impl Membership {
         if !self.nodes.contains_key(node) && !self.free_node_slot(Duration::ZERO, false) {
             return;
         }
-        let known = self.nodes.entry(node.clone()).or_default();
+        let known = self.nodes.get_or_default(node.clone());
         known.since = self.now;
         if known.address.as_ref() == Some(address) {
             return;
@@ -255,7 +254,7 @@ impl Membership {
     /// Dials each seed that is not the address of a connected peer.
     fn dial_seeds(&mut self) {
         let nodes = self.nodes.values().filter(|known| known.session.is_some());
-        let reached: BTreeSet<&Address> = nodes.filter_map(|node| node.address.as_ref()).collect();
+        let reached: Set<&Address> = nodes.filter_map(|node| node.address.as_ref()).collect();
         let missed = self.seeds.keys().filter(|seed| !reached.contains(seed));
         let dials = missed.map(|seed| Output::Dial { address: seed.clone() });
         self.outputs.extend(dials.map(MembershipOutput::Emit));

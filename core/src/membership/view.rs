@@ -1,6 +1,5 @@
 //! Queries on the membership state.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -8,7 +7,7 @@ use crate::api::{MemberStatus, MemberView};
 use crate::membership::{IncarnationRecord, JoinPhase, Liveness, Membership};
 use crate::quorum::ObservedMember;
 use crate::spec::Weight;
-use crate::types::{Incarnation, MemberId, NodeId, Time};
+use crate::types::{Incarnation, MemberId, NodeId, Set, Time};
 use crate::wire::entry::{MemberEntry, Presence};
 
 impl Membership {
@@ -57,7 +56,7 @@ impl Membership {
     pub(crate) fn seen(&self) -> Vec<ObservedMember<'_>> {
         let listed = self.listed();
         let nodes = self.nodes.keys().chain(listed.into_iter().flatten());
-        let nodes: BTreeSet<&NodeId> = nodes.collect();
+        let nodes: Set<&NodeId> = nodes.collect();
         let seen = |node| {
             let is_listed = listed.is_none_or(|listed| listed.contains(node));
             let record = self.present(node).filter(|record| record.state != Liveness::Retired);

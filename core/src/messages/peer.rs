@@ -1,6 +1,5 @@
 //! The messages between this node and one peer.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -9,7 +8,7 @@ use crate::messages::frame::{self, Frame, Header, PATH_MAX, shorten};
 use crate::messages::slab::Slab;
 use crate::messages::{AnswerWhen, CallKey, EndReason, Payload, TraceContext};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Blob, MemberKey, Name, ProcessId, Scope, millis};
+use crate::types::{Blob, Map, MemberKey, Name, ProcessId, Scope, millis};
 use crate::wire::message::CallFailure;
 
 /// Maximum calls and monitors that a peer can have open on this node.
@@ -64,7 +63,7 @@ pub struct Peer<T> {
     /// The calls and monitors of callers on this node.
     open: Slab<Open<T>>,
     /// The calls and monitors of the peer, with the number of their process.
-    served: BTreeMap<CallKey, u64>,
+    served: Map<CallKey, u64>,
 }
 
 /// A call or monitor of a caller on this node.
@@ -144,7 +143,7 @@ impl<T> Peer<T> {
             sent: 0,
             received: 0,
             open: Slab::new(),
-            served: BTreeMap::new(),
+            served: Map::new(),
         }
     }
 

@@ -29,6 +29,8 @@ pub struct ReadView {
 
 impl ReadView {
     /// Applies a change. Takes O(log n) time for n entries.
+    // With `inline`, only the programs that use a read view compile its six types of B-trees.
+    #[inline]
     pub fn handle(&mut self, change: ViewChange) {
         match change {
             ViewChange::Member { node, view } => set(&mut self.members, node, view),
@@ -81,6 +83,7 @@ impl ReadView {
     }
 
     /// Returns the incarnations that run processes in `group`, with the number of these processes.
+    #[inline]
     pub fn nodes_of_group(&self, group: &(Scope, Name)) -> BTreeMap<MemberId, usize> {
         let mut nodes = BTreeMap::<MemberId, usize>::new();
         for process in self.groups.get(group).into_iter().flat_map(BTreeMap::keys) {

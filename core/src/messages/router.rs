@@ -1,6 +1,6 @@
 //! The data plane of a whole node, as one state machine.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::messages::{
     RemoteCall, RouterInput, RouterOutput,
 };
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Blob, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
+use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
 use crate::wire::message::CallFailure;
 
 /// Routes the messages between the users and processes of a node and those of other nodes.
@@ -58,15 +58,15 @@ pub struct Router<T> {
     me: Option<MemberId>,
     view: ReadView,
     /// The members, including this node, and the other peers with a session or with open monitors.
-    peers: BTreeMap<NodeId, Peer<T>>,
+    peers: Map<NodeId, Peer<T>>,
     /// The processes of this node, and whether each receives messages.
-    processes: BTreeMap<u64, bool>,
+    processes: Map<u64, bool>,
     /// The calls and monitors that the processes of this node have not answered.
-    served: BTreeMap<CallId, Served>,
+    served: Map<CallId, Served>,
     /// The number of calls and monitors in `served` so far.
     last_served: u64,
     /// The open calls and monitors of users of this node.
-    waits: BTreeMap<T, Wait>,
+    waits: Map<T, Wait>,
     deadlines: Deadlines<T>,
     outputs: VecDeque<RouterOutput<T>>,
 }
@@ -94,11 +94,11 @@ impl<T: Clone + Ord> Router<T> {
         Self {
             me: None,
             view: ReadView::default(),
-            peers: BTreeMap::new(),
-            processes: BTreeMap::new(),
-            served: BTreeMap::new(),
+            peers: Map::new(),
+            processes: Map::new(),
+            served: Map::new(),
             last_served: 0,
-            waits: BTreeMap::new(),
+            waits: Map::new(),
             deadlines: Deadlines::new(),
             outputs: VecDeque::new(),
         }
@@ -136,7 +136,7 @@ impl<T: Clone + Ord> Router<T> {
         }
         match input {
             RouterInput::Joined(member_id) => {
-                let peer = self.peers.entry(member_id.node().clone()).or_default();
+                let peer = self.peers.get_or_default(member_id.node().clone());
                 if !peer.is_connected() {
                     peer.handle_connected();
                 }
@@ -162,7 +162,7 @@ impl<T: Clone + Ord> Router<T> {
             RouterInput::Monitor { ticket, process } => self.monitor(ticket, process),
             RouterInput::Cancel { ticket } => drop(self.abandon(&ticket)),
             RouterInput::Started { number } => {
-                self.processes.entry(number).or_insert(true);
+                self.processes.get_or_insert_with(number, || true);
             }
             RouterInput::Stopping { number } => {
                 if let Some(is_reachable) = self.processes.get_mut(&number) {
@@ -231,7 +231,7 @@ impl<T: Clone + Ord> Router<T> {
             let reason = EndReason::NodeDown;
             return self.outputs.push_back(RouterOutput::Ended { ticket, reason });
         }
-        let peer = self.peers.entry(node.clone()).or_default();
+        let peer = self.peers.get_or_default(node.clone());
         let (key, frame) = peer.monitor(&process, ticket.clone());
         // The next session sends the monitor again.
         let frame = peer.is_connected().then_some(frame);
@@ -284,7 +284,7 @@ impl<T: Clone + Ord> Router<T> {
     fn handle_connected(&mut self, peer: &NodeId) {
         // If the transport has not reported the end of the last session, its calls fail now.
         self.handle_disconnected(peer);
-        let frames = self.peers.entry(peer.clone()).or_default().handle_connected();
+        let frames = self.peers.get_or_default(peer.clone()).handle_connected();
         self.send_frames(peer, frames);
     }
 
@@ -471,7 +471,7 @@ impl<T: Clone + Ord> Router<T> {
 
 /// Returns the state of a peer with a session.
 fn connected<'p, T>(
-    peers: &'p mut BTreeMap<NodeId, Peer<T>>,
+    peers: &'p mut Map<NodeId, Peer<T>>,
     node: &NodeId,
 ) -> Result<&'p mut Peer<T>, CallError> {
     let peer = peers.get_mut(node).filter(|peer| peer.is_connected());

@@ -4,7 +4,7 @@
 //! If no copy appears, the next member on the ring copies the entry after a delay. Once every
 //! member has the copies, the members delete the journal of the stopped writer.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::effect::Effect;
 use crate::node::Node;
-use crate::types::{Blob, MemberId, Time, quotient};
+use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::Key;
 
 /// How long a member waits for the previous member on the ring to copy an entry.
@@ -22,7 +22,7 @@ const ADOPTION_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Adoption {
-    writers: BTreeMap<MemberId, InactiveWriter>,
+    writers: Map<MemberId, InactiveWriter>,
     /// Effects that the node has not carried out yet, in order.
     pub(super) effects: VecDeque<Effect>,
 }
@@ -34,7 +34,7 @@ struct InactiveWriter {
     /// Whether this node has ever seen a shared entry in the writer's journal.
     had_entries: bool,
     /// Keys of the writer's shared entries that no live member has in its own journal.
-    orphans: BTreeSet<Blob>,
+    orphans: Set<Blob>,
     /// The heads that the journals of the live members had when the last orphan was adopted; empty
     /// while orphans remain.
     adopted_at: Vec<(MemberId, Version)>,
@@ -55,7 +55,7 @@ impl Adoption {
         keys: Vec<Blob>,
     ) {
         let new = || InactiveWriter { since: now, ..InactiveWriter::default() };
-        let writer = self.writers.entry(member_id.clone()).or_insert_with(new);
+        let writer = self.writers.get_or_insert_with(member_id.clone(), new);
         writer.has_stopped |= has_stopped;
         writer.had_entries |= !keys.is_empty();
         writer.orphans.extend(keys);
@@ -91,7 +91,7 @@ impl Node {
         let Some(me) = self.me.clone() else { return };
         self.adopt_from_silent();
         let mut writers = mem::take(&mut self.retention.adoption.writers);
-        for (member_id, writer) in &mut writers {
+        for (member_id, writer) in writers.iter_mut() {
             writer.orphans.retain(|key| !self.is_held(key));
             let turn = quotient(self.now.since(writer.since), ADOPTION_DELAY);
             let turn = usize::try_from(turn).unwrap_or(usize::MAX);

@@ -1,6 +1,5 @@
 //! Checks that the derived state of a node matches its journals.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 
@@ -10,7 +9,7 @@ use crate::leases::Voter;
 use crate::node::Node;
 use crate::node::changes::claims;
 use crate::quorum::Domain;
-use crate::types::{Blob, TableSecret};
+use crate::types::{Blob, Map, Set, TableSecret};
 use crate::wire::entry::{AssignedEntry, ClaimEntry, DeletionReason, Entry, Key, SharedKey};
 
 impl Node {
@@ -58,13 +57,13 @@ impl Node {
 
     /// Checks the shared entries against all journals on this node.
     fn audit_shared_entries(&self) -> Result<(), String> {
-        let mut shared_entries: BTreeMap<SharedKey, SharedEntry> = BTreeMap::new();
+        let mut shared_entries: Map<SharedKey, SharedEntry> = Map::new();
         for member_id in self.replication.replicas() {
             for (key, value) in self.decoded(member_id) {
                 if let Key::SharedEntry(key, dot) = key
                     && let Some(write) = Write::decode(value)
                 {
-                    shared_entries.entry(key).or_default().set(member_id, dot, Some(write));
+                    shared_entries.get_or_default(key).set(member_id, dot, Some(write));
                 }
             }
         }
@@ -81,7 +80,7 @@ impl Node {
                 Err(format!("child {} is known before the node has joined", key.1))
             });
         }
-        let mut said = BTreeSet::new();
+        let mut said = Set::new();
         for member_id in self.replication.replicas() {
             let counts = !self.retention.adoption.has_stopped(member_id);
             let is_visible = self.view.visible.contains(member_id);
@@ -105,7 +104,7 @@ impl Node {
                 said.extend(state.map(|state| (key, member_id, state)));
             }
         }
-        let mut known = BTreeSet::new();
+        let mut known = Set::new();
         for (&(scope, id), child) in self.supervisor.children.iter() {
             let none = (false, Blob::default());
             let specs = child.spec_journals.iter();
@@ -125,7 +124,7 @@ impl Node {
                 return Err(format!("an entry of child {id} was not applied"));
             }
         }
-        let difference = said.symmetric_difference(&known).next();
+        let difference = said.first_difference(&known);
         difference.map_or(Ok(()), |(key, member_id, _)| {
             Err(format!("entries of children do not match the journal of {member_id}: {key:?}"))
         })
@@ -134,7 +133,7 @@ impl Node {
     /// Checks that this node's journal matches the children, names and groups of its processes.
     fn audit_own_journal(&self) -> Result<(), String> {
         let Some(me) = &self.me else { return Ok(()) };
-        let mut listed = BTreeSet::new();
+        let mut listed = Set::new();
         for (key, value) in self.decoded(me) {
             if let Key::Group(.., number) = key {
                 listed.insert((key, Some(number)));
@@ -143,7 +142,7 @@ impl Node {
                 listed.insert((key, claimant.map(|(_, claimant)| claimant.rank.process.number)));
             }
         }
-        let mut local = BTreeSet::new();
+        let mut local = Set::new();
         for (number, (scope, child)) in self.supervisor.instances() {
             local.insert((Key::Claim(scope, child), Some(number)));
         }
@@ -157,7 +156,7 @@ impl Node {
         for ((scope, group), number) in self.registry.groups() {
             local.insert((Key::Group(scope, group, number), Some(number)));
         }
-        let difference = listed.symmetric_difference(&local).next();
+        let difference = listed.first_difference(&local);
         difference.map_or(Ok(()), |(key, _)| {
             Err(format!("the own journal does not match the local processes: {key:?}"))
         })

@@ -1,13 +1,12 @@
 //! Read access to the state of a node, for tests and tools.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::api::{ChildView, Holder, LinkView, MemberView};
 use crate::crdt::{Journal, Version};
 use crate::node::Node;
 use crate::spec::ChildSpec;
-use crate::types::{Blob, ChildId, MemberId, Name, NodeId, ProcessId, Scope, Stamp};
+use crate::types::{Blob, ChildId, Map, MemberId, Name, NodeId, ProcessId, Scope, Stamp};
 use crate::wire::entry::{Entry, Key, SharedKey};
 use crate::wire::message::ClaimKey;
 
@@ -100,7 +99,7 @@ impl Node {
     /// Iterates over the members of all groups with their metadata, as the read view should show
     /// them. Takes O(n) time for n visible entries.
     pub fn groups(&self) -> impl Iterator<Item = ((Scope, Name, ProcessId), Blob)> {
-        let mut members = BTreeMap::new();
+        let mut members = Map::new();
         for member_id in &self.view.visible {
             for (key, value) in self.decoded(member_id) {
                 if let Key::Group(scope, group, number) = key

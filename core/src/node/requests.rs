@@ -1,7 +1,7 @@
 //! Unanswered requests of users, and recent requests of peers.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::Replicas;
 use crate::crdt::{CausalToken, Version};
 use crate::spec::ChildSpec;
-use crate::types::{ChildKey, MemberId, Name, ProcessId, Scope, Time};
+use crate::types::{ChildKey, Map, MemberId, Name, ProcessId, Scope, Set, Time};
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Pending {
@@ -92,10 +92,10 @@ impl Wait {
 /// child, and `by_journal` each request that waits for a journal entry.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Requests {
-    pending: BTreeMap<u64, Pending>,
-    deadlines: BTreeSet<(Time, u64)>,
-    by_child: BTreeSet<(ChildKey, u64)>,
-    by_journal: BTreeMap<MemberId, BTreeSet<(Version, u64)>>,
+    pending: Map<u64, Pending>,
+    deadlines: Set<(Time, u64)>,
+    by_child: Set<(ChildKey, u64)>,
+    by_journal: Map<MemberId, Set<(Version, u64)>>,
 }
 
 impl Requests {
@@ -105,7 +105,7 @@ impl Requests {
             self.by_child.insert((key, request_id));
         }
         if let Some((journal, version)) = pending.wait.entry() {
-            self.by_journal.entry(journal.clone()).or_default().insert((version, request_id));
+            self.by_journal.get_or_default(journal.clone()).insert((version, request_id));
         }
         let twin = self.pending.insert(request_id, pending);
         assert!(twin.is_none(), "duplicate request id");
@@ -181,7 +181,7 @@ impl Requests {
 /// recent requests of each incarnation, oldest first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RecentRequests {
-    by_incarnation: BTreeMap<MemberId, VecDeque<u64>>,
+    by_incarnation: Map<MemberId, VecDeque<u64>>,
 }
 
 impl RecentRequests {
@@ -190,7 +190,7 @@ impl RecentRequests {
 
     /// Records the request `number` of `from`. Returns `false` if the request is a duplicate.
     pub(crate) fn is_new(&mut self, from: &MemberId, number: u64) -> bool {
-        let numbers = self.by_incarnation.entry(from.clone()).or_default();
+        let numbers = self.by_incarnation.get_or_default(from.clone());
         if numbers.contains(&number) {
             return false;
         }

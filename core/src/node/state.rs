@@ -1,6 +1,6 @@
 //! State that belongs to the node itself, not to one of its state machines.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ use crate::placement::candidates::CandidateSet;
 use crate::replication::retention::RetentionMark;
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::Voters;
-use crate::types::{MemberId, NodeId, Random, Stamp, TableSecret, Time, hash64};
+use crate::types::{Map, MemberId, NodeId, Random, Set, Stamp, TableSecret, Time, hash64};
 use crate::wire::entry::Presence;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -54,15 +54,15 @@ pub(super) struct OwnStatus {
 pub(super) struct ClusterView {
     /// The incarnations that are up. The claim index contains only claims of these incarnations,
     /// except for those in `outdated`.
-    pub(super) visible: BTreeSet<MemberId>,
+    pub(super) visible: Set<MemberId>,
     /// The incarnations that went up, went down or stopped, while the view still has to follow. The
     /// value is the version up to which it has followed.
-    pub(super) outdated: BTreeMap<MemberId, Version>,
+    pub(super) outdated: Map<MemberId, Version>,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
     pub(super) shared_entries: SharedEntries,
     /// The members that the read view contains.
-    pub(super) shown_members: BTreeMap<NodeId, MemberView>,
+    pub(super) shown_members: Map<NodeId, MemberView>,
     /// Whether members have changed since the last update of the read view.
     pub(super) members_changed: bool,
 }
@@ -70,12 +70,12 @@ pub(super) struct ClusterView {
 impl ClusterView {
     pub(super) fn new(secret: TableSecret) -> Self {
         Self {
-            visible: BTreeSet::new(),
-            outdated: BTreeMap::new(),
+            visible: Set::new(),
+            outdated: Map::new(),
             candidates: CandidateSet::default(),
             claims: ClaimIndex::new(secret),
             shared_entries: SharedEntries::default(),
-            shown_members: BTreeMap::new(),
+            shown_members: Map::new(),
             members_changed: false,
         }
     }
@@ -139,7 +139,7 @@ pub(super) struct OpenRequests {
     pub(super) open: Requests,
     /// Requests to start a named child. Their child has ended or no longer holds the name, so each
     /// request looks up the name again.
-    pub(super) lookup_retries: BTreeSet<u64>,
+    pub(super) lookup_retries: Set<u64>,
     pub(super) convergence: ConvergenceCheck,
     /// Detects duplicate operations that peers have forwarded.
     pub(super) forwards_seen: RecentRequests,

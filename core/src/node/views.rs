@@ -1,6 +1,5 @@
 //! Handles membership changes, and updates the members in the read view.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem;
 
@@ -8,7 +7,7 @@ use crate::api::{Event, Output, ViewChange};
 use crate::node::Node;
 use crate::node::requests::Wait;
 use crate::placement::candidates::ClusterHealth;
-use crate::types::{MemberId, NodeId};
+use crate::types::{MemberId, NodeId, Set};
 
 impl Node {
     /// Updates placement, quorums, replication and the read view after a membership change.
@@ -69,7 +68,7 @@ impl Node {
         let members = self.membership.members().map(|(node, view)| (node.clone(), view)).collect();
         let before = mem::replace(&mut self.view.shown_members, members);
         let members = &self.view.shown_members;
-        let nodes: BTreeSet<&NodeId> = before.keys().chain(members.keys()).collect();
+        let nodes: Set<&NodeId> = before.keys().chain(members.keys()).collect();
         for node in nodes {
             let view = members.get(node);
             if view != before.get(node) {

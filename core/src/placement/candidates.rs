@@ -1,23 +1,22 @@
 //! The members that children may be placed on, and what each of them can run.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
 use crate::placement::ring::Ring;
 use crate::spec::{ChildSpec, Exclusion, Placement, Weight};
-use crate::types::{Labels, NodeId};
+use crate::types::{Labels, Map, NodeId};
 use crate::wire::entry::MemberEntry;
 
 /// The members that children may be placed on.
 ///
 /// Invariant: the ring contains exactly the nodes in `members`, with their weights.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "(BTreeMap<NodeId, MemberEntry>, ClusterHealth)")]
+#[serde(from = "(Map<NodeId, MemberEntry>, ClusterHealth)")]
 pub(crate) struct CandidateSet {
     /// The entries that the members have published about themselves.
-    members: BTreeMap<NodeId, MemberEntry>,
+    members: Map<NodeId, MemberEntry>,
     cluster_health: ClusterHealth,
     #[serde(skip)]
     pub(crate) ring: Ring,
@@ -46,7 +45,7 @@ impl CandidateSet {
     /// have another weight.
     pub(crate) fn update(
         &mut self,
-        members: &BTreeMap<&NodeId, &MemberEntry>,
+        members: &Map<&NodeId, &MemberEntry>,
         cluster_health: ClusterHealth,
     ) -> bool {
         let entries = members.iter().map(|(node, entry)| (*node, *entry));
@@ -121,8 +120,8 @@ impl CandidateSet {
     }
 }
 
-impl From<(BTreeMap<NodeId, MemberEntry>, ClusterHealth)> for CandidateSet {
-    fn from((members, cluster_health): (BTreeMap<NodeId, MemberEntry>, ClusterHealth)) -> Self {
+impl From<(Map<NodeId, MemberEntry>, ClusterHealth)> for CandidateSet {
+    fn from((members, cluster_health): (Map<NodeId, MemberEntry>, ClusterHealth)) -> Self {
         Self { ring: ring(members.iter()), members, cluster_health }
     }
 }
@@ -177,7 +176,7 @@ mod tests {
             };
             (NodeId::new(node).unwrap(), entry)
         };
-        let members: BTreeMap<NodeId, MemberEntry> = rows.iter().map(row).collect();
+        let members: Map<NodeId, MemberEntry> = rows.iter().map(row).collect();
         candidate_set.update(&members.iter().collect(), cluster_health)
     }
 
@@ -257,7 +256,7 @@ mod tests {
         let id = ChildId::from_bytes([0; 16]);
         for key in 0..100_u8 {
             let mut child = child(&[key], spec.clone());
-            let checked_candidates: BTreeMap<&NodeId, Option<Exclusion>> =
+            let checked_candidates: Map<&NodeId, Option<Exclusion>> =
                 child.checked_candidates(id, &candidate_set).collect();
             let expected = [
                 Some(Exclusion::Requirement(zone.clone())),
@@ -265,7 +264,7 @@ mod tests {
                 Some(Exclusion::Full),
                 Some(Exclusion::Kind),
             ];
-            assert_eq!(checked_candidates.into_values().collect::<Vec<_>>(), expected);
+            assert_eq!(checked_candidates.values().cloned().collect::<Vec<_>>(), expected);
             let owner = child.owner(id, &candidate_set);
             assert_eq!(owner.map(NodeId::as_str), Some("b"), "only b can run the child");
             let node = NodeId::new("b").unwrap();

@@ -5,13 +5,12 @@
 //! each of 128 members, the busiest member has 25 % more than its share. With several positions,
 //! 256 points for each member distribute keys as evenly as 8,000 points with one position.
 
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::spec::Weight;
 use crate::types::limits::MEMBERS_MAX;
-use crate::types::{NodeId, hash64, hash128};
+use crate::types::{Map, NodeId, hash64, hash128};
 
 /// Number of positions of each key. All nodes must use the same number.
 const PROBES: usize = 16;
@@ -143,7 +142,7 @@ impl FromIterator<(NodeId, Weight)> for Ring {
     ///
     /// Panics if there are more than [`MEMBERS_MAX`] members. A cluster never admits that many.
     fn from_iter<I: IntoIterator<Item = (NodeId, Weight)>>(members: I) -> Self {
-        let members: BTreeMap<NodeId, Weight> = members.into_iter().collect();
+        let members: Map<NodeId, Weight> = members.into_iter().collect();
         assert!(members.len() <= MEMBERS_MAX, "the ring has room for all members");
         let members: Vec<(NodeId, Weight)> = members.into_iter().collect();
         let mut points = Vec::new();

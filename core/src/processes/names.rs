@@ -4,7 +4,7 @@
 //! the node checks the claim index and writes the entry while it handles one input. Names of
 //! processes on other nodes are only in the claim index.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -13,14 +13,14 @@ use crate::api::Output;
 use crate::effect::Effect;
 use crate::leases::id_of_name;
 use crate::spec::Origin;
-use crate::types::{Blob, Name, NameHolder, Scope, Stamp};
+use crate::types::{Blob, Map, Name, NameHolder, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry, Key, NameEntry, RankInputs};
 use crate::wire::message::{ClaimKey, Refusal};
 
 /// The processes of this node that can hold names, with their names and groups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Registry {
-    processes: BTreeMap<u64, LocalProcess>,
+    processes: Map<u64, LocalProcess>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
@@ -36,8 +36,8 @@ struct LocalProcess {
     /// name. The journal entries of the process are deleted for this reason.
     stops_for: Option<DeletionReason>,
     /// The names that the process holds or requests, with their leases.
-    names: BTreeMap<(Scope, Name), Option<NameLease>>,
-    groups: BTreeSet<(Scope, Name)>,
+    names: Map<(Scope, Name), Option<NameLease>>,
+    groups: Set<(Scope, Name)>,
 }
 
 /// The lease on a name, which was granted or only requested.
@@ -288,8 +288,8 @@ impl Registry {
             has_started: rank_inputs.origin.is_none(),
             rank_inputs,
             stops_for: None,
-            names: BTreeMap::new(),
-            groups: BTreeSet::new(),
+            names: Map::new(),
+            groups: Set::new(),
         };
         let twin = self.processes.insert(number, local);
         assert!(twin.is_none(), "local process ids are unique");

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::quorum::mode::{Domain, Mode};
 use crate::quorum::policy::{ObservedMember, Quorum, Tally};
 use crate::spec::{VoterSet, Voters};
-use crate::types::{Scope, Time};
+use crate::types::{Map, Scope, Time};
 
 /// The quorum of a supervisor or a registry, as one node sees it. The quorum decides whether that
 /// node may run the supervisor's children, or hold the registry's names.
@@ -47,7 +47,7 @@ pub struct QuorumView {
 pub(crate) struct Quorums {
     /// When this node started.
     pub(crate) began: Time,
-    pub(crate) tracked: BTreeMap<Domain, QuorumState>,
+    pub(crate) tracked: Map<Domain, QuorumState>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -93,7 +93,7 @@ impl Quorums {
         voters: Option<&Voters>,
     ) -> Vec<(Domain, Tally, bool)> {
         let mut changed = Vec::new();
-        for (domain, tracked) in &mut self.tracked {
+        for (domain, tracked) in self.tracked.iter_mut() {
             let tally = tracked.mode.quorum().unwrap_or(Quorum::Voters).tally(seen, voters);
             let before = core::mem::replace(&mut tracked.tally, tally);
             if before.is_met != tally.is_met {

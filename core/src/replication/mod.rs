@@ -32,7 +32,7 @@ mod send;
 pub(crate) mod shared_entries;
 mod token_bucket;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem;
@@ -44,7 +44,7 @@ use crate::crdt::{Change, DeltaLimits, Journal, JournalCopy, Version};
 use crate::replication::send::Stream;
 use crate::replication::token_bucket::TokenBucket;
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{Blob, MemberId, MemberKey, NodeId, Random, TableSecret, Time};
+use crate::types::{Blob, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
 use crate::wire::message::Message;
 
 /// A journal with at most this many tombstones keeps each tombstone until all members have
@@ -104,23 +104,23 @@ pub struct Replication {
     random: Random,
     me: Option<MemberId>,
     own: Journal,
-    held: BTreeMap<MemberId, CopyState>,
-    keys: BTreeMap<MemberKey, MemberId>,
-    peers: BTreeMap<NodeId, Peer>,
+    held: Map<MemberId, CopyState>,
+    keys: Map<MemberKey, MemberId>,
+    peers: Map<NodeId, Peer>,
     /// The version up to which each member has acknowledged each journal, by member and by journal.
-    acks: BTreeMap<MemberId, BTreeMap<MemberId, Version>>,
+    acks: Map<MemberId, Map<MemberId, Version>>,
     /// When the last digest of each member arrived, and which journals the digest listed.
-    listed: BTreeMap<MemberId, (Time, BTreeSet<MemberKey>)>,
-    members: BTreeSet<MemberId>,
+    listed: Map<MemberId, (Time, Set<MemberKey>)>,
+    members: Set<MemberId>,
     /// The members that are up, including this node, sorted.
     live: Vec<NodeId>,
     /// The journals of other members that this node must relay at the next flush.
-    unrelayed: BTreeSet<MemberId>,
+    unrelayed: Set<MemberId>,
     forgotten: ForgottenKeys,
     /// Whether this node's journal may have entries that the next flush must send.
     unsent: bool,
     /// The copies that the next flush must acknowledge, by peer.
-    acks_due: BTreeMap<NodeId, BTreeSet<MemberId>>,
+    acks_due: Map<NodeId, Set<MemberId>>,
     next_digest: Option<Time>,
     /// Actions that the node has not carried out yet, in order.
     pub(crate) outputs: VecDeque<Output>,
@@ -154,10 +154,10 @@ struct Peer {
     member_id: MemberId,
     /// The journals that this node sends to the peer. This node does not send its own journal until
     /// the peer has reported the head of its copy.
-    streams: BTreeMap<MemberId, Stream>,
+    streams: Map<MemberId, Stream>,
     /// The journals of other members that this node cannot send yet, because too many bytes are in
     /// flight to the peer.
-    waiting: BTreeSet<MemberId>,
+    waiting: Set<MemberId>,
     /// Limits how many digests the peer gets on request.
     answers: TokenBucket,
     /// Limits how often the peer gets the same entries again.
@@ -173,17 +173,17 @@ impl Replication {
             random,
             me: None,
             own: Journal::with_secret(secret),
-            held: BTreeMap::new(),
-            keys: BTreeMap::new(),
-            peers: BTreeMap::new(),
-            acks: BTreeMap::new(),
-            listed: BTreeMap::new(),
-            members: BTreeSet::new(),
+            held: Map::new(),
+            keys: Map::new(),
+            peers: Map::new(),
+            acks: Map::new(),
+            listed: Map::new(),
+            members: Set::new(),
             live: Vec::new(),
-            unrelayed: BTreeSet::new(),
+            unrelayed: Set::new(),
             forgotten: ForgottenKeys::default(),
             unsent: false,
-            acks_due: BTreeMap::new(),
+            acks_due: Map::new(),
             next_digest: None,
             outputs: VecDeque::new(),
         }
@@ -376,7 +376,7 @@ impl Replication {
     /// not being fetched again, and no other member has reported a copy with a higher head.
     pub fn is_complete(&self, member_id: &MemberId) -> bool {
         let Some(CopyState { copy, .. }) = self.held.get(member_id) else { return false };
-        let names_it = |(_, listed): &(_, BTreeSet<_>)| listed.contains(&member_id.key());
+        let names_it = |(_, listed): &(_, Set<_>)| listed.contains(&member_id.key());
         let mut known = self.acks.iter().filter_map(|(holder, heads)| {
             self.listed.get(holder).is_none_or(names_it).then(|| heads.get(member_id)).flatten()
         });
@@ -459,7 +459,7 @@ impl Replication {
 
 impl Peer {
     fn new(member_id: MemberId) -> Self {
-        let (streams, waiting) = (BTreeMap::new(), BTreeSet::new());
+        let (streams, waiting) = (Map::new(), Set::new());
         let (answers, repeats) = (TokenBucket::default(), TokenBucket::default());
         Self { member_id, streams, waiting, answers, repeats }
     }
@@ -477,7 +477,7 @@ impl CopyState {
 /// Invariant: `order` contains each element of `keys` once.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct ForgottenKeys {
-    keys: BTreeSet<MemberKey>,
+    keys: Set<MemberKey>,
     order: VecDeque<MemberKey>,
 }
 

@@ -1,6 +1,5 @@
 //! Handles new sessions, and the messages of peers.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -9,7 +8,7 @@ use crate::crdt::{Applied, Change, Delta, Journal, Version};
 use crate::replication::send::Stream;
 use crate::replication::{CopyState, Output, Peer, PendingRequest, Replication};
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{MemberId, MemberKey, NodeId, Time};
+use crate::types::{MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 
 /// How long a node waits for missing entries before it repeats the request. Heartbeats cause no
@@ -94,8 +93,7 @@ impl Replication {
         if digest.answer && answers.take(now, ANSWERS_MAX, every) {
             self.send_digest(&peer, false);
         }
-        let journals: BTreeSet<MemberKey> =
-            digest.rows.iter().map(|row| row.member_id.key()).collect();
+        let journals: Set<MemberKey> = digest.rows.iter().map(|row| row.member_id.key()).collect();
         // A digest that lacks the sender's own journal is not a complete list of the sender's
         // journals.
         if journals.contains(&from.key()) {
@@ -130,7 +128,7 @@ impl Replication {
         // If the peer lacks tombstones that this node has dropped, the peer rejects the delta and
         // requests the journal from version 0.
         let start = || Stream::new(now, need.from);
-        let stream = streams.entry(need.member_id.clone()).or_insert_with(start);
+        let stream = streams.get_or_insert_with(need.member_id.clone(), start);
         if stream.need < need.from {
             stream.arrived(need.from);
         } else if need.from < stream.sent {
@@ -254,12 +252,12 @@ impl Replication {
         }
         // A forgotten member may still send acknowledgements, but they are not needed.
         if !self.forgotten.contains(by.key()) {
-            let acked = self.acks.entry(by.clone()).or_default().entry(of.clone()).or_default();
+            let acked = self.acks.get_or_default(by.clone()).get_or_default(of.clone());
             *acked = head.max(*acked);
         }
         let Some(peer) = self.peers.get_mut(by.node()) else { return true };
         if is_ours {
-            let stream = peer.streams.entry(of.clone()).or_insert_with(|| Stream::new(now, head));
+            let stream = peer.streams.get_or_insert_with(of.clone(), || Stream::new(now, head));
             stream.arrived(head);
             // With relays, another peer may lack entries because the relay trees have changed.
             self.unsent |= head < known || self.is_relaying();
@@ -435,6 +433,6 @@ impl Replication {
     }
 
     fn schedule_ack(&mut self, peer: NodeId, member_id: MemberId) {
-        self.acks_due.entry(peer).or_default().insert(member_id);
+        self.acks_due.get_or_default(peer).insert(member_id);
     }
 }

@@ -190,7 +190,7 @@ impl Replication {
                 let heads = self.acks.get(&peer.member_id);
                 let held = heads.and_then(|heads| heads.get(&member_id)).copied();
                 let Some(held) = held.filter(|held| *held < head) else { continue };
-                peer.streams.entry(member_id.clone()).or_insert_with(|| Stream::new(now, held));
+                peer.streams.get_or_insert_with(member_id.clone(), || Stream::new(now, held));
                 self.pump(now, &to, &member_id);
             }
         }

@@ -1,6 +1,6 @@
 //! Shared entries, which any member can write, each in its own journal.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::crdt::{Dot, HeldWrite, SharedEntry, Version, Write};
 use crate::effect::Effect;
-use crate::types::{Blob, MemberId, Scope, Stamp};
+use crate::types::{Blob, Map, MemberId, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 
 /// The shared entries in all journals on this node.
@@ -18,11 +18,11 @@ use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 /// in this node's journal that may be obsolete.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SharedEntries {
-    entries: BTreeMap<SharedKey, SharedEntry>,
-    cleanup_candidates: BTreeSet<SharedKey>,
+    entries: Map<SharedKey, SharedEntry>,
+    cleanup_candidates: Set<SharedKey>,
     /// The shared entries that changed since readers were last informed, each with the value that
     /// readers know.
-    changed: BTreeMap<SharedKey, Option<Blob>>,
+    changed: Map<SharedKey, Option<Blob>>,
     pending_cleanup: Option<PendingCleanup>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -99,8 +99,8 @@ impl SharedEntries {
         dot: Dot,
         write: Option<Write>,
     ) {
-        let entry = self.entries.entry(key.clone()).or_default();
-        self.changed.entry(key.clone()).or_insert_with(|| entry.value().cloned());
+        let entry = self.entries.get_or_default(key.clone());
+        self.changed.get_or_insert_with(key.clone(), || entry.value().cloned());
         entry.set(holder, dot, write);
         let is_of_use = |held: &HeldWrite| {
             !held.write.needs_cleanup() && entry.superseding(held.dot).next().is_none()
@@ -214,7 +214,7 @@ impl SharedEntries {
     }
 
     /// Checks that the entries match those in `journals`, and that readers know the current values.
-    pub(crate) fn audit(&self, journals: &BTreeMap<SharedKey, SharedEntry>) -> Result<(), String> {
+    pub(crate) fn audit(&self, journals: &Map<SharedKey, SharedEntry>) -> Result<(), String> {
         if self.entries != *journals {
             return Err(format!(
                 "shared entries {:?} differ from the journals {journals:?}",

@@ -1,8 +1,7 @@
 //! The built-in placement strategies.
 
-use alloc::collections::BTreeMap;
-
 use crate::spec::strategy::{Choice, Host, Placement, PlacementStrategy};
+use crate::types::Map;
 
 impl PlacementStrategy for Placement {
     fn name(&self) -> &str {
@@ -72,9 +71,9 @@ fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Host<'_>
 /// fewest in that zone. Members with the same value of the label `key` form a zone.
 fn choose_apart<'a>(choice: &Choice<'a>, key: Option<&str>) -> Option<&'a Host<'a>> {
     let zone = |host: &Host<'a>| key.and_then(|key| host.labels.value(key));
-    let mut by_zone = BTreeMap::new();
+    let mut by_zone = Map::new();
     for host in choice.hosts {
-        *by_zone.entry(zone(host)).or_insert(0) += host.kin;
+        *by_zone.get_or_insert_with(zone(host), || 0) += host.kin;
     }
     choice.able().min_by_key(|&host| (by_zone[&zone(host)], host.kin))
 }

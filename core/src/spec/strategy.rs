@@ -1,6 +1,5 @@
 //! Placement strategies, which choose one of the members that can run a child.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -11,7 +10,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::spec::child::ChildSpec;
 use crate::types::limits::RULE_BYTES_MAX;
-use crate::types::{ChildId, Labels, NodeId, check_text};
+use crate::types::{ChildId, Labels, Map, NodeId, check_text};
 
 /// The strategy that chooses one of the members that can run a child.
 ///
@@ -209,7 +208,7 @@ impl<'a> Host<'a> {
 /// Only the names are serialized. After deserialization, the code must be supplied again; see
 /// [`Dump::config`](crate::flight::Dump::config).
 #[derive(Clone, Default)]
-pub struct UserStrategies(BTreeMap<Arc<str>, Option<Arc<dyn PlacementStrategy>>>);
+pub struct UserStrategies(Map<Arc<str>, Option<Arc<dyn PlacementStrategy>>>);
 
 impl UserStrategies {
     /// Adds `strategy`. Replaces an earlier strategy with the same name.

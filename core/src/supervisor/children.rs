@@ -1,7 +1,6 @@
 //! The specifications, claims and ends of all children, from all journals that this node holds.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +10,7 @@ use crate::placement::candidates::CandidateSet;
 use crate::spec::{ChildSpec, Exclusion, Outcome, Rank, Rule};
 use crate::supervisor::Context;
 use crate::types::{
-    Blob, ChildId, ChildKey, MemberId, Name, NodeId, ProcessId, Scope, Table, TableSecret,
+    Blob, ChildId, ChildKey, Map, MemberId, Name, NodeId, ProcessId, Scope, Set, Table, TableSecret,
 };
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, RankInputs, SpecEntry,
@@ -335,11 +334,11 @@ impl Child {
 pub(crate) struct Children {
     /// The children are boxed, so that the table stays small and grows quickly.
     table: Table<ChildKey, Box<Child>>,
-    pub(super) unclaimed: BTreeSet<ChildKey>,
-    reserved: Table<(Scope, Name), BTreeSet<ChildKey>>,
-    ended: BTreeSet<ChildKey>,
-    given_up: BTreeSet<ChildKey>,
-    nested: BTreeSet<(ChildKey, ChildKey)>,
+    pub(super) unclaimed: Set<ChildKey>,
+    reserved: Table<(Scope, Name), Set<ChildKey>>,
+    ended: Set<ChildKey>,
+    given_up: Set<ChildKey>,
+    nested: Set<(ChildKey, ChildKey)>,
     pub(crate) loads: Loads,
 }
 
@@ -347,11 +346,11 @@ impl Children {
     pub(crate) fn new(secret: TableSecret) -> Self {
         Self {
             table: Table::new(secret),
-            unclaimed: BTreeSet::new(),
+            unclaimed: Set::new(),
             reserved: Table::new(secret),
-            ended: BTreeSet::new(),
-            given_up: BTreeSet::new(),
-            nested: BTreeSet::new(),
+            ended: Set::new(),
+            given_up: Set::new(),
+            nested: Set::new(),
             loads: Loads::default(),
         }
     }
@@ -406,7 +405,7 @@ impl Children {
 
     fn indexed<'a>(
         &'a self,
-        index: &'a BTreeSet<ChildKey>,
+        index: &'a Set<ChildKey>,
     ) -> impl ExactSizeIterator<Item = (&'a ChildKey, &'a Child)> {
         let entry = |key| (key, self.child(key).expect("indexes contain only known children"));
         index.iter().map(entry)
@@ -446,18 +445,18 @@ impl Children {
         let has_no_entries = child.has_no_entries() && child.shown.is_none();
         let after = if has_no_entries { Indexed::default() } else { Indexed::of(key, child) };
 
-        update(before.ended, after.ended, |key, is_in| set(&mut self.ended, key, is_in));
-        update(before.given_up, after.given_up, |key, is_in| set(&mut self.given_up, key, is_in));
+        update(before.ended, after.ended, |key, is_in| self.ended.set(key, is_in));
+        update(before.given_up, after.given_up, |key, is_in| self.given_up.set(key, is_in));
         update(before.unclaimed, after.unclaimed, |key, is_in| {
-            set(&mut self.unclaimed, key, is_in);
+            self.unclaimed.set(key, is_in);
         });
         update(before.parent, after.parent, |parent, is_in| {
-            set(&mut self.nested, (parent, key), is_in);
+            self.nested.set((parent, key), is_in);
         });
         update(before.location, after.location, |place, is_in| self.loads.count(place, is_in));
         update(before.reserved, after.reserved, |name, is_in| {
             let children = self.reserved.get_or_default(&name);
-            set(children, key, is_in);
+            children.set(key, is_in);
             if children.is_empty() {
                 self.reserved.remove(&name);
             }
@@ -494,15 +493,6 @@ impl Indexed {
     }
 }
 
-/// Inserts `item` into a set, or removes it if `is_present` is `false`.
-pub(super) fn set<T: Ord>(items: &mut BTreeSet<T>, item: T, is_present: bool) {
-    if is_present {
-        items.insert(item);
-    } else {
-        items.remove(&item);
-    }
-}
-
 /// Calls `set` to remove the index entry `before` and to insert `after`, if they differ.
 fn update<T: PartialEq>(before: Option<T>, after: Option<T>, mut set: impl FnMut(T, bool)) {
     if before != after {
@@ -527,7 +517,7 @@ pub(crate) struct ChildLocation {
 ///
 /// Invariant: no count is 0.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Loads(BTreeMap<(Option<PlacementGroup>, NodeId), usize>);
+pub(crate) struct Loads(Map<(Option<PlacementGroup>, NodeId), usize>);
 
 impl Loads {
     /// Returns the number of children on `node`. If `kin` is given, counts only the children in
@@ -541,7 +531,7 @@ impl Loads {
         let ChildLocation { node, kin } = child;
         for group in [None].into_iter().chain(kin.map(Some)) {
             let key = (group, node.clone());
-            let count = self.0.entry(key.clone()).or_default();
+            let count = self.0.get_or_default(key.clone());
             let fewer = || count.checked_sub(1).expect("removed children were counted before");
             *count = if is_in { *count + 1 } else { fewer() };
             if *count == 0 {

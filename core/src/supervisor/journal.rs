@@ -77,7 +77,7 @@ impl Supervisor {
         }
         let waiting = self.children.reservers(name).filter(|key| unclaimed.contains(*key));
         let waiting: Vec<ChildKey> = waiting.copied().collect();
-        self.due.extend(&waiting);
+        self.due.extend(waiting.iter().copied());
         waiting
     }
 

@@ -22,7 +22,7 @@ mod quarantine;
 mod runs;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -39,7 +39,7 @@ use crate::quorum::{Quorums, Tally};
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{Outcome, Rule};
 use crate::types::{
-    Blob, ChildId, HybridClock, MemberId, ProcessId, Random, Scope, TableSecret, Time,
+    Blob, ChildId, HybridClock, Map, MemberId, ProcessId, Random, Scope, Set, TableSecret, Time,
 };
 use crate::wire::entry::{DeletionReason, EndedEntry, Key, SpecEntry};
 use crate::wire::message::ClaimKey;
@@ -59,7 +59,7 @@ pub(crate) struct Context<'a> {
     /// The members that children may be placed on.
     pub(crate) candidate_set: &'a CandidateSet,
     /// The incarnations that are up. Claims of other incarnations are hidden.
-    pub(crate) visible: &'a BTreeSet<MemberId>,
+    pub(crate) visible: &'a Set<MemberId>,
     pub(crate) quorums: &'a Quorums,
     pub(crate) shared_entries: &'a SharedEntries,
     pub(crate) config: &'a Config,
@@ -87,26 +87,26 @@ pub(crate) struct Supervisor {
     random: Random,
     pub(crate) children: Children,
     /// Unclaimed children that this node must check, and may have to claim.
-    due: BTreeSet<ChildKey>,
+    due: Set<ChildKey>,
     /// This node must also check this unclaimed child, and all that follow it in the order of their
     /// keys.
     next_recheck: Option<ChildKey>,
     /// Unclaimed children that this node checks again at the next heartbeat. Either the placement
     /// strategy chose no member, or another child with the same name was assigned to a member.
-    pub(crate) declined: BTreeSet<ChildKey>,
+    pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
-    stranded: BTreeSet<ChildKey>,
+    stranded: Set<ChildKey>,
     /// The instances are boxed, because about half of each node of the map is empty.
-    instances: BTreeMap<u64, Box<Instance>>,
+    instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
     /// Processes of earlier incarnations of this node that were told to stop, but may still run.
-    pub(crate) previous_processes: BTreeMap<ChildKey, u64>,
+    pub(crate) previous_processes: Map<ChildKey, u64>,
     /// Unclaimed children that cannot start, because another process holds their name. Each child
     /// ends at the given time if its name is still taken.
-    blocked_by_name: BTreeMap<ChildKey, Time>,
+    blocked_by_name: Map<ChildKey, Time>,
     /// The children that this incarnation has given up. The value is the process that now runs the
     /// child on another node, and the time when this node first saw that process.
-    replacement_runs: BTreeMap<ChildKey, Option<(ProcessId, Time)>>,
+    replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
     /// The time of the last change that may have misplaced children on this node, such as a new
     /// member. `None` if no child on this node is misplaced.
     misplaced_since: Option<Time>,
@@ -114,7 +114,7 @@ pub(crate) struct Supervisor {
     /// Timers of unclaimed children, and the back-offs of their lease requests.
     lease_retries: LeaseRetries<ChildKey>,
     /// Unclaimed children that wait because this node has too many pending lease requests.
-    postponed: BTreeSet<ChildKey>,
+    postponed: Set<ChildKey>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
@@ -128,19 +128,19 @@ impl Supervisor {
             detection_time: config.failure_timeout,
             random,
             children: Children::new(secret),
-            due: BTreeSet::new(),
+            due: Set::new(),
             next_recheck: None,
-            declined: BTreeSet::new(),
-            stranded: BTreeSet::new(),
-            instances: BTreeMap::new(),
+            declined: Set::new(),
+            stranded: Set::new(),
+            instances: Map::new(),
             instance_index: InstanceIndex::default(),
-            previous_processes: BTreeMap::new(),
-            blocked_by_name: BTreeMap::new(),
-            replacement_runs: BTreeMap::new(),
+            previous_processes: Map::new(),
+            blocked_by_name: Map::new(),
+            replacement_runs: Map::new(),
             misplaced_since: None,
             is_leaving: false,
             lease_retries: LeaseRetries::new(config.voters.as_ref()),
-            postponed: BTreeSet::new(),
+            postponed: Set::new(),
             effects: VecDeque::new(),
         }
     }

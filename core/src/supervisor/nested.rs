@@ -1,7 +1,6 @@
 //! Nested children, which end with their parent. A nested child in quarantine can make its parent
 //! fail.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -10,7 +9,7 @@ use crate::placement::candidates::CandidateSet;
 use crate::supervisor::children::Child;
 use crate::supervisor::runs::{AfterStop, RunPhase};
 use crate::supervisor::{Context, Supervisor};
-use crate::types::{ChildId, ChildKey, Time};
+use crate::types::{ChildId, ChildKey, Set, Time};
 use crate::wire::entry::DeletionReason;
 
 impl Supervisor {
@@ -71,7 +70,7 @@ impl Supervisor {
 
     /// Returns the sum of the longest grace periods on each level of children below `parent`.
     fn grace_of_nested(&self, parent: ChildKey) -> Duration {
-        let (mut level, mut seen) = (Vec::from([parent]), BTreeSet::from([parent]));
+        let (mut level, mut seen) = (Vec::from([parent]), Set::from_iter([parent]));
         let mut grace = Duration::ZERO;
         while !level.is_empty() {
             let below = level.iter().flat_map(|key| self.children.nested(key));

@@ -1,6 +1,6 @@
 //! The processes of children on this node: how they start, end and restart.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
 
@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::api::{Event, Lease, Output, ProcessEvent, Start, StartReason, StopReason};
 use crate::effect::Effect;
 use crate::spec::{ChildSpec, FencingToken, Origin, Outcome, Restart};
-use crate::supervisor::children::set;
 use crate::supervisor::{Context, Supervisor};
-use crate::types::{Blob, ChildKey, Time};
+use crate::types::{Blob, ChildKey, Map, Set, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, RankInputs};
 
 /// A child that this node has claimed, with its current process.
@@ -97,13 +96,13 @@ impl Instance {
 /// Indexes of the instances, by child and by phase.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(super) struct InstanceIndex {
-    pub(super) by_child: BTreeMap<ChildKey, u64>,
+    pub(super) by_child: Map<ChildKey, u64>,
     /// The instances that do not run, or that wait for nested children before they stop.
-    pub(super) unsettled: BTreeSet<u64>,
-    pub(super) starting: BTreeSet<u64>,
-    pub(super) awaiting_lease: BTreeSet<ChildKey>,
+    pub(super) unsettled: Set<u64>,
+    pub(super) starting: Set<u64>,
+    pub(super) awaiting_lease: Set<ChildKey>,
     /// The times at which back-offs, and waits for nested children, end.
-    pub(super) timers: BTreeSet<(Time, u64)>,
+    pub(super) timers: Set<(Time, u64)>,
 }
 
 impl InstanceIndex {
@@ -123,19 +122,19 @@ impl InstanceIndex {
     pub(super) fn set_phase(&mut self, number: u64, instance: &Instance, is_present: bool) {
         let (key, phase) = (instance.key, instance.phase);
         if phase != RunPhase::Running || instance.deferred_stop.is_some() {
-            set(&mut self.unsettled, number, is_present);
+            self.unsettled.set(number, is_present);
         }
         if phase == RunPhase::Starting {
-            set(&mut self.starting, number, is_present);
+            self.starting.set(number, is_present);
         }
         if phase == RunPhase::AwaitingLease {
-            set(&mut self.awaiting_lease, key, is_present);
+            self.awaiting_lease.set(key, is_present);
         }
         if let RunPhase::Waiting { until } = phase {
-            set(&mut self.timers, (until, number), is_present);
+            self.timers.set((until, number), is_present);
         }
         if let Some((at, _)) = instance.deferred_stop {
-            set(&mut self.timers, (at, number), is_present);
+            self.timers.set((at, number), is_present);
         }
     }
 }

@@ -3,11 +3,13 @@ pub(crate) mod clock;
 pub(crate) mod hash;
 pub(crate) mod id;
 pub mod limits;
+mod map;
 pub(crate) mod name;
 pub(crate) mod random;
 pub(crate) mod role;
+mod set;
 pub(crate) mod table;
 pub(crate) mod time;
 
-pub(crate) use crate::types::table::*;
 pub use crate::types::{blob::*, clock::*, hash::*, id::*, name::*, random::*, role::*, time::*};
+pub(crate) use crate::types::{map::Map, set::Set, table::*};

@@ -1,6 +1,5 @@
 //! A hash map for frequent lookups, and the secret for hashing its keys.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
 use core::hash::{BuildHasher, Hash};
@@ -110,18 +109,18 @@ impl<K: Ord + Serialize, V: Serialize> Serialize for Table<K, V> {
 
 impl<'de, K, V> Deserialize<'de> for Table<K, V>
 where
-    K: Deserialize<'de> + Eq + Hash + Ord,
+    K: Deserialize<'de> + Eq + Hash,
     V: Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let entries = BTreeMap::<K, V>::deserialize(deserializer)?;
+        let entries = Vec::<(K, V)>::deserialize(deserializer)?;
         Ok(Self(entries.into_iter().collect()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use alloc::collections::BTreeSet;
+    use alloc::collections::{BTreeMap, BTreeSet};
 
     use proptest::collection::vec;
     use proptest::prelude::*;

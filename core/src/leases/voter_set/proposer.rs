@@ -1,6 +1,6 @@
 //! The proposer, which carries out the changes of the voter set that are requested on this node.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::ChangeVotersError;
 use crate::spec::{Accepted, Ballot, EPOCHS_MAX, VoterChange, VoterSet};
-use crate::types::{MemberKey, NodeId, Random, Time};
+use crate::types::{Map, MemberKey, NodeId, Random, Time};
 use crate::wire::message::{Proposal, Vote, VoteAnswer};
 
 /// The interval at which a proposal is repeated to voters that have not answered.
@@ -69,7 +69,7 @@ struct Attempt {
     is_accepting: bool,
     /// The nodes that have agreed in the current phase. In the first phase, each node reports the
     /// proposal that it accepted before, if any.
-    answers: BTreeMap<NodeId, Option<Accepted>>,
+    answers: Map<NodeId, Option<Accepted>>,
     began: Time,
 }
 
@@ -188,7 +188,7 @@ impl Proposer {
         let Some(nodes) = wanted else { return };
         self.round = self.round.saturating_add(1);
         let ballot = Ballot { round: self.round, proposer: me };
-        let (before, answers) = (before.clone(), BTreeMap::new());
+        let (before, answers) = (before.clone(), Map::new());
         self.attempt =
             Some(Attempt { ballot, before, nodes, is_accepting: false, answers, began: now });
         self.without_store.clear();

@@ -1,6 +1,7 @@
 //! Simulates nodes that write shared entries, receive each other's writes late, and remove obsolete
 //! writes early.
 
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
 use super::*;
