@@ -1,5 +1,5 @@
-//! Checks that each mutant in `sim/teeth` still applies to the sources, and names an existing test
-//! or invariant that detects it.
+//! Checks that each mutant in `sim/mutants` still applies to the sources, and names an existing
+//! test or invariant that detects it.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -14,10 +14,10 @@ const MUTANTS_MIN: usize = 44;
 
 #[test]
 fn every_mutant_applies_to_the_sources() {
-    let (mutants, checker_mutants) = (read("bugs"), read("lies"));
+    let (mutants, checker_mutants) = (read("bugs"), read("checker"));
     assert!(mutants.len() >= MUTANTS_MIN, "only {} mutants are left", mutants.len());
     assert!(mutants.iter().all(|mutant| mutant.hides.is_none()));
-    assert!(!checker_mutants.is_empty(), "sim/teeth/lies is empty");
+    assert!(!checker_mutants.is_empty(), "sim/mutants/checker is empty");
     for checker_mutant in &checker_mutants {
         let hidden = checker_mutant.hides.as_ref();
         let exists = mutants.iter().any(|mutant| Some(&mutant.name) == hidden);
@@ -82,8 +82,8 @@ fn outdated_or_incomplete_mutant_is_rejected() {
     assert_eq!(detector, Detector::CoreTests("crdt".to_owned()));
     let told = Mutant::parse("it", &tested.replace("TEST: crdt", "STORY: joins")).unwrap();
     assert_eq!(told.detector, Detector::ScenarioTests("joins".to_owned()));
-    let kept = Mutant::parse("it", &tested.replace("TEST: crdt", "SHELL: gate")).unwrap();
-    assert_eq!(kept.detector, Detector::OrduTests("gate".to_owned()));
+    let kept = Mutant::parse("it", &tested.replace("TEST: crdt", "SHELL: engine")).unwrap();
+    assert_eq!(kept.detector, Detector::OrduTests("engine".to_owned()));
     let both = mutant.replace("SEEDS: 1", "SEEDS: 1\nTEST: crdt");
     assert!(Mutant::parse("it", &both).is_err(), "two detectors");
     for missing in ["PROMISE: S1\n", "PROFILE: full\n", "SEEDS: 1\n", "FILE: f\n", ">>>>"] {
@@ -99,5 +99,5 @@ fn check_module(mutant: &Mutant, sources: &str, name: &str) {
 }
 
 fn read(directory: &str) -> Vec<Mutant> {
-    Mutant::read_all(&root().join("sim/teeth").join(directory)).unwrap()
+    Mutant::read_all(&root().join("sim/mutants").join(directory)).unwrap()
 }

@@ -23,7 +23,7 @@
 //!   the cluster compensates for it.
 //! * `STORY: bootstrap` names a test scenario of the simulator: random schedules do not reach the
 //!   bug.
-//! * `SHELL: gate` names a test of `ordu`: the bug is outside of the core.
+//! * `SHELL: engine` names a test of `ordu`: the bug is outside of the core.
 //!
 //! A mutant may have several blocks and change several files. The original lines of a block must
 //! occur exactly once in their file, and only the bodies of functions may change. A mutant survives

@@ -1,7 +1,7 @@
 //! Checks that the simulator or a test detects each mutant.
 //!
 //! One build contains all mutants. An environment variable switches one of them on.
-//! Run it as `sim/teeth/run`; see `CONTRIBUTING.md`.
+//! Run it as `sim/mutants/run`; see `CONTRIBUTING.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Write};
@@ -15,12 +15,12 @@ use ordu_tests::root;
 use serde_json::Value;
 
 const USAGE: &str = "\
-sim/teeth/run [--base-seed SEED] [--jobs N] [NAME...]
+sim/mutants/run [--base-seed SEED] [--jobs N] [NAME...]
 
-Builds a copy of the repository with all mutants, and switches on each mutant of sim/teeth/bugs, or
-only those named. Then soaks until a seed fails that passes without the mutant, or runs the tests
-that must fail. Without names, also switches on each checker mutant of sim/teeth/lies: the mutant
-that it hides must then stay undetected.
+Builds a copy of the repository with all mutants, and switches on each mutant of sim/mutants/bugs,
+or only those named. Then soaks until a seed fails that passes without the mutant, or runs the tests
+that must fail. Without names, also switches on each mutant of sim/mutants/checker: the mutant that
+it hides must then stay undetected.
 
 Exits with 1 if a mutant is not detected, or if a checker mutant hides nothing; with 2 on any other
 error.";
@@ -101,9 +101,9 @@ fn parse_number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
 
 /// Runs the command; returns whether every result is the expected one.
 fn run(options: &Options) -> Result<bool, String> {
-    let directory = root().join("sim/teeth");
+    let directory = root().join("sim/mutants");
     let read = |kind| Mutant::read_all(&directory.join(kind));
-    let (mutants, checker_mutants) = (read("bugs")?, read("lies")?);
+    let (mutants, checker_mutants) = (read("bugs")?, read("checker")?);
     let named = |name: &String| {
         let mutant = mutants.iter().find(|mutant| mutant.name == *name);
         mutant.ok_or_else(|| format!("no mutant {name:?} in {}", directory.display()))
@@ -141,7 +141,7 @@ impl Workspace {
     /// Builds the simulator and the tests with `mutants`, all switched off.
     fn build(mutants: &[Mutant]) -> Result<Self, String> {
         let target = env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
-        let ours = root().join(target).join("teeth");
+        let ours = root().join(target).join("mutants");
         let tree = ours.join("tree");
         copy_files(Path::new(""), &tree, &with_switches(&root(), mutants)?)?;
         let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
