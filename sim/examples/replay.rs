@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use ordu::{ChildSpec, Context, Process, StartError, StopReason};
-use ordu_sim::mad::{Cluster, Log, Medium, simulate};
+use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{N1, N2, N3, Network, World, named};
 
 const CHILDREN: usize = 6;

@@ -67,20 +67,20 @@ impl Byzantine {
         Self::ALL[random.below(count) as usize]
     }
 
-    /// Returns the message from the incarnation `liar` to `receiver`, or `None` if the state that
+    /// Returns the message from the incarnation `sender` to `receiver`, or `None` if the state that
     /// it would falsify does not exist yet.
-    fn envelope(self, liar: &MemberId, receiver: &Node) -> Option<Envelope> {
+    fn envelope(self, sender: &MemberId, receiver: &Node) -> Option<Envelope> {
         let me = receiver.member_id()?;
         let head = receiver.journal(me)?.head();
-        let third = receiver.visible().find(|member_id| *member_id != me && *member_id != liar);
+        let third = receiver.visible().find(|member_id| *member_id != me && *member_id != sender);
         let message = match self {
             Self::ImpossibleIncarnation => {
                 Message::Heartbeat(Heartbeat { heartbeat_rows: Vec::new() })
             }
             Self::ReceiverJournal => Message::Delta(forged_delta(me, head, head + 1)),
             Self::RewrittenJournal => {
-                let held = receiver.journal(liar)?.head();
-                Message::Delta(forged_delta(liar, 0, (0 < held).then_some(held)?))
+                let held = receiver.journal(sender)?.head();
+                Message::Delta(forged_delta(sender, 0, (0 < held).then_some(held)?))
             }
             Self::BackwardDelta => Message::Delta(forged_delta(third?, 2, 1)),
             Self::AheadOfReceiver => digest(me, head + 1_000, 0),
@@ -105,7 +105,7 @@ impl Byzantine {
                 })
             }
         };
-        let Incarnation { counter, nonce } = liar.incarnation();
+        let Incarnation { counter, nonce } = sender.incarnation();
         let counter = if self == Self::ImpossibleIncarnation {
             counter + IMPOSSIBLE_INCREASE
         } else {
@@ -145,11 +145,11 @@ impl World {
     pub fn byzantine(&mut self, host: Host, to: Host, byzantine: Byzantine) {
         self.note(host, format!("sends a Byzantine message to {to}: {byzantine:?}"));
         let node = |host: Host| self.is_up(host).then(|| self.running(host).machine.node())?;
-        let told = node(host).and_then(|liar| {
+        let forged = node(host).and_then(|sender| {
             let receiver = node(to)?;
-            byzantine.envelope(liar.member_id()?, receiver)
+            byzantine.envelope(sender.member_id()?, receiver)
         });
-        if let Some(envelope) = told {
+        if let Some(envelope) = forged {
             self.send_envelope(host, &to.id(), &envelope);
         }
     }

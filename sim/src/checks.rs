@@ -12,7 +12,7 @@ use ordu_core::{
 use crate::World;
 use crate::host::Host;
 use crate::invariants::BrokenPromise;
-use crate::invariants::rest::{self, Core};
+use crate::invariants::convergence::{self, Core};
 use crate::network::Network;
 use crate::oracle::NameStats;
 use crate::processes::Run;
@@ -119,7 +119,7 @@ impl World {
             })
         };
         let know = |host: &Host| up.iter().all(|other| other == host || knows(host, other));
-        rest::check_members(self, &Core::of(up.clone())) && up.iter().all(know)
+        convergence::check_members(self, &Core::of(up.clone())) && up.iter().all(know)
     }
 
     /// Runs the world until it has converged; see [`World::check_converged`].
@@ -130,7 +130,7 @@ impl World {
     #[track_caller]
     pub fn run_until_converged(&mut self, within: Duration) {
         let end = self.now() + within;
-        while let Err(broken) = rest::check(self, &Core::of(self.up())) {
+        while let Err(broken) = convergence::check(self, &Core::of(self.up())) {
             if end <= self.now() {
                 self.assert_kept(Err(broken));
             }
@@ -145,7 +145,7 @@ impl World {
     /// Panics with the broken promise if it has not.
     #[track_caller]
     pub fn assert_converged(&self) {
-        self.assert_kept(rest::check(self, &Core::of(self.up())));
+        self.assert_kept(convergence::check(self, &Core::of(self.up())));
     }
 
     /// Checks that the cluster has converged.
@@ -158,7 +158,7 @@ impl World {
     ///
     /// Returns the broken promise and the reason.
     pub fn check_converged(&self) -> Result<(), String> {
-        let converged = rest::check(self, &Core::of(self.up()));
+        let converged = convergence::check(self, &Core::of(self.up()));
         converged.map_err(|BrokenPromise { promise, reason }| format!("{}: {reason}", promise.id))
     }
 

@@ -141,7 +141,7 @@ impl ProcessLeases {
         let Some((me, head)) = node.member_id().and_then(journal) else { return Ok(()) };
         let before = self.checked_journals.insert(host, (me.clone(), head));
         // The journal does not contain the starts of earlier incarnations.
-        let from = before.filter(|(life, _)| *life == me).map_or(0, |(_, head)| head);
+        let from = before.filter(|(incarnation, _)| *incarnation == me).map_or(0, |(_, head)| head);
         if from == head || self.on(host).next().is_none() {
             return Ok(());
         }

@@ -31,14 +31,14 @@
 //! step, every fault is available, and thousands of clusters take minutes. It does not cover the
 //! shell: tasks, mailboxes, timers, sockets and cryptography.
 //!
-//! With the feature `madsim` and `--cfg madsim`, the module `mad` runs the same kind of plans with
+//! With the feature `madsim` and `--cfg madsim`, the module `shell` runs the same kind of plans with
 //! complete nodes, on both transports and a simulated runtime. It checks the same promises by what
 //! users and processes observe. Its network and clocks support fewer faults; the module lists the
-//! gaps. `cargo test -p ordu-sim --test mad` runs twenty seeds of five minutes, each twice. This
+//! gaps. `cargo test -p ordu-sim --test shell` runs twenty seeds of five minutes, each twice. This
 //! command runs two hundred:
 //!
 //! ```text
-//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-sim --test mad plans:: -- --nocapture
+//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-sim --test shell plans:: -- --nocapture
 //! ```
 //!
 //! `ORDU_SEED_BASE` sets the first seed, and `ORDU_SEED` selects a single seed.
@@ -65,8 +65,6 @@ pub mod invariants;
 pub mod kit;
 mod leases;
 mod machine;
-#[cfg(all(feature = "madsim", madsim))]
-pub mod mad;
 mod marks;
 mod messages;
 mod model;
@@ -82,6 +80,8 @@ mod requests;
 mod run;
 mod seeds;
 mod sessions;
+#[cfg(all(feature = "madsim", madsim))]
+pub mod shell;
 pub mod shrink;
 pub mod soak;
 mod tampering;

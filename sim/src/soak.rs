@@ -29,7 +29,7 @@ pub struct SoakOptions {
 
 /// The results of a soak so far. A saved summary lets a soak resume.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub struct Summary {
+pub struct SoakSummary {
     /// Counts of what happened.
     pub tally: Tally,
     /// How many runs reached each sometimes-assertion.
@@ -42,7 +42,7 @@ pub struct Summary {
     pub wall_ms: u64,
 }
 
-impl Summary {
+impl SoakSummary {
     /// Returns the number of runs per wall-clock second.
     pub fn seeds_per_second(&self) -> f64 {
         self.tally.runs as f64 * 1_000.0 / self.wall_ms.max(1) as f64
@@ -55,9 +55,9 @@ impl Summary {
 }
 
 /// Runs `plans`, `jobs` of them in parallel. The keys of the failures are indices of `plans`.
-pub fn run_all(plans: &[Plan], jobs: usize) -> Summary {
+pub fn run_all(plans: &[Plan], jobs: usize) -> SoakSummary {
     let began = Instant::now();
-    let shared = Mutex::new((0, Summary::default()));
+    let shared = Mutex::new((0, SoakSummary::default()));
     let lock = || shared.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let work = || {
         loop {
@@ -92,7 +92,7 @@ struct Shared {
     next: u64,
     /// Finished seeds at or above `summary.next_seed`.
     done: BTreeMap<u64, ()>,
-    summary: Summary,
+    summary: SoakSummary,
 }
 
 /// Runs the seeds of `options`, and resumes from `before` if there is one. Calls `progress` after
@@ -102,14 +102,14 @@ struct Shared {
 /// failures.
 pub fn soak(
     options: &SoakOptions,
-    before: Option<Summary>,
-    progress: impl Fn(&Summary) + Sync,
-) -> Summary {
+    before: Option<SoakSummary>,
+    progress: impl Fn(&SoakSummary) + Sync,
+) -> SoakSummary {
     let began = Instant::now();
     let before = before.unwrap_or_default();
     let wall_ms_before = before.wall_ms;
     let first = before.next_seed.max(options.seeds.start);
-    let summary = Summary { next_seed: first, ..before };
+    let summary = SoakSummary { next_seed: first, ..before };
     let shared = Mutex::new(Shared { next: first, done: BTreeMap::new(), summary });
     let shared = &shared;
     let lock = || shared.lock().unwrap_or_else(std::sync::PoisonError::into_inner);

@@ -46,8 +46,8 @@ fn every_mutant_names_an_existing_detector() {
             Detector::CoreTests(name) => check_module(mutant, "core/src", name),
             Detector::OrduTests(name) => check_module(mutant, "ordu/src", name),
             Detector::ScenarioTests(name) => {
-                let stories = root().join("sim/tests/stories").join(name).with_extension("rs");
-                assert!(stories.is_file(), "{}: missing {}", mutant.name, stories.display());
+                let scenarios = root().join("sim/tests/scenarios").join(name).with_extension("rs");
+                assert!(scenarios.is_file(), "{}: missing {}", mutant.name, scenarios.display());
             }
         }
     }
@@ -80,8 +80,8 @@ fn outdated_or_incomplete_mutant_is_rejected() {
     let tested = mutant.replace("PROMISE: S1\nPROFILE: full\nSEEDS: 1", "TEST: crdt");
     let detector = Mutant::parse("it", &tested).unwrap().detector;
     assert_eq!(detector, Detector::CoreTests("crdt".to_owned()));
-    let told = Mutant::parse("it", &tested.replace("TEST: crdt", "STORY: joins")).unwrap();
-    assert_eq!(told.detector, Detector::ScenarioTests("joins".to_owned()));
+    let scenario = Mutant::parse("it", &tested.replace("TEST: crdt", "SCENARIO: joins")).unwrap();
+    assert_eq!(scenario.detector, Detector::ScenarioTests("joins".to_owned()));
     let kept = Mutant::parse("it", &tested.replace("TEST: crdt", "SHELL: engine")).unwrap();
     assert_eq!(kept.detector, Detector::OrduTests("engine".to_owned()));
     let both = mutant.replace("SEEDS: 1", "SEEDS: 1\nTEST: crdt");

@@ -51,7 +51,7 @@ fn only_simulator_uses_madsim() {
     }
     for path in sources(&root(), &["rs"]).into_iter().filter(|path| !is_in(path, "sim")) {
         let code = read(&path);
-        let uses_it = code.contains(concat!("madsim", "::")) || code.contains("cfg(mad\u{73}im");
+        let uses_it = code.contains(concat!("madsim", "::")) || code.contains("cfg(shell\u{73}im");
         assert!(!uses_it, "{} must not use madsim", path.display());
     }
 }

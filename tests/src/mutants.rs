@@ -21,8 +21,8 @@
 //!
 //! * `TEST: replication` names a test of `ordu-core`: the bug shows in one node, and the rest of
 //!   the cluster compensates for it.
-//! * `STORY: bootstrap` names a test scenario of the simulator: random schedules do not reach the
-//!   bug.
+//! * `SCENARIO: bootstrap` names a test scenario of the simulator: random schedules do not reach
+//!   the bug.
 //! * `SHELL: engine` names a test of `ordu`: the bug is outside of the core.
 //!
 //! A mutant may have several blocks and change several files. The original lines of a block must
@@ -137,7 +137,7 @@ impl Mutant {
                     seeds = count.parse().map_err(|_| format!("invalid number {count:?}"))?;
                 }
                 ("TEST", name) => tests = Some(Detector::CoreTests(name.to_owned())),
-                ("STORY", name) => tests = Some(Detector::ScenarioTests(name.to_owned())),
+                ("SCENARIO", name) => tests = Some(Detector::ScenarioTests(name.to_owned())),
                 ("SHELL", name) => tests = Some(Detector::OrduTests(name.to_owned())),
                 ("HIDES", hidden) => hides = Some(hidden.to_owned()),
                 ("FILE", path) => file = Some(PathBuf::from(path)),

@@ -216,8 +216,11 @@ fn check_changes(before: &Journal, changes: &[Change], after: &Journal) {
         assert_eq!(after.get(&change.key), change.after.value(), "wrong value after {change:?}");
     }
     for (key, ..) in before.iter().chain(after.iter()) {
-        let is_told = changes.iter().any(|change| change.key == *key);
-        assert!(is_told || before.get(key) == after.get(key), "the changes do not contain {key}");
+        let is_reported = changes.iter().any(|change| change.key == *key);
+        assert!(
+            is_reported || before.get(key) == after.get(key),
+            "the changes do not contain {key}"
+        );
     }
 }
 

@@ -10,7 +10,7 @@ use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::wire::{decode_frame, encode_frame};
 use ordu_core::{Address, Event, Input, NodeId, Output, Time, TimerKind, WallTime, hash64};
 
-use self::member::{Member, Process};
+use self::member::{Member, ProcessStatus};
 use crate::fuzz::bytes::Bytes;
 use crate::requests::is_answer;
 
@@ -338,13 +338,13 @@ impl FuzzCluster {
                 }
             }
             Output::Start(start) => {
-                let twin = member.processes.insert(start.number, Process::Starting);
+                let twin = member.processes.insert(start.number, ProcessStatus::Starting);
                 assert!(twin.is_none(), "process {} was started twice", start.number);
                 self.run.started += 1;
             }
             Output::Stop { number, .. } => {
                 if let Some(process) = member.processes.get_mut(&number) {
-                    *process = Process::Stopping;
+                    *process = ProcessStatus::Stopping;
                 }
             }
             Output::Renew { .. } | Output::Hold { .. } | Output::Persist { .. } => (),

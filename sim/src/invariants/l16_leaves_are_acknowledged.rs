@@ -128,11 +128,11 @@ impl Invariant for LeavesAreAcknowledged {
                 counts.acks_received += u32::from(0 < counts.acks_sent && is_all);
             }
         }
-        if let Message::Heartbeat(beat) = &envelope.message
+        if let Message::Heartbeat(heartbeat) = &envelope.message
             && !self.unanswered_hellos.contains(&(context.host, from.clone()))
             && let Some(counts) = self.counts_to(context, from)
         {
-            let own = beat.heartbeat_rows.first();
+            let own = heartbeat.heartbeat_rows.first();
             counts.heartbeats += u32::from(own.is_some_and(|own| counts.highest_ack <= own.head));
         }
         Ok(())

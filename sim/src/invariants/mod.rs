@@ -2,7 +2,7 @@
 //!
 //! *Safety* is checked at every step: an `Invariant` receives each input and output of each node,
 //! and audits the whole world at intervals. *Liveness* is checked at the end: after the last fault
-//! the checks of `rest` must succeed, and keep succeeding.
+//! the checks of `convergence` must succeed, and keep succeeding.
 
 mod l12_converged_clusters_are_idle;
 mod l13_only_dead_nodes_are_suspected;
@@ -36,7 +36,7 @@ mod s40_max_children_is_respected;
 pub(crate) mod s45_messages_arrive_once_in_order;
 mod visible_incarnations;
 
-pub(crate) mod rest;
+pub(crate) mod convergence;
 
 use std::time::Duration;
 
@@ -67,6 +67,9 @@ pub struct Promise {
 
 /// The result of a check; the error is the observation that breaks the promise.
 pub(crate) type CheckResult = Result<(), String>;
+
+/// A machine, and the number of one incarnation of its node.
+type HostIncarnation = (Host, u64);
 
 /// The node that an input or output belongs to, as an invariant sees it.
 pub(crate) struct NodeContext<'a> {
@@ -231,7 +234,7 @@ pub fn promises() -> Vec<Promise> {
     let watched = all_invariants().into_iter().map(|invariant| invariant.promise());
     let mut promises: Vec<Promise> = watched
         .chain([l12_converged_clusters_are_idle::PROMISE])
-        .chain(rest::promises())
+        .chain(convergence::promises())
         .chain(CHECKED_BY_WORLD)
         .collect();
     promises.sort_by_key(|promise| (promise.id.as_bytes()[0], promise.id.len(), promise.id));

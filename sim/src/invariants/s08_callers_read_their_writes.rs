@@ -12,7 +12,7 @@ use crate::verdict::Class;
 /// Compares successful replies with the view of the node's readers.
 #[derive(Default)]
 pub(crate) struct CallersReadTheirWrites {
-    names: BTreeMap<(Host, u64), Registration>,
+    names: BTreeMap<(Host, u64), RequestedName>,
     starts: BTreeMap<(Host, u64), Scope>,
     /// Removals without a final reply. A removal that was forwarded may take effect late.
     removals: BTreeMap<(Host, u64), Removal>,
@@ -22,7 +22,7 @@ pub(crate) struct CallersReadTheirWrites {
 type Removal = ((Scope, Name), ProcessId);
 
 /// A requested registration.
-struct Registration {
+struct RequestedName {
     key: (Scope, Name),
     process: ProcessId,
     /// Whether readers already saw the process as the holder, or it may have lost the name or
@@ -58,7 +58,7 @@ impl CallersReadTheirWrites {
 
     /// Marks the registrations for which `gone` returns true: the name may be gone before the
     /// reply.
-    fn mark_removed(&mut self, gone: impl Fn(&Registration) -> bool) {
+    fn mark_removed(&mut self, gone: impl Fn(&RequestedName) -> bool) {
         for registration in self.names.values_mut() {
             registration.may_be_gone |= gone(registration);
         }
@@ -97,7 +97,7 @@ impl Invariant for CallersReadTheirWrites {
             let removal = (key.clone(), process.clone());
             let may_be_gone = self.removals.values().any(|other| *other == removal);
             let registration =
-                Registration { key, process, may_be_gone, is_from_earlier_step: false };
+                RequestedName { key, process, may_be_gone, is_from_earlier_step: false };
             self.names.insert(request, registration);
         }
         if let Command::Unregister { scope, name, process } = command {

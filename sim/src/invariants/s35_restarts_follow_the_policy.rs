@@ -7,12 +7,8 @@ use ordu_core::{
     StopReason,
 };
 
-use crate::host::Host;
-use crate::invariants::{CheckResult, Invariant, NodeContext, Promise};
+use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext, Promise};
 use crate::verdict::Class;
-
-/// One incarnation of the node on a machine.
-type HostIncarnation = (Host, u64);
 
 /// Records the restart policy of each child and how its processes ended.
 #[derive(Default)]

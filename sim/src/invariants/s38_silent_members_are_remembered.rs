@@ -7,15 +7,11 @@ use ordu_core::{
     Event, Incarnation, Input, MemberId, MemberStatus, NodeId, Output, Time, ViewChange,
 };
 
-use crate::host::Host;
-use crate::invariants::{CheckResult, Invariant, NodeContext, Promise};
+use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext, Promise};
 use crate::verdict::Class;
 
 /// How much faster than true time a clock may run, in percent.
 const CLOCK_GAIN_PERCENT: u32 = 2;
-
-/// One incarnation of the node on a machine.
-type HostIncarnation = (Host, u64);
 
 /// Records when each heartbeat was sent, and which heartbeats each node received.
 #[derive(Default)]

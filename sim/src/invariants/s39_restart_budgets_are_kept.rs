@@ -5,12 +5,8 @@ use std::collections::BTreeMap;
 use ordu_core::message::{Message, Operation};
 use ordu_core::{ChildId, Command, Input, Output, ProcessEvent, StartReason, Time};
 
-use crate::host::Host;
-use crate::invariants::{CheckResult, Invariant, NodeContext, Promise};
+use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext, Promise};
 use crate::verdict::Class;
-
-/// One incarnation of the node on a machine.
-type HostIncarnation = (Host, u64);
 
 /// Counts the failures of each child on each node.
 #[derive(Default)]

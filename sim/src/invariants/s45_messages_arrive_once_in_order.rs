@@ -13,7 +13,7 @@ use crate::verdict::Class;
 #[derive(Default)]
 pub(crate) struct MessagesArriveOnceInOrder {
     /// The messages between each two nodes, in the order of sending.
-    sent: BTreeMap<(Host, Host), Vec<SentMessage>>,
+    sent: BTreeMap<(Host, Host), Vec<PendingMessage>>,
     /// The position in `sent` of the first message that each process can still receive from each
     /// node.
     next: BTreeMap<(Host, ProcessId), usize>,
@@ -21,7 +21,7 @@ pub(crate) struct MessagesArriveOnceInOrder {
     sender: Option<Host>,
 }
 
-struct SentMessage {
+struct PendingMessage {
     /// The receiver; `None` if any process on the node can be a receiver.
     process: Option<ProcessId>,
     /// The hash of the payload, or a number that only this message has.
@@ -68,7 +68,7 @@ impl MessagesArriveOnceInOrder {
         process: Option<ProcessId>,
         id: u64,
     ) {
-        self.sent.entry((from, to)).or_default().push(SentMessage { process, id });
+        self.sent.entry((from, to)).or_default().push(PendingMessage { process, id });
     }
 
     /// Checks the message that `output` delivers to a process of the node `member_id`.
@@ -86,7 +86,7 @@ impl MessagesArriveOnceInOrder {
         process: &ProcessId,
         id: u64,
     ) -> CheckResult {
-        let is_match = |sent: &SentMessage| {
+        let is_match = |sent: &PendingMessage| {
             sent.id == id && sent.process.as_ref().is_none_or(|to| to == process)
         };
         let host = Host::of(process.node());

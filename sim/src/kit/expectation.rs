@@ -8,13 +8,11 @@ use std::time::Duration;
 use ordu_core::Time;
 
 use crate::host::Host;
+use crate::invariants::CheckResult;
 use crate::kit::Moment;
 
 /// How soon after the last repair an eventual expectation must hold, by default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The error describes the failure.
-type CheckResult = Result<(), String>;
 
 /// Checks one run. It may keep state between calls.
 pub(super) type Check = Box<dyn FnMut(&Moment<'_>) -> CheckResult>;

@@ -42,7 +42,7 @@ pub struct Simulation {
     random_faults: Vec<(RandomFault, Duration)>,
     scheduled_faults: Vec<(Duration, Fault)>,
     clients: Vec<Client>,
-    configure: Vec<Configure>,
+    configure: Vec<ConfigureWorld>,
     formatters: MessageFormatters,
     pub(super) children: Vec<Child>,
     pub(super) expectations: Vec<Expectation>,
@@ -68,7 +68,7 @@ struct Client {
 type DrawMessage = dyn Fn(&mut Random) -> Vec<u8>;
 
 /// Configures a world, for instance with the kinds of processes.
-type Configure = Box<dyn Fn(WorldBuilder) -> WorldBuilder>;
+type ConfigureWorld = Box<dyn Fn(WorldBuilder) -> WorldBuilder>;
 
 /// The functions that print the messages to each name.
 pub(super) type MessageFormatters = BTreeMap<String, fn(&[u8]) -> String>;

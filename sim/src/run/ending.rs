@@ -6,7 +6,7 @@ use ordu_core::{ChildId, Command, ExitReason, Reply};
 
 use crate::World;
 use crate::host::Host;
-use crate::invariants::rest::{self, Core};
+use crate::invariants::convergence::{self, Core};
 use crate::network::Network;
 use crate::pace::Pace;
 use crate::plan::{Fate, Profile};
@@ -112,7 +112,7 @@ impl PlanRun<'_> {
     /// none remains, the core becomes all nodes that are up.
     fn wait_for_convergence(&mut self, core: &mut Core) {
         let end = self.world.now() + CONVERGENCE_TIMEOUT;
-        while let Err(broken) = rest::check(&self.world, core) {
+        while let Err(broken) = convergence::check(&self.world, core) {
             if end <= self.world.now() {
                 self.world.assert_kept(Err(broken));
             }
@@ -132,12 +132,12 @@ impl PlanRun<'_> {
     /// the next digest, so unequal journals get some time to become equal.
     fn assert_still_converged(&mut self, core: &Core) {
         let end = self.world.now() + COPY_TIMEOUT;
-        let mut finding = rest::check(&self.world, core);
+        let mut finding = convergence::check(&self.world, core);
         while finding.as_ref().is_err_and(|broken| broken.promise.id == "L1")
             && self.world.now() < end
         {
             self.world.run_for(CHECK_INTERVAL);
-            finding = rest::check(&self.world, core);
+            finding = convergence::check(&self.world, core);
         }
         self.world.assert_kept(finding);
     }
@@ -159,9 +159,9 @@ impl PlanRun<'_> {
     fn terminate_unsteady(&mut self, core: &Core) {
         let Some(host) = core.first() else { return };
         let children = self.world.children(host).into_iter();
-        let restless = children.filter(|(_, view)| !self.world.is_steady(&view.kind));
-        let restless: Vec<ChildId> = restless.map(|(child, _)| child).collect();
-        for child in restless {
+        let failing = children.filter(|(_, view)| !self.world.is_steady(&view.kind));
+        let failing: Vec<ChildId> = failing.map(|(child, _)| child).collect();
+        for child in failing {
             self.world.request(host, Command::Terminate { scope: scope(), child });
         }
         self.world.run_for(TERMINATION_TIMEOUT);

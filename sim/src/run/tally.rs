@@ -55,7 +55,7 @@ impl Tally {
         let count = |count: usize| u64::try_from(count).expect("the count fits into 64 bits");
         let lost = |run: &&crate::Run| matches!(run.stop, Some(StopReason::Conflict(_)));
         let down = |event: &&(_, _, Event)| matches!(event.2, Event::MemberDown { .. });
-        let rest_ms = converged_after.map_or(0, |rest| rest.as_millis());
+        let convergence_ms = converged_after.map_or(0, |time| time.as_millis());
         Self {
             runs: 1,
             virtual_ms: world.now().as_micros() / 1_000,
@@ -65,7 +65,8 @@ impl Tally {
             conflicts: count(world.runs().iter().filter(lost).count()),
             answers: count(world.requests.answered() + world.messages.answered()),
             messages: world.sessions.tampering.sent(),
-            convergence_ms_max: u64::try_from(rest_ms).expect("the duration fits into 64 bits"),
+            convergence_ms_max: u64::try_from(convergence_ms)
+                .expect("the duration fits into 64 bits"),
         }
     }
 }

@@ -106,10 +106,10 @@ fn failure_file_is_replayed_and_explained() {
     assert!(first.status.success(), "{first:?}");
     assert_eq!(json(&first)["trace_hash"], json(&again)["trace_hash"]);
 
-    let story = ordu_sim(&["explain", file, "--name", "own-1"]);
-    let story = String::from_utf8(story.stdout).unwrap();
-    assert!(story.contains("Start { scope"), "{story}");
-    assert!(story.contains(" n1 n2 n3"), "{story}");
+    let explanation = ordu_sim(&["explain", file, "--name", "own-1"]);
+    let explanation = String::from_utf8(explanation.stdout).unwrap();
+    assert!(explanation.contains("Start { scope"), "{explanation}");
+    assert!(explanation.contains(" n1 n2 n3"), "{explanation}");
 }
 
 #[test]

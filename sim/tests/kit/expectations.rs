@@ -85,8 +85,9 @@ fn failing_starts_break_eventual_expectations() {
         // The process starts only once, and the restarts stop it.
         let kind = Behaviour::fails_on(&(2..1_000).collect::<Vec<_>>());
         let all = [N1, N2, N3].into_iter();
-        let all = all.fold(never(), |story, host| {
-            story.at(Duration::from_secs(2 + 9 * u64::from(host.number())), Fault::Restart(host))
+        let all = all.fold(never(), |simulation, host| {
+            simulation
+                .at(Duration::from_secs(2 + 9 * u64::from(host.number())), Fault::Restart(host))
         });
         let found = find_counterexample(all.kind("quiet", kind), expectation);
         assert_eq!(found.violation.class, Class::Liveness);
@@ -141,7 +142,8 @@ fn always_is_checked_at_every_step() {
 fn child_lost_with_all_nodes_is_not_expected() {
     // All nodes die at once, so no node has a record of the child.
     let all_die = || {
-        let kill = |story: Simulation, host| story.at(Duration::from_secs(9), Fault::Kill(host));
+        let kill =
+            |simulation: Simulation, host| simulation.at(Duration::from_secs(9), Fault::Kill(host));
         [N1, N2, N3].into_iter().fold(quiet(), kill)
     };
     all_die().expect(eventually_running("quiet")).expect(eventually_one("quiet")).run();

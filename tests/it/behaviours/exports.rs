@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use ordu::{Blob, ChildSpec, Export, Node};
-use ordu_sim::mad::{Cluster, Medium, simulate};
+use ordu_sim::shell::{Cluster, Medium, simulate};
 use ordu_sim::{N1, N2, seeds};
 
 use super::harness::{Clerk, TIMEOUT};

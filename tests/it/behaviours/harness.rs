@@ -8,7 +8,7 @@ use ordu::{
     Context, Incoming, Node, NodeBuilder, NodeId, Process, ProcessId, RequestError, StartError,
     WaitError,
 };
-use ordu_sim::mad::{Cluster, Medium, simulate};
+use ordu_sim::shell::{Cluster, Medium, simulate};
 use ordu_sim::{Host, seeds};
 
 /// The limit of every wait. It includes the reconnect delay after a partition on simulated

@@ -148,7 +148,17 @@ impl Workspace {
             .current_dir(&tree)
             .env("CARGO_TARGET_DIR", ours.join("build"))
             .args(["test", "--no-run", "--locked", "--quiet", "--message-format", "json"])
-            .args(["-p", "ordu-core", "-p", "ordu", "-p", "ordu-sim", "--lib", "--test", "stories"])
+            .args([
+                "-p",
+                "ordu-core",
+                "-p",
+                "ordu",
+                "-p",
+                "ordu-sim",
+                "--lib",
+                "--test",
+                "scenarios",
+            ])
             .output()
             .map_err(|error| format!("cannot run cargo: {error}"))?;
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -375,7 +385,7 @@ fn suite(detector: &Detector) -> Option<(&'static str, &str)> {
     match detector {
         Detector::Simulator { .. } => None,
         Detector::CoreTests(name) => Some(("ordu_core", name)),
-        Detector::ScenarioTests(name) => Some(("stories", name)),
+        Detector::ScenarioTests(name) => Some(("scenarios", name)),
         Detector::OrduTests(name) => Some(("ordu", name)),
     }
 }

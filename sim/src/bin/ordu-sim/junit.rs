@@ -2,19 +2,19 @@
 
 use std::path::Path;
 
-use ordu_sim::soak::Summary;
+use ordu_sim::soak::SoakSummary;
 use quick_xml::Writer;
 use quick_xml::events::BytesText;
 
 use crate::output::CommandError;
 
 /// Writes one test case for each failed seed, and one for all seeds that passed.
-pub(crate) fn write(path: &Path, summary: &Summary) -> Result<(), CommandError> {
+pub(crate) fn write(path: &Path, summary: &SoakSummary) -> Result<(), CommandError> {
     let text = render(summary).map_err(CommandError::file_error(path))?;
     std::fs::write(path, text).map_err(CommandError::file_error(path))
 }
 
-fn render(summary: &Summary) -> std::io::Result<Vec<u8>> {
+fn render(summary: &SoakSummary) -> std::io::Result<Vec<u8>> {
     let failed = summary.failures.len().to_string();
     let tests = (summary.failures.len() + 1).to_string();
     let seconds = format!("{:.3}", summary.wall_ms as f64 / 1_000.0);

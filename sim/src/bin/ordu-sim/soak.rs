@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use ordu_sim::plan::Plan;
-use ordu_sim::soak::{SoakOptions, Summary, soak as soak_all};
+use ordu_sim::soak::{SoakOptions, SoakSummary, soak as soak_all};
 use ordu_sim::{Failure, Mark, Verdict};
 use serde_json::json;
 
@@ -71,7 +71,7 @@ pub(crate) fn soak(args: &Args) -> Outcome {
     Ok(failed.unwrap_or(or_missed))
 }
 
-fn print_summary(args: &Args, summary: &Summary, commit: &str) -> Result<(), CommandError> {
+fn print_summary(args: &Args, summary: &SoakSummary, commit: &str) -> Result<(), CommandError> {
     let mut files = Vec::new();
     for &seed in summary.failures.keys().take(FAILURES_KEPT) {
         let plan = Plan::draw(seed, args.choice.profile(seed));
@@ -110,7 +110,7 @@ fn print_summary(args: &Args, summary: &Summary, commit: &str) -> Result<(), Com
     Ok(())
 }
 
-fn line(summary: &Summary) -> String {
+fn line(summary: &SoakSummary) -> String {
     format!(
         "{} runs, {} failed, {:.1} per second, {:.1} simulated hours, {} processes, {} conflicts",
         summary.tally.runs,
@@ -131,13 +131,13 @@ fn progress_bar(seeds: u64) -> ProgressBar {
     ProgressBar::new(seeds).with_style(style)
 }
 
-fn read(path: &Path) -> Result<Summary, CommandError> {
+fn read(path: &Path) -> Result<SoakSummary, CommandError> {
     let text = fs::read_to_string(path).map_err(CommandError::file_error(path))?;
     serde_json::from_str(&text)
         .map_err(|source| CommandError::Summary { path: path.to_owned(), source })
 }
 
-fn save(path: &Path, summary: &Summary) -> Result<(), CommandError> {
+fn save(path: &Path, summary: &SoakSummary) -> Result<(), CommandError> {
     let text = serde_json::to_string_pretty(summary).expect("a summary can be serialized");
     fs::write(path, text + "\n").map_err(CommandError::file_error(path))
 }

@@ -11,7 +11,7 @@ pub(super) const KIND: &str = "counter";
 
 /// The state of a process, as its node knows it.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Process {
+pub(super) enum ProcessStatus {
     Starting,
     Running,
     Stopping,
@@ -30,7 +30,7 @@ pub(super) struct Member {
     /// The offset of the wall clock, in milliseconds.
     pub(super) wall_offset_ms: u64,
     pub(super) sessions: BTreeSet<usize>,
-    pub(super) processes: BTreeMap<u64, Process>,
+    pub(super) processes: BTreeMap<u64, ProcessStatus>,
     pub(super) known: Vec<ProcessId>,
     pub(super) children: Vec<ChildId>,
     /// The open requests, by request id.
@@ -62,7 +62,7 @@ impl Member {
             self.children.push(started.child);
             self.known.push(started.process);
         } else if let Reply::Spawn(Ok(process)) = reply {
-            self.processes.insert(process.number, Process::Running);
+            self.processes.insert(process.number, ProcessStatus::Running);
             self.known.push(process);
         } else if let Reply::Restart(Ok(process)) = reply {
             self.known.push(process);

@@ -6,7 +6,7 @@ use ordu_core::{
     Blob, ChildSpec, Command, Input, Name, ProcessEvent, ProcessId, Replicas, Restart, Scope,
 };
 
-use super::member::{KIND, Process, Request};
+use super::member::{KIND, ProcessStatus, Request};
 use super::{FuzzCluster, NODES, TIMEOUT, id};
 use crate::fuzz::bytes::Bytes;
 
@@ -109,19 +109,19 @@ impl FuzzCluster {
             processes.iter().nth(bytes.below(processes.len())).expect("index within bounds");
         let fails = bytes.byte().is_multiple_of(4);
         let event = match process {
-            Process::Starting if fails => {
+            ProcessStatus::Starting if fails => {
                 ProcessEvent::StartFailed { reason: "start refused".into() }
             }
-            Process::Starting => ProcessEvent::Started,
-            Process::Running => {
+            ProcessStatus::Starting => ProcessEvent::Started,
+            ProcessStatus::Running => {
                 ProcessEvent::Exited { failure: fails.then(|| "process failed".into()) }
             }
-            Process::Stopping => {
+            ProcessStatus::Stopping => {
                 ProcessEvent::Stopped { state: fails.then(|| Blob::from("final state")) }
             }
         };
         if event == ProcessEvent::Started {
-            processes.insert(number, Process::Running);
+            processes.insert(number, ProcessStatus::Running);
         } else {
             processes.remove(&number);
         }

@@ -1,0 +1,54 @@
+//! L8. The visible children are the running children.
+
+use std::slice;
+
+use ordu_core::{ChildId, ChildView};
+
+use crate::World;
+use crate::host::Host;
+use crate::invariants::convergence::{Core, check_process, promise};
+use crate::invariants::{CheckResult, Promise};
+
+pub(super) const PROMISE: Promise = promise(
+    "L8",
+    "every visible child runs where it is shown, and every running child is visible",
+    "ordu_core::ChildView",
+);
+
+pub(super) fn check(world: &World, core: &Core) -> CheckResult {
+    let Some(first) = core.first() else { return Ok(()) };
+    let children = world.children(first);
+    for (child, view) in &children {
+        let Some(process) = &view.process else {
+            let must_run = world.is_steady(&view.kind) && core.can_run(world, *child);
+            if must_run && !waits_for_name(world, core, *child, view) {
+                return Err(format!("child {child} of kind {} does not run", view.kind));
+            }
+            continue;
+        };
+        check_process(world, core, process).map_err(|wrong| format!("child {child}: {wrong}"))?;
+        let runs = core.runs(world).filter(|run| run.child == Some(*child));
+        let hosts: Vec<Host> = runs.map(|run| run.host).collect();
+        if Host::of(process.node()).as_ref().map(slice::from_ref) != Some(&hosts) {
+            return Err(format!("child {child} runs on {hosts:?}, not as {process}"));
+        }
+    }
+    let unseen = |run: &&crate::Run| run.child.is_some_and(|child| !children.contains_key(&child));
+    match core.runs(world).find(unseen) {
+        Some(run) => Err(format!("{:?} runs on {}, but is not visible", run.child, run.host)),
+        None => Ok(()),
+    }
+}
+
+/// Returns whether a name conflict may keep `child` from running. In a split cluster its name may
+/// belong to a process outside of the core, or to another child that keeps failing.
+fn waits_for_name(world: &World, core: &Core, child: ChildId, view: &ChildView) -> bool {
+    let is_split = core.hosts.len() < world.hosts.len();
+    let (Some(first), Some(name)) = (core.first(), &view.name) else { return false };
+    let has_it = |(other, rival): (&ChildId, &&ChildView)| {
+        *other != child && rival.name.as_ref() == Some(name) && !world.is_steady(&rival.kind)
+    };
+    let is_held = world.view(first).names.keys().any(|(_, held)| held == name)
+        || world.children(first).iter().any(has_it);
+    is_split && is_held
+}

@@ -1,0 +1,450 @@
+//! Real nodes on simulated machines, with faults and a log of what users observe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::future::Future;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ordu::{Event, MemberStatus, NameEvent, Node, NodeBuilder, Runtime, Secret, Time, Transport};
+use ordu_core::Address;
+use ordu_transport_mem::{Config as MemConfig, Hub, Mem};
+use ordu_transport_tcp::{Config as TcpConfig, Tcp};
+
+use crate::shell::{Lab, Log, MadsimRuntime};
+use crate::{Host, Network};
+
+/// The transport between the nodes of a [`Cluster`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Medium {
+    /// The TCP transport with a secret, on the simulated network. A cut link delays data.
+    Tcp,
+    /// The in-memory transport. A cut link loses data.
+    Mem,
+}
+
+impl Medium {
+    /// All transports.
+    pub const ALL: [Self; 2] = [Self::Tcp, Self::Mem];
+}
+
+/// Real nodes named `n1`, `n2` and so on, each on its own machine, with the others as seeds.
+///
+/// The log records every fault, every event of every node, every change of each node's view of the
+/// registry `default`, and how nodes stop. If a user could observe a difference between two runs,
+/// their log hashes differ.
+pub struct Cluster {
+    lab: Lab,
+    hub: Option<Hub>,
+    runtime: MadsimRuntime,
+    log: Log,
+    nodes: Nodes,
+    /// The template for the setup of each machine.
+    template: NodeSetup,
+    hosts: u16,
+    up: BTreeSet<Host>,
+    links: LinkFaults,
+}
+
+/// The handle of each node's current incarnation.
+type Nodes = Arc<Mutex<BTreeMap<Host, Node>>>;
+
+/// Everything that an incarnation of a node starts with.
+#[derive(Clone)]
+struct NodeSetup {
+    host: Host,
+    /// The name of the node. It differs from `host` only on a copied machine.
+    name: Host,
+    seeds: Vec<String>,
+    hub: Option<Hub>,
+    describe: Arc<Describe>,
+    listener: Arc<ReportListener>,
+    nodes: Nodes,
+    log: Log,
+}
+
+/// Completes the configuration of a node, such as its kinds and timeouts.
+type Describe = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
+
+/// Receives everything that a node reports to its listeners.
+type ReportListener = dyn Fn(Host, &NodeReport) + Send + Sync;
+
+/// A report of a node to its listeners.
+#[derive(Debug)]
+pub(crate) enum NodeReport {
+    Event(Event),
+    /// A name of the registry `default` changed.
+    Name(NameEvent),
+    /// The node has stopped.
+    Stopped,
+}
+
+impl Cluster {
+    const NAME: &'static str = "simulated";
+    const SECRET: [u8; 32] = *b"known to everyone who reads this";
+    /// How often a condition is checked while waiting for it.
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+    /// Boots the machines `n1` to `n{hosts}` within a simulation. `describe` configures each
+    /// incarnation of a node.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a simulation, and within it if a configuration is invalid.
+    pub fn boot(
+        log: &Log,
+        medium: Medium,
+        hosts: u16,
+        describe: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> Self {
+        Self::boot_with_listener(log, medium, hosts, describe, |_, _| {})
+    }
+
+    /// Boots a cluster as [`boot`](Self::boot) does. `listener` receives the reports of all nodes.
+    pub(crate) fn boot_with_listener(
+        log: &Log,
+        medium: Medium,
+        hosts: u16,
+        describe: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+        listener: impl Fn(Host, &NodeReport) + Send + Sync + 'static,
+    ) -> Self {
+        let runtime = MadsimRuntime::current();
+        let hub = match medium {
+            Medium::Tcp => None,
+            Medium::Mem => {
+                let mut seed = [0; 8];
+                runtime.fill_random(&mut seed);
+                Some(Hub::new(u64::from_le_bytes(seed)))
+            }
+        };
+        let up: BTreeSet<Host> = (1..=hosts).map(Host::new).collect();
+        let (mut lab, nodes) = (Lab::new(), Nodes::default());
+        let any = Host::new(1);
+        let template = NodeSetup {
+            host: any,
+            name: any,
+            seeds: Vec::new(),
+            hub: hub.clone(),
+            describe: Arc::new(describe),
+            listener: Arc::new(listener),
+            nodes: Arc::clone(&nodes),
+            log: log.clone(),
+        };
+        for &host in &up {
+            let setup = template.of(host, host, &up);
+            lab.boot(host, move || setup.clone().run_node());
+        }
+        let (log, links) = (log.clone(), LinkFaults::default());
+        Self { lab, hub, runtime, log, nodes, template, hosts, up, links }
+    }
+
+    /// Returns the handle of the current or last incarnation of the node on `host`.
+    ///
+    /// The handle works from anywhere in the simulation. While the machine is frozen, calls do not
+    /// return.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the node has not started yet. Every node has started once the cluster has
+    /// converged.
+    pub fn node(&self, host: Host) -> Node {
+        self.started(host).unwrap_or_else(|| panic!("{host} has not started"))
+    }
+
+    /// Returns the handle of the current or last incarnation of the node on `host`, if it has
+    /// started.
+    pub(crate) fn started(&self, host: Host) -> Option<Node> {
+        locked(&self.nodes).get(&host).cloned()
+    }
+
+    /// Runs `task` outside all simulated machines.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(Box::pin(task));
+    }
+
+    /// Returns the machines with a running node, including frozen ones.
+    pub fn up(&self) -> Vec<Host> {
+        self.up.iter().copied().collect()
+    }
+
+    /// Returns the time, which is the same on all machines.
+    pub fn now(&self) -> Time {
+        self.runtime.now()
+    }
+
+    /// Adds an observation of a user to the log.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a simulation.
+    pub fn note(&self, what: impl fmt::Display) {
+        self.log.note(what);
+    }
+
+    /// Waits for `duration`.
+    pub async fn pass(&self, duration: Duration) {
+        self.runtime.sleep_until(self.runtime.now() + duration).await;
+    }
+
+    /// Waits until `is_so` returns true. `what` describes the condition.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the wait takes longer than `within`.
+    pub async fn until(&self, what: &str, within: Duration, mut is_so: impl AsyncFnMut() -> bool) {
+        let deadline = self.runtime.now() + within;
+        while !is_so().await {
+            assert!(self.runtime.now() < deadline, "waited longer than {within:?} for {what}");
+            self.pass(Self::POLL_INTERVAL).await;
+        }
+        self.note(format_args!("after a wait: {what}"));
+    }
+
+    /// Waits until all running nodes know each other and the cluster has converged, and logs the
+    /// members that each node sees.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the wait takes longer than `within`.
+    pub async fn wait_converged(&self, within: Duration) {
+        let first = *self.up.first().expect("at least one node runs");
+        self.until("the cluster to converge", within, async || {
+            self.know_each_other()
+                && match self.node(first).wait_converged().timeout(within).await {
+                    Ok(()) => true,
+                    Err(error) => {
+                        self.note(format_args!("{first} has not converged: {error}"));
+                        false
+                    }
+                }
+        })
+        .await;
+        for &host in &self.up {
+            self.note(format_args!("{host} sees {:?}", self.members(host)));
+        }
+    }
+
+    /// Returns the members that `host` knows, with their status.
+    pub fn members(&self, host: Host) -> BTreeMap<String, MemberStatus> {
+        let members = self.node(host).members().into_iter();
+        members.map(|member| (member.node.to_string(), member.status)).collect()
+    }
+
+    /// Returns whether each running node sees all running nodes as alive.
+    pub(crate) fn know_each_other(&self) -> bool {
+        let started = |host: &Host| locked(&self.nodes).contains_key(host);
+        let knows_all = |&host: &Host| {
+            let members = self.members(host);
+            let alive = |peer: &Host| members.get(&peer.to_string()) == Some(&MemberStatus::Alive);
+            self.up.iter().all(alive)
+        };
+        self.up.iter().all(started) && self.up.iter().all(knows_all)
+    }
+
+    /// Kills `host` and everything that runs on it.
+    pub fn kill(&mut self, host: Host) {
+        self.note(format_args!("{host} is killed"));
+        self.end(host);
+        self.up.remove(&host);
+    }
+
+    /// Kills `host` if it is running, and starts the next incarnation of its node.
+    pub fn restart(&mut self, host: Host) {
+        self.note(format_args!("{host} is restarted"));
+        self.end(host);
+        locked(&self.nodes).remove(&host);
+        self.lab.restart(host);
+        self.up.insert(host);
+    }
+
+    fn end(&self, host: Host) {
+        self.lab.kill(host);
+        if let Some(hub) = &self.hub {
+            hub.kill(&host.id());
+        }
+    }
+
+    /// Makes the node on `host` leave the cluster, and logs the result.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the leave fails.
+    pub async fn leave(&mut self, host: Host) {
+        self.note(format_args!("{host} starts to leave"));
+        let left = self.node(host).leave().await;
+        self.note(format_args!("{host} has left: {left:?}"));
+        assert_eq!(left, Ok(()), "{host} failed to leave");
+        self.up.remove(&host);
+    }
+
+    /// Boots a machine `copy` with the setup of `original`.
+    ///     ///
+    /// The new node has the same name and secret as the original, but its own address. Its handle
+    /// is stored under `copy`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the machine `copy` exists already.
+    pub fn clone_machine(&mut self, original: Host, copy: Host) {
+        self.note(format_args!("{original} is copied to {copy}"));
+        let setup = self.template.of(copy, original, &self.up);
+        self.lab.boot(copy, move || setup.clone().run_node());
+    }
+
+    /// Freezes `host`. Its connections stay open and silent.
+    pub fn pause(&self, host: Host) {
+        self.note(format_args!("{host} is frozen"));
+        self.lab.pause(host);
+    }
+
+    /// Resumes a frozen machine.
+    pub fn thaw(&self, host: Host) {
+        self.note(format_args!("{host} is resumed"));
+        self.lab.thaw(host);
+    }
+
+    /// Cuts every link between the two sides, in both directions.
+    pub fn partition(&mut self, left: &[Host], right: &[Host]) {
+        self.note(format_args!("{left:?} and {right:?} are partitioned"));
+        let mut cuts = self.links.cuts.clone();
+        for (&a, &b) in left.iter().flat_map(|a| right.iter().map(move |b| (a, b))) {
+            cuts.extend([(a, b), (b, a)]);
+        }
+        self.set_cuts(cuts);
+    }
+
+    /// Repairs every link. On [`Medium::Tcp`] connections resume within ten seconds.
+    pub fn heal(&mut self) {
+        self.note("all links are repaired");
+        self.set_cuts(BTreeSet::new());
+    }
+
+    /// Cuts exactly these links, each in one direction, and repairs all others.
+    pub(crate) fn set_cuts(&mut self, cuts: BTreeSet<(Host, Host)>) {
+        if self.hub.is_none() {
+            for &(from, to) in self.links.cuts.difference(&cuts) {
+                self.lab.mend_one_way(from, to);
+            }
+            for &(from, to) in cuts.difference(&self.links.cuts) {
+                self.lab.cut_one_way(from, to);
+            }
+        }
+        self.links.cuts = cuts;
+        self.apply_to_hub();
+    }
+
+    /// Applies the delay, jitter and loss of `network` to all links. Other settings are ignored.
+    ///     ///
+    /// On [`Medium::Tcp`] loss only adds delay. On [`Medium::Mem`] every frame has the longest
+    /// delay, and loss removes frames.
+    pub(crate) fn set_network(&mut self, network: &Network) {
+        let loss =
+            u16::try_from(network.loss_per_mille).expect("the loss is at most 1000 per mille");
+        self.links.loss_per_mille = loss;
+        self.links.delay = network.delay + network.jitter;
+        if self.hub.is_none() {
+            self.lab.set_latency(network.delay..self.links.delay + Duration::from_micros(1));
+            self.lab.set_loss_per_mille(loss);
+        }
+        self.apply_to_hub();
+    }
+
+    /// Ends the session between two machines on both sides. Returns false if the transport does not
+    /// support it.
+    pub(crate) fn break_session(&self, a: Host, b: Host) -> bool {
+        let Some(hub) = &self.hub else { return false };
+        hub.sever(&a.id(), &b.id());
+        self.apply_to_hub();
+        true
+    }
+
+    /// Configures all links of the hub. A heal resets them, so all settings are applied again.
+    fn apply_to_hub(&self) {
+        let Some(hub) = &self.hub else { return };
+        hub.heal();
+        let hosts = || (1..=self.hosts).map(Host::new);
+        for (from, to) in hosts().flat_map(|from| hosts().map(move |to| (from, to))) {
+            if from != to {
+                hub.delay(&from.id(), &to.id(), self.links.delay);
+                hub.lose(&from.id(), &to.id(), self.links.loss_per_mille);
+            }
+        }
+        for (from, to) in &self.links.cuts {
+            hub.cut_one_way(&from.id(), &to.id());
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct LinkFaults {
+    cuts: BTreeSet<(Host, Host)>,
+    delay: Duration,
+    loss_per_mille: u16,
+}
+
+impl NodeSetup {
+    /// Returns the setup for a node called `name` on `host`, with all other machines in `up` as
+    /// seeds.
+    fn of(&self, host: Host, name: Host, up: &BTreeSet<Host>) -> Self {
+        let others = up.iter().filter(|&&other| other != host && other != name);
+        let seeds = others.map(|&other| Lab::address(other).to_string()).collect();
+        Self { host, name, seeds, ..self.clone() }
+    }
+
+    /// Runs the node until it stops or its machine is killed.
+    async fn run_node(self) {
+        let Self { host, seeds, describe, listener, nodes, log, .. } = &self;
+        let runtime = Arc::new(MadsimRuntime::current());
+        let transport = self.transport(&runtime).await;
+        let builder = Node::builder(self.name.to_string()).seeds(seeds);
+        let builder = describe(self.name, builder).transport(transport);
+        let node = builder.runtime(Arc::clone(&runtime) as Arc<dyn Runtime>).start().await;
+        let node = node.unwrap_or_else(|error| panic!("{host} failed to start: {error:?}"));
+
+        // There was no `await` since the start, so no event was missed.
+        let (mut events, mut names) = (
+            node.events(),
+            node.registry("default").subscribe().expect("every node has the default registry"),
+        );
+        locked(nodes).insert(*host, node.clone());
+        let (who, noted, heard) = (*host, log.clone(), Arc::clone(listener));
+        runtime.spawn(Box::pin(async move {
+            while let Some(change) = names.next().await {
+                noted.note(format_args!("{who} names: {change:?}"));
+                heard(who, &NodeReport::Name(change));
+            }
+        }));
+        while let Some(event) = events.next().await {
+            let event = event.expect("a listener that only logs is never too slow");
+            log.note(format_args!("{host} {event:?}"));
+            listener(*host, &NodeReport::Event(event));
+        }
+        log.note(format_args!("{host} has stopped: {:?}", node.wait_stopped().await));
+        listener(*host, &NodeReport::Stopped);
+    }
+
+    async fn transport(&self, runtime: &Arc<MadsimRuntime>) -> Arc<dyn Transport> {
+        let (node, listen) = (self.name.id(), Lab::address(self.host));
+        match &self.hub {
+            None => {
+                let mut config = TcpConfig::new(Cluster::NAME, node, listen);
+                let secret = Secret::from_bytes(Cluster::SECRET);
+                config.secret = Some(secret.expect("valid secret"));
+                let tcp = Tcp::bind(Arc::clone(runtime), config).await;
+                Arc::new(tcp.expect("the previous incarnation's socket is closed"))
+            }
+            Some(hub) => {
+                let address = Address::new(listen.to_string());
+                let address = address.expect("valid address");
+                let config = MemConfig { cluster: Cluster::NAME.to_owned(), node, address };
+                let mem = Mem::bind(hub, Arc::clone(runtime) as Arc<dyn Runtime>, config);
+                Arc::new(mem.expect("the previous incarnation has left the hub"))
+            }
+        }
+    }
+}
+
+/// Returns the locked handles. The lock is never held across an `await`.
+fn locked(nodes: &Nodes) -> MutexGuard<'_, BTreeMap<Host, Node>> {
+    nodes.lock().unwrap_or_else(PoisonError::into_inner)
+}

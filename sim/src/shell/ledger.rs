@@ -1,0 +1,481 @@
+//! Records which processes ran where, as the processes report it, and what users were promised.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use madsim::time::TimeHandle;
+use ordu::{
+    ChildId, EndReason, Event, Holder, MemberStatus, Name, NameEvent, ProcessEnd, ProcessId,
+    StartError, StartReason, StopReason, Time,
+};
+use ordu_core::{Command, MemberView, ProcessEvent, Reply, ViewChange};
+
+use crate::invariants::s45_messages_arrive_once_in_order::MessagesArriveOnceInOrder;
+use crate::messages::MONITOR_TIMEOUT;
+use crate::oracle::Oracle;
+use crate::requests::{Answered, scope};
+use crate::run::Tally;
+use crate::shell::cluster::NodeReport;
+use crate::shell::{Log, Medium};
+use crate::verdict::{Class, Violation};
+use crate::{Host, Run};
+
+/// The longest time by which a reply may miss its deadline.
+const ANSWER_DELAY_MAX: Duration = Duration::from_millis(100);
+
+thread_local! {
+    /// The ledger of the simulation on this thread. Nodes create processes themselves, so no
+    /// argument can pass it to them.
+    static CURRENT: RefCell<Option<Ledger>> = const { RefCell::new(None) };
+}
+
+/// The ledger of one simulation. Clones share the records.
+#[derive(Clone)]
+pub(crate) struct Ledger {
+    records: Arc<Mutex<Records>>,
+    log: Log,
+    /// The number of machines.
+    hosts: u16,
+}
+
+#[derive(Default)]
+pub(crate) struct Records {
+    /// All runs, in the order of their starts.
+    pub(crate) runs: Vec<Run>,
+    pub(crate) oracle: Oracle,
+    /// The names on each host, as built from its name events.
+    pub(crate) listener_names: BTreeMap<Host, BTreeMap<Name, Holder>>,
+    /// The ids of the accepted children and processes, by their number in the plan.
+    pub(crate) children: BTreeMap<u32, ChildId>,
+    pub(crate) processes: BTreeMap<u32, ProcessId>,
+    pub(crate) tally: Tally,
+    /// Hosts with a node that stopped by itself.
+    pub(crate) stopped_nodes: BTreeSet<Host>,
+    pub(crate) violation: Option<Violation>,
+    now: Time,
+    /// Processes in memory, with the child and, once started, the index of the run.
+    present: BTreeMap<ProcessId, (Option<ChildId>, Option<usize>)>,
+    all_processes: BTreeSet<ProcessId>,
+    starts: BTreeMap<ChildId, u64>,
+    open: BTreeMap<u64, PendingRequest>,
+    last_request_id: u64,
+    /// The messages of users to processes.
+    messages: MessagesArriveOnceInOrder,
+    /// When each host was last frozen, thawed, killed or stopped. An earlier request may be
+    /// answered late.
+    disturbed: BTreeMap<Host, Time>,
+}
+
+struct PendingRequest {
+    host: Host,
+    description: String,
+    /// The request to the node; `None` for a message to processes and for a monitor.
+    command: Option<Command>,
+    /// The process that a monitor watches.
+    monitored: Option<ProcessId>,
+    at: Time,
+    until: Time,
+}
+
+impl Ledger {
+    /// Creates the ledger of this thread.
+    pub(crate) fn open(log: &Log, hosts: u16) -> Self {
+        let ledger = Self { records: Arc::default(), log: log.clone(), hosts };
+        CURRENT.with_borrow_mut(|current| *current = Some(ledger.clone()));
+        ledger
+    }
+
+    /// Returns the ledger of this thread. Panics if there is none.
+    pub(crate) fn current() -> Self {
+        CURRENT.with_borrow(Clone::clone).expect("this thread has no ledger")
+    }
+
+    /// Locks the records and updates their time. The guard must not be held across an await.
+    ///
+    /// Panics outside a simulation.
+    pub(crate) fn records(&self) -> MutexGuard<'_, Records> {
+        let mut records = self.lock_without_time();
+        records.now = Time::ZERO + TimeHandle::current().elapsed();
+        records
+    }
+
+    /// Locks the records without updating their time, because values may be dropped after the end
+    /// of the simulation.
+    fn lock_without_time(&self) -> MutexGuard<'_, Records> {
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that a process begins to start.
+    pub(crate) fn begin(
+        &self,
+        process: &ProcessId,
+        child: Option<ChildId>,
+        kind: &str,
+        reason: StartReason,
+    ) -> ProcessRecorder {
+        self.log.note(format_args!("{process} starts as {kind} of {child:?}: {reason:?}"));
+        let mut records = self.records();
+        // A loser resumes under its old id if its winner disappears.
+        if !records.all_processes.insert(process.clone()) && reason != StartReason::Resumed {
+            records.record_violation(Class::Safety, "S17", format!("{process} starts twice"));
+        }
+        let is_twin = |(other, (of, _)): &(&ProcessId, &(Option<ChildId>, Option<usize>))| {
+            *of == child && other.member_id == process.member_id
+        };
+        if child.is_some()
+            && let Some((twin, _)) = records.present.iter().find(is_twin)
+        {
+            let reason = format!("{process} starts for {child:?}, which {twin} still runs");
+            records.record_violation(Class::Safety, "S17", reason);
+        }
+        records.present.insert(process.clone(), (child, None));
+        let run = Run {
+            host: Host::of(process.node()).expect("the node id is the name of a host"),
+            number: process.number,
+            child,
+            kind: kind.to_owned(),
+            reason: child.map(|_| reason),
+            started: records.now,
+            stop: None,
+            ended: None,
+        };
+        ProcessRecorder { ledger: self.clone(), process: process.clone(), run }
+    }
+
+    /// Returns the number of this start of `child`, from 1.
+    pub(crate) fn count_start(&self, child: ChildId) -> u64 {
+        let mut records = self.records();
+        let starts = records.starts.entry(child).or_default();
+        *starts += 1;
+        *starts
+    }
+
+    /// Records what a listener on `host` received.
+    pub(crate) fn handle_report(&self, host: Host, report: &NodeReport) {
+        let mut records = self.records();
+        match report {
+            NodeReport::Event(Event::MemberDown { member_id, .. }) => {
+                records.tally.downs += 1;
+                records.suspect(member_id.node());
+            }
+            NodeReport::Event(Event::MemberRetired { member_id }) => {
+                records.suspect(member_id.node())
+            }
+            // No other event changes what must hold.
+            NodeReport::Event(_) => {}
+            NodeReport::Name(event) => records.handle_name_event(host, event),
+            NodeReport::Stopped => {
+                records.stopped_nodes.insert(host);
+                records.end_all(host);
+            }
+        }
+    }
+
+    /// Records a request to the node on `host` and returns the request id.
+    pub(crate) fn client_request(&self, host: Host, command: &Command, timeout: Duration) -> u64 {
+        self.records().oracle.handle_request(command);
+        self.begin_request(host, format!("{command:?}"), Some(command.clone()), None, timeout)
+    }
+
+    /// Records a message of the user on `host` to processes, and returns its number. The user must
+    /// have sent all earlier messages.
+    pub(crate) fn client_message(&self, host: Host, message: &str, timeout: Duration) -> u64 {
+        let number = self.begin_request(host, message.to_owned(), None, None, timeout);
+        let mut records = self.records();
+        // The node decides later where the receivers run.
+        for to in (1..=self.hosts).map(Host::new) {
+            records.messages.handle_sent(host, to, None, number);
+        }
+        number
+    }
+
+    /// Records that a user on `host` monitors `process`, and returns the id of the monitor.
+    pub(crate) fn client_monitor(&self, host: Host, process: &ProcessId) -> u64 {
+        let description = format!("a monitor of {process}");
+        self.begin_request(host, description, None, Some(process.clone()), MONITOR_TIMEOUT)
+    }
+
+    fn begin_request(
+        &self,
+        host: Host,
+        description: String,
+        command: Option<Command>,
+        monitored: Option<ProcessId>,
+        timeout: Duration,
+    ) -> u64 {
+        let mut records = self.records();
+        records.last_request_id += 1;
+        let (request_id, at) = (records.last_request_id, records.now);
+        self.log.note(format_args!("{host} receives request {request_id}: {description}"));
+        let until = at + timeout;
+        let open = PendingRequest { host, description, command, monitored, at, until };
+        records.open.insert(request_id, open);
+        request_id
+    }
+
+    /// Records the result of a message.
+    pub(crate) fn answer_message(&self, message: u64, result: &impl fmt::Debug) {
+        self.log.note(format_args!("message {message} has the result {result:?}"));
+        self.records().finish_request(message);
+    }
+
+    /// Records the end of a process, as a monitor reports it.
+    pub(crate) fn end_monitor(&self, monitor: u64, end: &ProcessEnd) {
+        let ProcessEnd { process, reason, .. } = end;
+        self.log.note(format_args!("monitor {monitor} reports the end of {process}: {reason:?}"));
+        let mut records = self.records();
+        let (open, _) = records.finish_request(monitor);
+        // A loser that resumes under its old id runs again.
+        let still_runs = |run: &Run| run.ended.is_none() && run.started <= open.at;
+        // After a split, a process can run although its node is considered down.
+        if *reason != EndReason::NodeDown && records.run_of(process).is_some_and(still_runs) {
+            let reason = format!("{} reports the end of {process}, which still runs", open.host);
+            records.record_violation(Class::Safety, "S47", reason);
+        }
+    }
+
+    /// Records the reply to a request; `None` if the node gave none.
+    pub(crate) fn answer(&self, request_id: u64, reply: Option<Reply>) {
+        self.log.note(format_args!("request {request_id} gets the reply {reply:?}"));
+        let mut records = self.records();
+        let now = records.now;
+        let (open, was_disturbed) = records.finish_request(request_id);
+        let (Some(reply), Some(command)) = (reply, open.command) else { return };
+        let answered = Answered { command, reply };
+        if !records.oracle.is_binding(open.host, &answered) {
+            return;
+        }
+        if let Command::Register { process, .. } = &answered.command {
+            let runs = records.is_running(process);
+            records.oracle.names.handle_answer(now, &answered, runs);
+        }
+        // If the node died after its reply, no other node may know of the child.
+        if !was_disturbed || !matches!(answered.reply, Reply::Start(_)) {
+            records.oracle.children.handle_answer(open.host, &answered);
+        }
+    }
+}
+
+impl Records {
+    /// Records a broken promise. Only the first one is kept.
+    pub(crate) fn record_violation(&mut self, class: Class, promise: &str, reason: String) {
+        let (promise, at_us) = (promise.to_owned(), self.now.as_micros());
+        self.violation.get_or_insert(Violation { class, promise, reason, at_us });
+    }
+
+    /// Removes an open request, and checks its deadline. Also returns whether the node was
+    /// disturbed since the request.
+    fn finish_request(&mut self, request_id: u64) -> (PendingRequest, bool) {
+        self.tally.answers += 1;
+        let open = self.open.remove(&request_id).expect("a request gets only one reply");
+        let was_disturbed = self.was_disturbed(&open);
+        if open.until + ANSWER_DELAY_MAX < self.now && !was_disturbed {
+            let (late, host) = (self.now.since(open.until), open.host);
+            let reason =
+                format!("{} on {host} was answered {late:?} after its deadline", open.description);
+            match open.command {
+                Some(_) => self.record_violation(Class::Liveness, "L11", reason),
+                None => self.record_violation(Class::Safety, "S46", reason),
+            }
+        }
+        (open, was_disturbed)
+    }
+
+    /// Records that `host` was frozen, thawed or stopped, which excuses late replies.
+    pub(crate) fn disturb(&mut self, host: Host) {
+        self.disturbed.insert(host, self.now);
+    }
+
+    /// Records that the node on `host` has died. The other nodes know the children `known`.
+    pub(crate) fn handle_death(&mut self, host: Host, known: &BTreeSet<ChildId>) {
+        self.disturb(host);
+        self.listener_names.remove(&host);
+        let running: Vec<Run> = self.running().cloned().collect();
+        self.oracle.handle_death(host, running.iter(), known);
+        self.end_all(host);
+        let lost: Vec<Command> = self
+            .open
+            .values()
+            .filter(|open| open.host == host)
+            .filter_map(|open| open.command.clone())
+            .collect();
+        self.oracle.handle_abandoned(&lost);
+    }
+
+    /// Drops all promises that only `host` could keep. The other nodes know the children `known`.
+    pub(crate) fn handle_isolation(&mut self, host: Host, known: &BTreeSet<ChildId>) {
+        let running: Vec<Run> = self.running().cloned().collect();
+        self.oracle.handle_isolation(host, running.iter(), known);
+    }
+
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Run> {
+        self.runs.iter().filter(|run| run.ended.is_none())
+    }
+
+    pub(crate) fn runs_process(&self, process: &ProcessId) -> bool {
+        self.run_of(process).is_some_and(|run| run.ended.is_none())
+    }
+
+    /// Returns the run of `process`, if it has started.
+    pub(crate) fn run_of(&self, process: &ProcessId) -> Option<&Run> {
+        let (_, run) = self.present.get(process)?;
+        run.map(|run| &self.runs[run])
+    }
+
+    /// Describes an unanswered request to a node of `core`, if there is one. A monitor counts only
+    /// if its process does not run in the core.
+    pub(crate) fn unanswered(&self, core: &BTreeSet<Host>, medium: Medium) -> Option<String> {
+        let has_ended = |process: &ProcessId| match medium {
+            Medium::Tcp => {
+                let host = Host::of(process.node());
+                host.is_none_or(|host| !core.contains(&host)) || !self.runs_process(process)
+            }
+            // The frame that reports the end can be lost.
+            Medium::Mem => false,
+        };
+        let is_unanswered = |open: &&PendingRequest| {
+            core.contains(&open.host) && open.monitored.as_ref().is_none_or(has_ended)
+        };
+        let open = self.open.values().find(is_unanswered)?;
+        Some(format!("{} has not answered: {}", open.host, open.description))
+    }
+
+    /// Records that a reader sees `found` under `name`.
+    pub(crate) fn record_lookup(&mut self, name: &Name, found: &Holder) {
+        let (name, holder, loss) = (name.clone(), Some(found.clone()), None);
+        self.record_view_change(&ViewChange::Name { scope: scope(), name, holder, loss });
+    }
+
+    fn record_view_change(&mut self, change: &ViewChange) {
+        let runs = &self.runs;
+        let runs = |child| runs.iter().any(|run| run.ended.is_none() && run.child == Some(child));
+        self.oracle.children.handle_view(None, change, runs);
+    }
+
+    /// Records that a node considers `node` down or retired.
+    fn suspect(&mut self, node: &ordu::NodeId) {
+        let view: Option<MemberView> = None;
+        self.record_view_change(&ViewChange::Member { node: node.clone(), view });
+    }
+
+    fn handle_name_event(&mut self, host: Host, event: &NameEvent) {
+        let listener_names = self.listener_names.entry(host).or_default();
+        match event {
+            NameEvent::Snapshot { names, .. } => *listener_names = names.iter().cloned().collect(),
+            NameEvent::Registered { name, found }
+            | NameEvent::Moved { name, found, .. }
+            | NameEvent::Updated { name, found } => {
+                listener_names.insert(name.clone(), found.clone());
+                self.record_lookup(name, found);
+            }
+            NameEvent::Freed { name, .. } => {
+                listener_names.remove(name);
+            }
+            other => unreachable!("unknown event {other:?}"),
+        }
+    }
+
+    /// Ends all runs on `host`, because the machine died or the node stopped.
+    fn end_all(&mut self, host: Host) {
+        self.disturb(host);
+        let now = self.now;
+        for run in self.runs.iter_mut().filter(|run| run.host == host) {
+            run.ended.get_or_insert(now);
+        }
+        self.present.retain(|process, _| Host::of(process.node()) != Some(host));
+    }
+
+    fn is_running(&self, process: &ProcessId) -> bool {
+        self.run_of(process).is_some_and(|run| run.ended.is_none() && run.stop.is_none())
+    }
+
+    fn was_disturbed(&self, open: &PendingRequest) -> bool {
+        self.disturbed.get(&open.host).is_some_and(|&at| open.at <= at)
+    }
+}
+
+/// Represents a process in memory. Dropping it ends the run.
+pub(crate) struct ProcessRecorder {
+    ledger: Ledger,
+    process: ProcessId,
+    run: Run,
+}
+
+impl ProcessRecorder {
+    /// Records that the process has started.
+    pub(crate) fn run(&mut self) {
+        let Self { ledger, process, run } = self;
+        ledger.log.note(format_args!("{process} runs"));
+        let mut records = ledger.records();
+        records.tally.processes += 1;
+        let at = records.runs.len();
+        // A process that is no longer present was killed a moment ago.
+        let Some((_, number)) = records.present.get_mut(process) else { return };
+        *number = Some(at);
+        let started = records.now;
+        records.runs.push(Run { started, ..run.clone() });
+    }
+
+    /// Records that the process receives the message `number` of the user on `sender`.
+    pub(crate) fn receive(&self, sender: Host, number: u64) {
+        let Self { ledger, process, .. } = self;
+        ledger.log.note(format_args!("{process} receives message {number} of {sender}"));
+        let mut records = ledger.records();
+        records.tally.messages += 1;
+        if let Err(reason) = records.messages.handle_arrival(sender, process, number) {
+            records.record_violation(Class::Safety, "S45", reason);
+        }
+    }
+
+    /// Records that the process cannot start. A temporary child then ends.
+    pub(crate) fn fail_start(&self, reason: &str) -> StartError {
+        let event = ProcessEvent::StartFailed { reason: reason.to_owned() };
+        self.ledger.records().oracle.handle_process(self.place(), self.run.child, &event);
+        StartError::new(reason)
+    }
+
+    /// Records that the process ends by itself.
+    pub(crate) fn exit(&mut self, failure: Option<String>) {
+        self.ledger.log.note(format_args!("{} ends by itself: {failure:?}", self.process));
+        let event = ProcessEvent::Exited { failure };
+        self.ledger.records().oracle.handle_process(self.place(), self.run.child, &event);
+    }
+
+    /// Records that the process must stop.
+    pub(crate) fn stop(&mut self, reason: &StopReason) {
+        self.ledger.log.note(format_args!("{} must stop: {reason:?}", self.process));
+        let (place, child) = (self.place(), self.run.child);
+        let mut records = self.ledger.records();
+        let Records { oracle, runs, present, tally, .. } = &mut *records;
+        oracle.handle_stop(place, child, reason, runs);
+        tally.conflicts += u64::from(matches!(reason, StopReason::Conflict(_)));
+        if let Some((_, Some(run))) = present.get(&self.process) {
+            runs[*run].stop = Some(reason.clone());
+        }
+    }
+
+    fn place(&self) -> (Host, u64) {
+        (self.run.host, self.run.number)
+    }
+}
+
+impl Drop for ProcessRecorder {
+    /// Records the end of the run, whatever its cause.
+    fn drop(&mut self) {
+        let place = self.place();
+        let mut records = self.ledger.lock_without_time();
+        let Some((_, run)) = records.present.remove(&self.process) else { return };
+        let now = records.now;
+        if let Some(run) = run {
+            records.runs[run].ended = Some(now);
+        }
+        records.oracle.names.handle_process_end(place.0, place.1);
+    }
+}
+
+pub(crate) fn is_alive(status: Option<&MemberStatus>) -> bool {
+    status == Some(&MemberStatus::Alive)
+}

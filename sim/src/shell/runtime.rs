@@ -1,0 +1,119 @@
+//! The runtime and the network of a simulated node.
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, UNIX_EPOCH};
+
+use madsim::net::{TcpListener, TcpStream};
+use madsim::rand::{self, RngCore};
+use madsim::runtime::{Handle, NodeHandle};
+use madsim::time::{Sleep, TimeHandle};
+use ordu_core::transport::{BoxFuture, Runtime};
+use ordu_core::{Time, WallTime};
+use ordu_transport_tcp::Net;
+
+/// The clock, tasks, randomness and sockets of one simulated machine.
+///
+/// Create one value per incarnation, on its machine. All tasks that it spawns end with that
+/// incarnation.
+#[derive(Clone)]
+pub struct MadsimRuntime {
+    node: NodeHandle,
+}
+
+impl MadsimRuntime {
+    /// Returns the runtime of the machine that the caller runs on.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a simulation.
+    pub fn current() -> Self {
+        let node = Handle::current().get_node(madsim::plugin::node());
+        Self { node: node.expect("the caller runs on a simulated machine") }
+    }
+}
+
+impl Runtime for MadsimRuntime {
+    fn spawn(&self, task: BoxFuture<()>) {
+        drop(self.node.spawn(task));
+    }
+
+    fn now(&self) -> Time {
+        Time::ZERO + TimeHandle::current().elapsed()
+    }
+
+    fn wall(&self) -> WallTime {
+        let wall = TimeHandle::current().now_time().duration_since(UNIX_EPOCH);
+        let ms = wall.unwrap_or_default().as_millis();
+        WallTime::from_millis(u64::try_from(ms).unwrap_or(u64::MAX))
+    }
+
+    fn sleep_until(&self, at: Time) -> BoxFuture<()> {
+        // A sleep counts from its creation, so the first poll creates it.
+        let runtime = self.clone();
+        Box::pin(async move {
+            let left = at.since(runtime.now());
+            if !left.is_zero() {
+                // Madsim's clock counts nanoseconds, `Time` microseconds. One more avoids waking
+                // early.
+                let sleep = madsim::time::sleep(left + Duration::from_micros(1));
+                SingleTimerSleep { sleep, waker: None }.await;
+            }
+        })
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) {
+        rand::thread_rng().fill_bytes(bytes);
+    }
+
+    fn is_same_machine(&self) -> bool {
+        // A destructor can run after the end of the simulation, on no machine.
+        TimeHandle::try_current().is_some() && madsim::plugin::node() == self.node.id()
+    }
+}
+
+impl Net for MadsimRuntime {
+    type Stream = TcpStream;
+    type Listener = TcpListener;
+
+    async fn bind(&self, address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
+        let listener = TcpListener::bind(address).await?;
+        let address = listener.local_addr()?;
+        Ok((listener, address))
+    }
+
+    async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+        listener.accept().await
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<TcpStream> {
+        TcpStream::connect(address).await
+    }
+}
+
+/// A sleep that sets one timer, however often it is polled.
+///
+/// Madsim's own sleep sets another timer at every poll and removes none. A loop that waits for a
+/// message or a distant deadline would accumulate timers without bound.
+struct SingleTimerSleep {
+    sleep: Sleep,
+    waker: Option<Waker>,
+}
+
+impl Future for SingleTimerSleep {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if self.sleep.is_elapsed() {
+            return Poll::Ready(());
+        }
+        if self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+            return Poll::Pending;
+        }
+        self.waker = Some(context.waker().clone());
+        Pin::new(&mut self.sleep).poll(context)
+    }
+}

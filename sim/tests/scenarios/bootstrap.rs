@@ -1,0 +1,213 @@
+//! How a joining node receives the cluster's state before it becomes ready.
+
+use std::time::Duration;
+
+use ordu_core::{Command, Config, ExitReason, MemberStatus, Node, Replicas, Reply, RequestError};
+use ordu_sim::{Host, N1, N2, N3, N4, Network, World, name, register, scope, seeds, spec};
+
+use crate::{CONVERGENCE, LONG, home, start_children};
+
+/// The number of names on n2. They fill `NAMES / 10` deltas.
+const NAMES: usize = 300;
+
+/// Returns a link with a round trip of nearly a second.
+fn distant_link() -> Network {
+    Network { delay: Duration::from_millis(400), ..Network::lan() }
+}
+
+/// Returns a world in which n3 is absent and far from n2. The journal of n2 takes several delta
+/// windows: many names, the last of which is `cart`, and metadata.
+fn world_with_large_journal(seed: u64) -> World {
+    let small = |_, config: &mut Config| config.delta_entries_max = 10;
+    let mut world = World::builder(seed, 3).absent(N3).configure(small).joined();
+    let process = world.spawn(N2);
+    for number in 0..NAMES {
+        world.register(N2, &format!("name-{number}"), &process).expect("the name is free");
+    }
+    assert_eq!(world.write_meta(N2, "colour", Some("red"), Replicas::One), Ok(()));
+    world.register(N2, "cart", &process).expect("the name is free");
+    world.run_until_converged(CONVERGENCE);
+    world
+}
+
+fn is_ready(world: &World, host: Host) -> bool {
+    world.node(host).is_some_and(Node::is_ready)
+}
+
+fn has_joined(world: &World, host: Host) -> bool {
+    world.node(host).is_some_and(|node| node.member_id().is_some())
+}
+
+/// Returns the time from the join of `host` until it is ready.
+#[track_caller]
+fn wait_until_ready(world: &mut World, host: Host, within: Duration) -> Duration {
+    let seed = world.seed();
+    assert!(world.run_until(LONG, |world| has_joined(world, host)), "seed {seed}");
+    let joined = world.now();
+    assert!(
+        world.run_until(within, |world| is_ready(world, host)),
+        "{host} never became ready; seed {seed}"
+    );
+    world.now().since(joined)
+}
+
+/// A node that is not ready rejects requests with `NotReady`, since it cannot know yet which names
+/// are free. Once ready, it knows all names and all metadata.
+#[test]
+fn requests_fail_until_node_is_ready() {
+    for seed in seeds(10) {
+        let mut world = world_with_large_journal(seed);
+        let children = start_children(&mut world, "ok", 6);
+        let over = children[0];
+        assert_eq!(world.terminate(N1, over), Ok(()), "seed {seed}");
+        world.set_link(N2, N3, &distant_link());
+        world.start(N3);
+
+        // The journal of n1 arrives long before that of n2.
+        let has_joined = world.run_until(LONG, |world| has_joined(world, N3));
+        assert!(has_joined && !is_ready(&world, N3), "seed {seed}");
+        assert_eq!(world.lookup(N3, "cart"), None, "seed {seed}");
+        let start = world.request(N3, Command::Start { scope: scope(), spec: spec("ok") });
+        let refused = Reply::Start(Err(RequestError::NotReady.into()));
+        assert_eq!(world.reply(start), Some(&refused), "seed {seed}");
+        let stranger = world.lookup(N1, "cart").expect("n1 knows the name").process.clone();
+        let taken = world.request(N3, register("cart", &stranger, Replicas::One));
+        let refused = Reply::Write(Err(RequestError::NotReady.into()));
+        assert_eq!(world.reply(taken), Some(&refused), "seed {seed}");
+        let (key, value, replicas) = (name("colour"), None, Replicas::One);
+        let write = Command::WriteMeta { scope: scope(), key, value, replicas };
+        let written = world.request(N3, write);
+        let refused = Reply::Write(Err(RequestError::NotReady.into()));
+        assert_eq!(world.reply(written), Some(&refused), "seed {seed}");
+
+        wait_until_ready(&mut world, N3, LONG);
+        assert!(world.lookup(N3, "cart").is_some(), "seed {seed}");
+        let names = (0..NAMES).filter(|n| world.lookup(N3, &format!("name-{n}")).is_some());
+        assert_eq!(names.count(), NAMES, "seed {seed}");
+        let colour = world.view(N3).metadata.get(&(scope(), name("colour")));
+        assert_eq!(colour.map(ToString::to_string).as_deref(), Some("red"), "seed {seed}");
+        assert_eq!(world.children(N3).len(), 5, "the terminated child came back; seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.load(N3), 0, "a child started twice; seed {seed}");
+    }
+}
+
+/// Two nodes that form a cluster together are ready only once they know each other. Otherwise, both
+/// would accept the same names and start the same children.
+#[test]
+fn founders_wait_for_each_other() {
+    for seed in seeds(10) {
+        let mut world = World::builder(seed, 2).network(distant_link()).build();
+        let first_ready = |world: &World| {
+            [(N1, N2), (N2, N1)].into_iter().find(|(host, _)| is_ready(world, *host))
+        };
+        assert!(world.run_until(LONG, |world| first_ready(world).is_some()), "seed {seed}");
+        let (first, other) = first_ready(&world).expect("one of them is ready");
+        assert!(world.status(first, other).is_some(), "{first} ignores {other}; seed {seed}");
+    }
+}
+
+/// Children are placed on ready nodes only, so no start waits for a joining node.
+#[test]
+fn joining_node_receives_no_children() {
+    for seed in seeds(10) {
+        let mut world = world_with_large_journal(seed);
+        world.set_link(N2, N3, &distant_link());
+        world.start(N3);
+        let sees = |world: &World| world.status(N1, N3) == Some(MemberStatus::Joining);
+        assert!(world.run_until(LONG, sees), "n1 never saw n3 joining; seed {seed}");
+
+        for _ in 0..20 {
+            let child = world.start_child(N1, spec("ok")).expect("the child starts").child;
+            assert_ne!(home(&world, child), N3, "seed {seed}");
+            assert!(!is_ready(&world, N3), "a start waited for n3; seed {seed}");
+        }
+        wait_until_ready(&mut world, N3, LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.status(N1, N3), Some(MemberStatus::Alive), "seed {seed}");
+        let before = world.load(N3);
+        start_children(&mut world, "ok", 40);
+        assert!(before < world.load(N3), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// A joining node stops waiting for a member that crashes or becomes unreachable during the
+/// transfer.
+#[test]
+fn joining_node_skips_unreachable_members() {
+    for seed in seeds(10) {
+        let mut world = world_with_large_journal(seed);
+        world.set_link(N2, N3, &distant_link());
+        world.start(N3);
+        assert!(world.run_until(LONG, |world| has_joined(world, N3)), "seed {seed}");
+        world.run_for(Duration::from_millis(900));
+        assert!(!is_ready(&world, N3), "seed {seed}");
+        match seed % 2 {
+            0 => world.crash_machine(N2),
+            _ => world.cut_link(N2, N3),
+        }
+        let took = wait_until_ready(&mut world, N3, LONG);
+        assert!(took < Duration::from_secs(7), "it took {took:?}; seed {seed}");
+
+        // n1 relayed the writes of n2 before n3 was ready.
+        let colour = world.view(N3).metadata.contains_key(&(scope(), name("colour")));
+        assert!(colour, "seed {seed}");
+    }
+}
+
+/// The first node of a cluster has no state to wait for.
+#[test]
+fn first_node_is_ready_at_once() {
+    for seed in seeds(10) {
+        let mut world = World::builder(seed, 3).absent(N2).absent(N3).build();
+        let took = wait_until_ready(&mut world, N1, Duration::ZERO);
+        assert_eq!(took, Duration::ZERO, "seed {seed}");
+        assert_eq!(world.status(N1, N1), Some(MemberStatus::Alive), "seed {seed}");
+    }
+}
+
+#[test]
+fn joining_node_can_leave() {
+    for seed in seeds(10) {
+        let mut world = world_with_large_journal(seed);
+        world.set_link(N2, N3, &distant_link());
+        world.start(N3);
+        assert!(world.run_until(LONG, |world| has_joined(world, N3)), "seed {seed}");
+        assert!(!is_ready(&world, N3), "seed {seed}");
+        assert_eq!(world.leave(N3), Ok(()), "seed {seed}");
+        assert_eq!(world.exited(N3), Some(&ExitReason::Left), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// The others forget a node during a partition. The node then takes a new incarnation and receives
+/// their state before it acts.
+#[test]
+fn forgotten_node_bootstraps_again() {
+    for seed in seeds(5) {
+        let forget = |host, config: &mut Config| {
+            config.delta_entries_max = 10;
+            if host != N4 {
+                config.forget_after = Duration::from_secs(30);
+            }
+        };
+        let mut world = World::builder(seed, 4).configure(forget).joined();
+        world.run_until_converged(CONVERGENCE);
+        let before = world.node(N4).and_then(Node::member_id).cloned();
+        world.partition(&[N1, N2, N3], &[N4]);
+        world.run_for(Duration::from_secs(60));
+        let process = world.spawn(N2);
+        for number in 0..NAMES {
+            world.register(N2, &format!("name-{number}"), &process).expect("the name is free");
+        }
+        world.set_link(N2, N4, &distant_link());
+        world.heal();
+        let is_new = |world: &World| world.node(N4).and_then(Node::member_id) != before.as_ref();
+        assert!(world.run_until(LONG * 3, is_new), "seed {seed}");
+        assert!(!is_ready(&world, N4), "seed {seed}");
+        assert!(world.run_until(LONG, |world| is_ready(world, N4)), "seed {seed}");
+        assert!(world.lookup(N4, "name-299").is_some(), "seed {seed}");
+        world.run_until_converged(CONVERGENCE + LONG);
+    }
+}

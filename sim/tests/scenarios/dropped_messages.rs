@@ -1,0 +1,107 @@
+//! Real nodes that drop one type of message. They must not converge in scenarios in which complete
+//! nodes do.
+
+use ordu_core::message::Message;
+use ordu_core::{Input, Node, Output, Time, TimerKind};
+use ordu_sim::{Machine, MachineMaker, N1, N2, N3, World};
+
+use crate::{CONVERGENCE, LONG};
+
+/// A node that drops some of the messages that it should send.
+struct DroppingNode {
+    node: Node,
+    drops: fn(&Message) -> bool,
+}
+
+impl Machine for DroppingNode {
+    fn handle(&mut self, now: Time, input: Input) {
+        self.node.handle(now, input);
+    }
+
+    fn poll_output(&mut self) -> Option<Output> {
+        loop {
+            let output = self.node.poll_output()?;
+            let dropped = matches!(
+                &output,
+                Output::Send { envelope, .. } if (self.drops)(&envelope.message)
+            );
+            if !dropped {
+                return Some(output);
+            }
+        }
+    }
+
+    fn poll_timeout(&self) -> Option<(Time, TimerKind)> {
+        self.node.poll_timeout()
+    }
+
+    fn state_hash(&self) -> u64 {
+        self.node.state_hash()
+    }
+}
+
+fn dropping_nodes(drops: fn(&Message) -> bool) -> MachineMaker {
+    Box::new(move |config, seed, now| {
+        Box::new(DroppingNode { node: Node::new(config, seed, now), drops })
+    })
+}
+
+/// Registers a name on both sides of a partition, and heals it.
+fn register_on_both_sides(drops: fn(&Message) -> bool) {
+    let mut world = World::builder(1, 3).machines(dropping_nodes(drops)).joined();
+    world.partition(&[N1, N2], &[N3]);
+    world.run_for(LONG);
+    for host in [N1, N3] {
+        let process = world.spawn(host);
+        world.register(host, "cart", &process).expect("the name is free on this side");
+    }
+    world.heal();
+    world.run_for(LONG);
+    world.run_until_converged(CONVERGENCE);
+    let left = world.runs().iter().filter(|run| run.ended.is_none()).count();
+    assert_eq!(left, 1, "one of the two processes still runs");
+}
+
+/// Registers a name during a short partition.
+fn register_during_partition(drops: fn(&Message) -> bool) {
+    let mut world = World::builder(1, 3).machines(dropping_nodes(drops)).joined();
+    let process = world.spawn(N1);
+    world.run_until_converged(CONVERGENCE);
+    world.partition(&[N1], &[N2, N3]);
+    world.register(N1, "cart", &process).expect("the name is free");
+    world.run_for(std::time::Duration::from_millis(100));
+    world.heal();
+    world.run_for(LONG);
+    world.run_until_converged(CONVERGENCE);
+}
+
+#[test]
+fn nodes_that_drop_nothing_converge() {
+    register_on_both_sides(|_| false);
+    register_during_partition(|_| false);
+}
+
+#[test]
+#[should_panic(expected = "L3: ")]
+fn losers_keep_running_without_conflict_notices() {
+    register_on_both_sides(|message| matches!(message, Message::ConflictNotice(_)));
+}
+
+#[test]
+#[should_panic(expected = "name ")]
+fn nodes_disagree_without_deltas() {
+    // The first two writes of a node announce that it joins, and that it is ready.
+    register_during_partition(|message| matches!(message, Message::Delta(delta) if delta.to > 2));
+}
+
+#[test]
+#[should_panic(expected = "the nodes have not found each other")]
+fn nodes_do_not_meet_without_heartbeats() {
+    register_during_partition(|message| matches!(message, Message::Heartbeat(_)));
+}
+
+#[test]
+#[should_panic(expected = "name ")]
+fn lost_pushes_are_not_repaired_without_digests() {
+    register_during_partition(|message| matches!(message, Message::Digest(_) | Message::Need(_)));
+}

@@ -1,0 +1,158 @@
+//! How nodes leave a cluster.
+
+use std::time::Duration;
+
+use ordu_core::{Command, Config, Node, Reply};
+use ordu_sim::{N1, N2, N3, N4, Network, World, name, scope, seeds, spec};
+
+use crate::{CONVERGENCE, LONG, start_children};
+
+/// No child is lost, and none runs twice.
+#[test]
+fn children_of_leaving_node_move_within_a_second() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 3);
+        let children = start_children(&mut world, "counter", 12);
+        world.run_until_converged(CONVERGENCE);
+        let left = world.now();
+        world.leave(N1).expect("the leave succeeds");
+        world.run_for(Duration::from_secs(5));
+
+        for child in children {
+            let runs = world.runs_of(child);
+            let moved = runs.iter().find(|run| left <= run.started);
+            let Some(moved) = moved else {
+                assert_ne!(world.running_child(child), [N1], "seed {seed}");
+                continue;
+            };
+            assert!(
+                moved.started.since(left) <= Duration::from_secs(1),
+                "{child} runs again {:?} after the leave began; seed {seed}",
+                moved.started.since(left)
+            );
+            assert_eq!(runs.iter().filter(|run| run.ended.is_none()).count(), 1, "seed {seed}");
+        }
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// A node writes after its final leave message. No member acknowledges that write, so the leave
+/// does not wait for it.
+#[test]
+fn write_after_leave_message_does_not_delay_leave() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 3);
+        let process = world.spawn(N1);
+        assert_eq!(world.register(N1, "late", &process), Ok(()));
+        world.run_until_converged(CONVERGENCE);
+
+        let left = world.now();
+        let leave = world.request(N1, Command::Leave);
+        world.run_for(Duration::from_micros(50 * (seed % 20)));
+        if world.reply(leave).is_some() {
+            // All members acknowledged the leave before.
+            continue;
+        }
+        let unregister = Command::Unregister { scope: scope(), name: name("late"), process };
+        let unregister = world.request(N1, unregister);
+        assert!(matches!(world.answer(unregister), Reply::Write(Ok(_))));
+        assert_eq!(world.answer(leave), Reply::Leave(Ok(())), "seed {seed}");
+        assert!(world.now().since(left) < Duration::from_secs(1), "seed {seed}");
+    }
+}
+
+/// A member acknowledges a leave in a later session if the first one breaks.
+#[test]
+fn leave_survives_a_broken_session() {
+    let far = Network { delay: Duration::from_secs(1), ..Network::lan() };
+    for seed in seeds(40) {
+        let mut world = World::new(seed, 3);
+        world.set_link(N1, N3, &far);
+        world.run_until_converged(CONVERGENCE);
+
+        // The leave waits for the distant n3. n2 has received it, but its acknowledgement is lost
+        // with the session.
+        let left = world.now();
+        let leave = world.request(N1, Command::Leave);
+        world.run_for(Duration::from_micros(50 * (seed % 40)));
+        world.break_session(N1, N2);
+        assert_eq!(world.answer(leave), Reply::Leave(Ok(())), "seed {seed}");
+        let took = world.now().since(left);
+        assert!((2_000..5_000).contains(&took.as_millis()), "{took:?}; seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// A crashed node had accepted children that only the leaving node knows. The leaving node stays
+/// until a remaining member has received them, and a short loss of the session does not end the
+/// wait. The remaining member accepts them even after the final leave message.
+#[test]
+fn leaving_node_first_hands_over_unique_entries() {
+    const CHILDREN: usize = 40;
+    let far = Network { delay: Duration::from_millis(200), ..Network::lan() };
+    for seed in seeds(20) {
+        let small = |_, config: &mut Config| config.delta_entries_max = 1;
+        let mut world = World::builder(seed, 3).absent(N3).configure(small).joined();
+        let start = |_| world.start_child(N2, spec("ok")).expect("the child starts").child;
+        let children: Vec<_> = (0..CHILDREN).map(start).collect();
+        world.run_until_converged(CONVERGENCE);
+        world.kill(N2);
+        world.set_link(N1, N3, &far);
+        world.start(N3);
+        let is_known = |world: &World| world.status(N1, N3).is_some();
+        assert!(world.run_until(LONG, is_known), "seed {seed}");
+
+        assert!(!world.node(N3).is_some_and(Node::is_ready), "n3 is ready too early; seed {seed}");
+        let leave = world.request(N1, Command::Leave);
+        if seed % 2 == 1 {
+            world.run_for(Duration::from_millis(50 * (seed % 20)));
+            world.break_session(N1, N3);
+        }
+        assert_eq!(world.answer(leave), Reply::Leave(Ok(())), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+        for child in children {
+            assert_eq!(world.running_child(child), [N3], "seed {seed}");
+        }
+    }
+}
+
+/// A node that has been silent for long is no longer sent to new members. Its state does not delay
+/// a leave.
+#[test]
+fn long_silent_member_does_not_delay_leave() {
+    for seed in seeds(10) {
+        let forget = |_, config: &mut Config| config.forget_after = Duration::from_secs(40);
+        let mut world = World::builder(seed, 3).configure(forget).joined();
+        start_children(&mut world, "ok", 6);
+        world.run_until_converged(CONVERGENCE);
+        world.crash_machine(N2);
+        world.run_for(Duration::from_secs(25));
+        world.restart(N3);
+        world.run_for(LONG);
+
+        let left = world.now();
+        assert_eq!(world.leave(N1), Ok(()), "seed {seed}");
+        assert!(world.now().since(left) < Duration::from_secs(1), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// One member cannot receive the leave message. It learns of the leave from the others, even if
+/// digests are rare, and no member declares the node down.
+#[test]
+fn members_relay_leave_to_unreachable_member() {
+    for seed in seeds(20) {
+        let mut world = World::builder(seed, 4)
+            .configure(|_, config| config.digest_interval = Duration::from_secs(5))
+            .joined();
+        start_children(&mut world, "counter", 4);
+        world.run_until_converged(CONVERGENCE);
+        world.partition_closed(&[N1], &[N3]);
+        world.leave(N1).expect("the leave succeeds");
+        world.run_for(LONG);
+        for host in [N2, N3, N4] {
+            let shown = world.view(host).members.contains_key(&N1.id());
+            assert!(!shown, "{host} still lists n1; seed {seed}: {}", world.tail());
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Test scenarios of small clusters, each run with several seeds.
+//!
+//! A test names the behaviours that it covers by their numbers (`B18`), or the scenario (`P8`).
+//! `ORDU_SEED=17 cargo test -p ordu-sim --test scenarios <name>` repeats one with a single seed.
+
+mod bootstrap;
+mod byzantine;
+mod churn;
+mod discovery;
+mod drift;
+mod dropped_messages;
+mod ends;
+mod ensures;
+mod exports;
+mod failovers;
+mod faults;
+mod groups;
+mod joins;
+mod leased_names;
+mod leases;
+mod leaves;
+mod link_reports;
+mod links;
+mod machines;
+mod many_children;
+mod messages;
+mod metadata;
+mod minorities;
+mod moves;
+mod name_losses;
+mod names;
+mod nested;
+mod oldest;
+mod placements;
+mod policy;
+mod quarantines;
+mod relays;
+mod repeated_starts;
+mod replays;
+mod restarts;
+mod roles;
+mod simulator;
+mod soak_regressions;
+mod splits;
+mod starts;
+mod strategies;
+mod tokens;
+mod toy;
+mod values;
+mod versions;
+mod violations;
+mod voter_changes;
+
+use std::time::Duration;
+
+use ordu_core::{Blob, ChildId, ChildSpec, Command, Reply, StartedChild};
+use ordu_sim::{Host, World, scope, spec};
+
+/// How long a cluster on a good network may take to converge after the last fault.
+const CONVERGENCE: Duration = Duration::from_secs(10);
+
+/// Longer than any failure timeout, also if most nodes fall silent at once.
+const LONG: Duration = Duration::from_secs(12);
+
+/// Shorter than any failure timeout.
+const SHORT: Duration = Duration::from_millis(1_200);
+
+/// Starts `count` children of `kind`, through each node in turn.
+fn start_children(world: &mut World, kind: &str, count: usize) -> Vec<ChildId> {
+    let hosts = world.up();
+    let start = |number: usize| {
+        let spec = ChildSpec { args: Blob::from(number.to_string().as_str()), ..spec(kind) };
+        let started = world.start_child(hosts[number % hosts.len()], spec);
+        started.expect("the child starts").child
+    };
+    (0..count).map(start).collect()
+}
+
+/// Starts a child, and waits until all nodes know it. Until then, only two of them are certain to
+/// accept it as a parent.
+fn start_known(world: &mut World, host: Host, spec: ChildSpec) -> StartedChild {
+    let started = world.start_child(host, spec).expect("the child starts");
+    let knows = |world: &World, host: &Host| world.children(*host).contains_key(&started.child);
+    let is_known = |world: &World| world.up().iter().all(|host| knows(world, host));
+    assert!(world.run_until(SHORT, is_known), "a node does not know the child");
+    started
+}
+
+/// Requests all of `specs` at once, each through its machine, and returns the children.
+fn start_at_once(
+    world: &mut World,
+    specs: impl IntoIterator<Item = (Host, ChildSpec)>,
+) -> Vec<ChildId> {
+    let start =
+        |(host, spec)| world.request_within(host, Command::Start { scope: scope(), spec }, LONG);
+    let request_ids: Vec<_> = specs.into_iter().map(start).collect();
+    let started = request_ids.into_iter().map(|request_id| {
+        let reply = world.answer(request_id);
+        let Reply::Start(Ok(started)) = reply else {
+            panic!("unexpected reply to a start: {reply:?}; seed {}", world.seed())
+        };
+        started.child
+    });
+    started.collect()
+}
+
+/// Returns the machine that runs `child`. Panics unless exactly one does.
+#[track_caller]
+fn home(world: &World, child: ChildId) -> Host {
+    let hosts = world.running_child(child);
+    assert_eq!(hosts.len(), 1, "{child} runs on {hosts:?}");
+    hosts[0]
+}
+
+/// Returns all running machines except `host`.
+fn others(world: &World, host: Host) -> Vec<Host> {
+    world.up().into_iter().filter(|&other| other != host).collect()
+}

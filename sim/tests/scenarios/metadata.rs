@@ -1,0 +1,424 @@
+//! Metadata of registries: every node can write it, and it outlives its writer.
+
+use std::time::Duration;
+
+use ordu_core::{Config, Node, Replicas, WriteError};
+use ordu_sim::{Host, N1, N2, N3, N4, World, name, scope, seeds};
+
+use crate::{CONVERGENCE, LONG};
+
+/// Longer than the retention of a delete and its collection.
+const DELETE_EXPIRY: Duration = Duration::from_secs(11 * 60);
+
+/// Returns the value of `key` in the view of `host`.
+fn meta(world: &World, host: Host, key: &str) -> Option<String> {
+    world.view(host).metadata.get(&(scope(), name(key))).map(ToString::to_string)
+}
+
+fn put(world: &mut World, host: Host, key: &str, value: &str) {
+    let seed = world.seed();
+    let written = world.write_meta(host, key, Some(value), Replicas::One);
+    assert_eq!(written, Ok(()), "seed {seed}");
+    assert_eq!(
+        meta(world, host, key).as_deref(),
+        Some(value),
+        "{host} does not read its own write; seed {seed}"
+    );
+}
+
+fn delete(world: &mut World, host: Host, key: &str) {
+    let seed = world.seed();
+    assert_eq!(world.write_meta(host, key, None, Replicas::One), Ok(()), "seed {seed}");
+    assert_eq!(meta(world, host, key), None, "{host} reads a deleted value; seed {seed}");
+}
+
+/// Checks that all of `hosts` read `value` under `key`.
+#[track_caller]
+fn assert_read(world: &World, hosts: &[Host], key: &str, value: Option<&str>) {
+    for &host in hosts {
+        let seed = world.seed();
+        assert_eq!(meta(world, host, key).as_deref(), value, "{key} on {host}; seed {seed}");
+    }
+}
+
+/// Returns the highest number of metadata writes that one of `hosts` holds.
+fn max_writes(world: &World, hosts: &[Host]) -> usize {
+    let max_writes =
+        hosts.iter().filter_map(|&host| world.node(host).map(|node| node.metadata_writes()));
+    max_writes.max().expect("a node is running")
+}
+
+/// B91 to B94, B113. All nodes read a value, and each can replace or delete it.
+#[test]
+fn every_node_can_read_and_change_metadata() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 3);
+        let all = [N1, N2, N3];
+        assert_read(&world, &all, "colour", None);
+        put(&mut world, N1, "colour", "red");
+        put(&mut world, N1, "shape", "round");
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &all, "colour", Some("red"));
+
+        put(&mut world, N2, "colour", "blue");
+        put(&mut world, N3, "shape", "square");
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &all, "colour", Some("blue"));
+        assert_read(&world, &all, "shape", Some("square"));
+
+        delete(&mut world, N3, "colour");
+        delete(&mut world, N3, "nothing");
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &all, "colour", None);
+        assert_read(&world, &all, "shape", Some("square"));
+
+        // Every node can write a deleted key again.
+        put(&mut world, N1, "colour", "green");
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &all, "colour", Some("green"));
+    }
+}
+
+/// B112, B118. Of two concurrent values the later one wins on all nodes. A delete removes only the
+/// values that its node had seen.
+#[test]
+fn later_metadata_wins_after_partition() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 4);
+        let all = [N1, N2, N3, N4];
+        for key in ["both", "deleted", "refreshed"] {
+            put(&mut world, N1, key, "before");
+        }
+        world.run_until_converged(CONVERGENCE);
+        world.partition(&[N1, N2], &[N3, N4]);
+        world.run_for(LONG);
+        assert_read(&world, &all, "both", Some("before"));
+
+        put(&mut world, N1, "both", "left");
+        put(&mut world, N2, "refreshed", "left");
+        world.run_for(Duration::from_secs(2));
+        put(&mut world, N3, "both", "right");
+        delete(&mut world, N4, "deleted");
+        delete(&mut world, N3, "refreshed");
+        world.run_for(Duration::from_secs(2));
+        assert_read(&world, &[N1, N2], "both", Some("left"));
+        assert_read(&world, &[N3, N4], "both", Some("right"));
+        assert_read(&world, &[N3, N4], "refreshed", None);
+
+        world.heal();
+        world.run_until_converged(CONVERGENCE + LONG);
+        assert_read(&world, &all, "both", Some("right"));
+        assert_read(&world, &all, "deleted", None);
+        assert_read(&world, &all, "refreshed", Some("left"));
+    }
+}
+
+/// B119. Both sides of a partition write the same value. A node that has seen both deletes both.
+#[test]
+fn delete_removes_equal_values_of_both_sides() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 2);
+        world.partition(&[N1], &[N2]);
+        world.run_for(LONG);
+        put(&mut world, N1, "colour", "red");
+        put(&mut world, N2, "colour", "red");
+        world.heal();
+        world.run_until_converged(CONVERGENCE + LONG);
+        delete(&mut world, N1, "colour");
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &[N1, N2], "colour", None);
+    }
+}
+
+/// Other nodes can read, replace and delete the metadata of a dead node. Neither its journal nor
+/// its next incarnation brings old values back.
+#[test]
+fn metadata_survives_death_of_its_writer() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 3);
+        for key in ["kept", "replaced", "deleted"] {
+            let written = world.write_meta(N1, key, Some("old"), Replicas::All);
+            assert_eq!(written, Ok(()), "seed {seed}");
+        }
+        if seed % 2 == 0 {
+            world.kill(N1)
+        } else {
+            world.crash_machine(N1)
+        }
+        assert_read(&world, &[N2, N3], "kept", Some("old"));
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &[N2, N3], "kept", Some("old"));
+        put(&mut world, N2, "replaced", "new");
+        delete(&mut world, N3, "deleted");
+        world.run_until_converged(CONVERGENCE);
+
+        // The next incarnation reads the current values. Other nodes have adopted the entries of
+        // the last one.
+        world.start(N1);
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        for other in [N2, N3] {
+            if seed % 3 == 0 {
+                world.leave(other).expect("the node leaves");
+                world.run_for(LONG);
+                world.run_until_converged(CONVERGENCE);
+            }
+        }
+        let left = world.up();
+        assert_read(&world, &left, "kept", Some("old"));
+        assert_read(&world, &left, "replaced", Some("new"));
+        assert_read(&world, &left, "deleted", None);
+    }
+}
+
+/// n3 replaces a value of n1 and falls silent. The entry of the ended incarnation of n1 needs no
+/// other node to adopt it.
+#[test]
+fn replaced_metadata_needs_no_adoption() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        put(&mut world, N1, "key", "old");
+        world.run_until_converged(CONVERGENCE);
+        world.partition(&[N1], &[N2, N3]);
+        put(&mut world, N3, "key", "new");
+        world.run_for(Duration::from_secs(2));
+        world.crash_machine(N3);
+        world.run_for(LONG);
+        world.restart(N1);
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &[N1, N2], "key", Some("new"));
+
+        world.start(N3);
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &[N1, N2, N3], "key", Some("new"));
+    }
+}
+
+/// The cluster forgets a node that never returns, but keeps its metadata.
+#[test]
+fn metadata_of_forgotten_node_remains() {
+    for seed in seeds(10) {
+        let forget = |_, config: &mut Config| config.forget_after = Duration::from_secs(120);
+        let mut world = World::builder(seed, 3).configure(forget).joined();
+        let written = world.write_meta(N1, "kept", Some("old"), Replicas::Two);
+        assert_eq!(written, Ok(()), "seed {seed}");
+        assert_eq!(world.write_meta(N1, "gone", Some("old"), Replicas::Two), Ok(()));
+        delete(&mut world, N1, "gone");
+        world.run_until_converged(CONVERGENCE);
+        world.crash_machine(N1);
+        world.run_for(Duration::from_secs(300));
+        world.run_until_converged(CONVERGENCE);
+        for host in [N2, N3] {
+            assert!(!world.members(host).contains_key(&N1.id()), "seed {seed}");
+            let journals = world.node(host).expect("the node is running").journals();
+            let nodes: Vec<_> = journals.map(|(member_id, _)| member_id.node().clone()).collect();
+            assert!(!nodes.contains(&N1.id()), "the journal of n1 remains; seed {seed}");
+        }
+        assert_read(&world, &[N2, N3], "kept", Some("old"));
+        assert_read(&world, &[N2, N3], "gone", None);
+        world.run_for(DELETE_EXPIRY);
+        assert_read(&world, &[N2, N3], "kept", Some("old"));
+        assert!(max_writes(&world, &[N2, N3]) <= 2, "the delete remains; seed {seed}");
+    }
+}
+
+/// B117. A late joiner reads all current values, and no deleted ones.
+#[test]
+fn late_joiner_reads_current_metadata() {
+    for seed in seeds(20) {
+        let mut world = World::builder(seed, 4).absent(N4).joined();
+        for number in 0..20 {
+            let host = [N1, N2, N3][number % 3];
+            put(&mut world, host, &format!("key {number}"), "first");
+        }
+        world.run_until_converged(CONVERGENCE);
+        for number in 0..10 {
+            let host = [N1, N2, N3][(number + seed as usize) % 3];
+            delete(&mut world, host, &format!("key {number}"));
+        }
+        world.run_until_converged(CONVERGENCE);
+        world.kill(N2);
+        world.start(N4);
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        for number in 0..20 {
+            let value = (10 <= number).then_some("first");
+            assert_read(&world, &[N1, N3, N4], &format!("key {number}"), value);
+        }
+    }
+}
+
+#[test]
+fn metadata_written_before_a_leave_remains() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 3);
+        put(&mut world, N1, "last", "words");
+        world.leave(N1).expect("the node leaves");
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &[N2, N3], "last", Some("words"));
+        delete(&mut world, N2, "last");
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &[N2, N3], "last", None);
+    }
+}
+
+/// After the retention time one write remains for each value.
+#[test]
+fn deleted_and_replaced_metadata_is_collected() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let all = [N1, N2, N3];
+        for round in 0..30_usize {
+            let host = all[(round + seed as usize) % 3];
+            put(&mut world, host, "busy", &round.to_string());
+            put(&mut world, host, &format!("key {round}"), "short-lived");
+            world.run_for(Duration::from_millis(200));
+            delete(&mut world, all[(round + 1) % 3], &format!("key {round}"));
+        }
+        world.run_until_converged(CONVERGENCE);
+        world.run_for(Duration::from_secs(60));
+        assert!(31 <= max_writes(&world, &all), "deletes were collected too early; seed {seed}");
+        assert_eq!(world.view(N1).metadata.len(), 1, "seed {seed}");
+
+        world.run_for(DELETE_EXPIRY);
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &all, "busy", Some("29"));
+        assert_eq!(max_writes(&world, &all), 1, "seed {seed}");
+    }
+}
+
+/// A node that returns after a long partition does not bring deleted values back.
+#[test]
+fn deleted_metadata_stays_deleted_after_long_partition() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let all = [N1, N2, N3];
+        put(&mut world, N1, "theirs", "old");
+        put(&mut world, N3, "own", "old");
+        world.run_until_converged(CONVERGENCE);
+        world.partition(&[N1, N2], &[N3]);
+        world.run_for(LONG);
+        delete(&mut world, N2, "theirs");
+        delete(&mut world, N2, "own");
+        world.run_for(DELETE_EXPIRY);
+        assert_read(&world, &[N1, N2], "own", None);
+        assert_read(&world, &[N3], "own", Some("old"));
+
+        world.heal();
+        world.run_until_converged(CONVERGENCE + LONG);
+        assert_read(&world, &all, "theirs", None);
+        assert_read(&world, &all, "own", None);
+        world.run_for(DELETE_EXPIRY);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(max_writes(&world, &all), 0, "seed {seed}");
+    }
+}
+
+/// The node was forgotten, and had written much in its previous incarnation.
+#[test]
+fn new_incarnation_keeps_deletes_as_long() {
+    for seed in seeds(3) {
+        let forget = |host, config: &mut Config| {
+            if host != N3 {
+                config.forget_after = Duration::from_secs(30);
+            }
+        };
+        let mut world = World::builder(seed, 3).configure(forget).joined();
+        for round in 0..20 {
+            put(&mut world, N3, "busy", &round.to_string());
+        }
+        put(&mut world, N1, "deleted", "1");
+        world.run_for(DELETE_EXPIRY);
+        let before = world.node(N3).and_then(Node::member_id).cloned();
+        world.partition(&[N1, N2], &[N3]);
+        world.run_for(Duration::from_secs(60));
+        world.heal();
+        let is_new = |world: &World| world.node(N3).and_then(Node::member_id) != before.as_ref();
+        assert!(world.run_until(LONG * 3, is_new), "seed {seed}");
+        world.run_until_converged(CONVERGENCE + LONG);
+
+        delete(&mut world, N3, "deleted");
+        world.run_for(Duration::from_secs(9 * 60));
+        let kept = max_writes(&world, &[N3]);
+        world.run_for(DELETE_EXPIRY);
+        assert_eq!(
+            max_writes(&world, &[N3]),
+            kept - 1,
+            "the delete was not collected in time; seed {seed}"
+        );
+    }
+}
+
+/// A write fails at its deadline if it has not reached the requested number of members.
+#[test]
+fn write_waits_for_requested_number_of_members() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        world.run_until_converged(CONVERGENCE);
+        let written = world.write_meta(N1, "key", Some("1"), Replicas::All);
+        assert_eq!(written, Ok(()), "seed {seed}");
+        assert_read(&world, &[N1, N2, N3], "key", Some("1"));
+
+        world.partition(&[N1], &[N2, N3]);
+        let written = world.write_meta(N1, "key", Some("2"), Replicas::Majority);
+        assert_eq!(written, Err(WriteError::TimedOut { wanted: 2 }), "seed {seed}");
+        assert_read(&world, &[N1], "key", Some("2"));
+        let written = world.write_meta(N2, "key", None, Replicas::Majority);
+        assert_eq!(written, Ok(()), "seed {seed}");
+        assert_read(&world, &[N2, N3], "key", None);
+
+        world.heal();
+        world.run_until_converged(CONVERGENCE + LONG);
+        assert_read(&world, &[N1, N2, N3], "key", Some("2"));
+    }
+}
+
+/// B90. A node adds its configured metadata only under missing keys. It overwrites no existing
+/// value, and none that it could not see.
+#[test]
+fn configured_metadata_fills_only_missing_keys() {
+    let given = |host: Host, config: &mut Config| {
+        for key in ["colour", "shape"] {
+            config.metadata.insert((scope(), name(key)), host.to_string().as_str().into());
+        }
+    };
+    for seed in seeds(20) {
+        let mut world = World::builder(seed, 3).absent(N2).absent(N3).configure(given).joined();
+        let all = [N1, N2, N3];
+        world.run_for(LONG);
+        assert_read(&world, &[N1], "colour", Some("n1"));
+        put(&mut world, N1, "colour", "red");
+
+        // A joining node finds both keys, and leaves them unchanged.
+        world.start(N2);
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &[N1, N2], "colour", Some("red"));
+        assert_read(&world, &[N1, N2], "shape", Some("n1"));
+
+        // An isolated node starts alone, and adds its configured values. They are the latest
+        // writes, and still lose to the earlier ones.
+        world.partition(&[N1, N2], &[N3]);
+        world.start(N3);
+        world.run_for(LONG);
+        assert_read(&world, &[N3], "colour", Some("n3"));
+        world.heal();
+        world.run_until_converged(CONVERGENCE + LONG);
+        assert_read(&world, &all, "colour", Some("red"));
+
+        // A deleted key is missing, so the next node that starts with a value for it adds that.
+        delete(&mut world, N1, "shape");
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &all, "shape", None);
+        world.restart(N2);
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &all, "shape", Some("n2"));
+        assert_read(&world, &all, "colour", Some("red"));
+    }
+}

@@ -1,0 +1,483 @@
+//! Nodes in the minority stop their children and release their names, and cases where they do not.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ordu_core::StartChildError::NoQuorum;
+use ordu_core::{
+    ChildId, Command, Delay, DeletionReason, Domain, Event, ExitReason, MemberStatus, Mode,
+    NameHolder, Quorum, Reply, StartChildError, StopReason, Voters, WriteError,
+};
+use ordu_sim::{
+    Host, N1, N2, N3, N4, N5, World, WorldBuilder, locks, name, named, scope, seeds, spec,
+};
+
+use crate::names::stop_reason;
+use crate::{CONVERGENCE, LONG, SHORT, start_children};
+
+/// How long an isolated node on a LAN takes at most to detect that, and to stop its children.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Rules that let at most one side of a split continue, for up to five members.
+const RULES: [Quorum; 4] =
+    [Quorum::Voters, Quorum::Uniform, Quorum::KeepMajority, Quorum::Static { size: 3 }];
+
+fn builder(seed: u64, hosts: u16, quorum: Quorum) -> WorldBuilder {
+    World::builder(seed, hosts).configure(move |_, config| {
+        config.voters = Some(Voters::new((1..=hosts).map(|number| Host::new(number).id())));
+        config.modes.insert(Domain::Supervisor(scope()), Mode::Stopping(quorum));
+        config.modes.insert(Domain::Registry(locks()), Mode::Stopping(quorum));
+    })
+}
+
+/// Returns a converged cluster with children.
+fn world(seed: u64, hosts: u16, quorum: Quorum, children: usize) -> (World, Vec<ChildId>) {
+    let mut world = builder(seed, hosts, quorum).joined();
+    let children = start_children(&mut world, "ok", children);
+    world.run_until_converged(CONVERGENCE);
+    (world, children)
+}
+
+/// Returns how many children run on `hosts`.
+fn load(world: &World, hosts: &[Host]) -> usize {
+    hosts.iter().map(|&host| world.load(host)).sum()
+}
+
+/// Returns how many processes, except for the first `count`, overlapped an earlier one of their
+/// child.
+fn overlapping_runs(world: &World, count: usize) -> usize {
+    let (before, since) = world.runs().split_at(count);
+    let twice = |(place, run): &(usize, &ordu_sim::Run)| {
+        let others = before.iter().chain(&since[..*place]);
+        others.into_iter().any(|other| other.child == run.child && other.overlaps(run))
+    };
+    since.iter().enumerate().filter(twice).count()
+}
+
+/// Returns whether `host` had a quorum by its last event.
+fn last_reported_quorum(world: &World, host: Host, of: Domain) -> Option<bool> {
+    let said = world.events().iter().rev().filter(|(_, at, _)| *at == host);
+    let mut said = said.filter_map(|(_, _, event)| {
+        let Event::Quorum { domain, met, .. } = event else { return None };
+        (*domain == Some(of)).then_some(*met)
+    });
+    said.next()
+}
+
+/// B124. The minority stops all its children within a bound, and the majority runs them all. After
+/// the heal each child runs once, and was started only once more.
+#[test]
+fn minority_stops_its_children_in_time() {
+    for seed in seeds(5) {
+        for quorum in RULES {
+            let (mut world, children) = world(seed, 5, quorum, 20);
+            let (small, large) = ([N4, N5], [N1, N2, N3]);
+            let moved = load(&world, &small);
+            world.partition(&small, &large);
+            let stopped = world.run_until(STOP_TIMEOUT, |world| load(world, &small) == 0);
+            assert!(stopped, "{quorum:?}, seed {seed}: {}", world.tail());
+            for run in world.runs().iter().filter(|run| small.contains(&run.host)) {
+                assert_eq!(run.stop, Some(StopReason::NoQuorum), "{quorum:?}, seed {seed}");
+            }
+            assert_eq!(
+                last_reported_quorum(&world, N4, Domain::Supervisor(scope())),
+                Some(false),
+                "{quorum:?}, seed {seed}"
+            );
+            world.run_for(LONG);
+            assert_eq!(load(&world, &large), 20, "{quorum:?}, seed {seed}");
+            assert_eq!(load(&world, &small), 0, "{quorum:?}, seed {seed}");
+            for host in small {
+                world.converged(host).unwrap_or_else(|error| panic!("{error}, seed {seed}"));
+            }
+
+            world.heal();
+            world.run_for(LONG);
+            world.run_until_converged(CONVERGENCE);
+            for &child in &children {
+                assert_eq!(world.running_child(child).len(), 1, "{quorum:?}, seed {seed}");
+            }
+            assert_eq!(world.runs().len(), 20 + moved, "unexpected number of starts");
+            assert_eq!(
+                last_reported_quorum(&world, N4, Domain::Supervisor(scope())),
+                Some(true),
+                "{quorum:?}, seed {seed}"
+            );
+        }
+    }
+}
+
+/// Processes in the minority lose their names within a bound, receive the reason, and cannot take
+/// names. The majority keeps its names and grants free ones. After the heal all nodes see the same
+/// holders, and grant names again.
+#[test]
+fn minority_releases_its_names() {
+    for seed in seeds(5) {
+        for quorum in RULES {
+            let mut world = builder(seed, 5, quorum).joined();
+            world.run_until_converged(CONVERGENCE);
+            let (small, large) = ([N4, N5], [N1, N2, N3]);
+            let (lost, kept) = (world.spawn(N4), world.spawn(N1));
+            for text in ["ledger", "archive"] {
+                assert_eq!(world.lock(N4, text, &lost, SHORT), Ok(()), "{quorum:?}, seed {seed}");
+            }
+            assert_eq!(world.register(N4, "elsewhere", &lost), Ok(()), "{quorum:?}, seed {seed}");
+            assert_eq!(world.lock(N1, "gate", &kept, SHORT), Ok(()), "{quorum:?}, seed {seed}");
+            world.run_until_converged(CONVERGENCE);
+
+            world.partition(&small, &large);
+            let holds = |world: &World, text| world.lock_holder(N4, text).is_some();
+            let given_up = world.run_until(STOP_TIMEOUT, |world| {
+                !holds(world, "ledger") && !holds(world, "archive")
+            });
+            assert!(given_up, "{quorum:?}, seed {seed}: {}", world.tail());
+            assert_eq!(
+                stop_reason(&world, &lost),
+                Some(&StopReason::NoQuorum),
+                "{quorum:?}, seed {seed}"
+            );
+            assert_eq!(
+                last_reported_quorum(&world, N4, Domain::Registry(locks())),
+                Some(false),
+                "{quorum:?}, seed {seed}"
+            );
+            let loss = world.view(N4).losses.get(&(locks(), name("ledger")));
+            assert_eq!(loss, Some(&DeletionReason::NoQuorum), "{quorum:?}, seed {seed}");
+            let view = world.quorum_of(N4, Domain::Registry(locks()));
+            assert_eq!((view.mode, view.may_run), (Mode::Stopping(quorum), false));
+            let other = world.spawn(N4);
+            let refused = world.lock(N4, "ledger", &other, SHORT);
+            let (up, of) = (view.up, view.of);
+            assert_eq!(refused, Err(WriteError::NoQuorum { up, of }), "{quorum:?}, seed {seed}");
+
+            // A registry without a mode of its own continues to grant names on both sides.
+            assert_eq!(world.register(N4, "usual", &other), Ok(()), "{quorum:?}, seed {seed}");
+            world.run_for(LONG);
+            let next = world.spawn(N2);
+            assert_eq!(world.lock(N2, "ledger", &next, SHORT), Ok(()), "{quorum:?}, seed {seed}");
+            let taken = WriteError::NameTaken {
+                name: name("gate"),
+                holder: NameHolder::Process(kept.clone()),
+            };
+            assert_eq!(world.lock(N2, "gate", &next, SHORT), Err(taken), "{quorum:?}, seed {seed}");
+            assert_eq!(stop_reason(&world, &kept), None, "{quorum:?}, seed {seed}");
+
+            world.heal();
+            world.run_for(LONG);
+            world.run_until_converged(CONVERGENCE);
+            for host in [N1, N2, N3, N4, N5] {
+                let seen = |text| world.lock_holder(host, text).map(|holder| &holder.process);
+                assert_eq!(seen("ledger"), Some(&next), "{quorum:?}, seed {seed}");
+                assert_eq!(seen("gate"), Some(&kept), "{quorum:?}, seed {seed}");
+                assert_eq!(seen("archive"), None, "{quorum:?}, seed {seed}");
+            }
+            assert_eq!(world.lock(N4, "archive", &other, SHORT), Ok(()), "{quorum:?}, seed {seed}");
+            assert_eq!(
+                last_reported_quorum(&world, N4, Domain::Registry(locks())),
+                Some(true),
+                "{quorum:?}, seed {seed}"
+            );
+        }
+    }
+}
+
+/// A child cannot hold a name that a process may lose while it runs. A process requests such a name
+/// from its own node.
+#[test]
+fn revocable_names_require_a_local_unsupervised_process() {
+    for seed in seeds(3) {
+        let mut world = builder(seed, 3, Quorum::Uniform).joined();
+        world.run_until_converged(CONVERGENCE);
+        let mut with_name = named("counter", "ledger");
+        with_name.name = Some((locks(), name("ledger")));
+        let refused = world.start_child(N1, with_name).map(drop);
+        assert_eq!(
+            refused,
+            Err(StartChildError::NameNotAllowed { registry: locks() }),
+            "seed {seed}"
+        );
+
+        let child = world.start_child(N1, spec("counter")).expect("the child starts").process;
+        let host = Host::of(child.node()).expect("the node has a machine");
+        let refused = world.lock(host, "ledger", &child, SHORT);
+        assert_eq!(refused, Err(WriteError::RunsChild { process: child }), "seed {seed}");
+
+        let process = world.spawn(N2);
+        world.run_until_converged(CONVERGENCE);
+        let refused = world.lock(N1, "ledger", &process, SHORT);
+        assert_eq!(refused, Err(WriteError::OtherNode { process }), "seed {seed}");
+    }
+}
+
+/// B124. Without a quorum on either side no child runs. After the heal each child starts exactly
+/// once.
+#[test]
+fn equal_halves_stop_all_children_until_heal() {
+    for seed in seeds(20) {
+        let (mut world, children) = world(seed, 4, Quorum::Voters, 16);
+        world.partition(&[N1, N2], &[N3, N4]);
+        let all = [N1, N2, N3, N4];
+        let stopped = world.run_until(STOP_TIMEOUT, |world| load(world, &all) == 0);
+        assert!(stopped, "seed {seed}: {}", world.tail());
+        world.run_for(LONG * 2);
+        assert_eq!(load(&world, &all), 0, "seed {seed}");
+        assert_eq!(world.runs().len(), 16, "a child was started, seed {seed}");
+        for host in all {
+            let view = world.quorum(host);
+            assert_eq!((view.may_run, view.up, view.of), (false, 2, 4), "seed {seed}");
+            assert!(LONG < view.decision_age, "{view:?}, seed {seed}");
+            let explanation = world.explain(host, children[0]).unwrap();
+            assert_eq!(explanation.delay, Some(Delay::NoQuorum), "seed {seed}");
+        }
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.runs().len(), 32, "unexpected number of starts, seed {seed}");
+        assert_eq!(overlapping_runs(&world, 16), 0, "seed {seed}");
+    }
+}
+
+/// In an even split, the half with the lowest node id or the one with the higher ids continues,
+/// depending on the rule. The other half stops.
+#[test]
+fn tie_breaking_rules_keep_one_half_running() {
+    for seed in seeds(5) {
+        for (quorum, on, off) in
+            [(Quorum::KeepMajority, [N1, N4], [N2, N3]), (Quorum::Uniform, [N3, N4], [N1, N2])]
+        {
+            let (mut world, _) = world(seed, 4, quorum, 12);
+            world.partition(&on, &off);
+            world.run_for(LONG + STOP_TIMEOUT);
+            let loads = (load(&world, &on), load(&world, &off));
+            assert_eq!(loads, (12, 0), "{quorum:?}, seed {seed}");
+            world.heal();
+            world.run_for(LONG);
+            world.run_until_converged(CONVERGENCE);
+        }
+    }
+}
+
+/// Two of three members die. The last one stops its children, although no other member can run
+/// them, and starts them again when one returns (V1).
+#[test]
+fn last_member_stops_children_until_another_returns() {
+    for seed in seeds(5) {
+        for quorum in [Quorum::Voters, Quorum::Uniform, Quorum::KeepMajority] {
+            let (mut world, children) = world(seed, 3, quorum, 22);
+            world.kill(N2);
+            world.kill(N3);
+            let stopped = world.run_until(STOP_TIMEOUT, |world| world.load(N1) == 0);
+            assert!(stopped, "{quorum:?}, seed {seed}");
+            world.run_for(LONG);
+            assert_eq!(world.load(N1), 0, "{quorum:?}, seed {seed}");
+
+            world.start(N2);
+            world.run_for(LONG);
+            for &child in &children {
+                assert_eq!(world.running_child(child).len(), 1, "{quorum:?}, seed {seed}");
+            }
+        }
+    }
+}
+
+/// A node in the minority refuses starts, and reports how many members it sees. It keeps the
+/// children that it accepted before, and their names.
+#[test]
+fn minority_refuses_starts_and_keeps_reserved_names() {
+    for seed in seeds(5) {
+        let mut world = builder(seed, 3, Quorum::KeepMajority).joined();
+        let cart = world.start_child(N3, named("ok", "cart")).unwrap().child;
+        world.run_until_converged(CONVERGENCE);
+        world.partition(&[N3], &[N1, N2]);
+        world.run_for(SHORT);
+        let command = Command::Start { scope: scope(), spec: spec("slow-start") };
+        let early: Vec<_> = (0..12)
+            .map(|_| world.request_within(N3, command.clone(), Duration::from_secs(8)))
+            .collect();
+        world.run_for(LONG);
+
+        let refused = NoQuorum { up: 1, of: 3, child: None };
+        assert_eq!(world.start_child(N3, spec("ok")), Err(refused.clone()), "seed {seed}");
+        let unknown = world.ensure_child(N3, named("ok", "till"));
+        assert_eq!(unknown, Err(refused.clone()), "seed {seed}");
+        let once = world.start_once(N3, "key", spec("ok"));
+        assert_eq!(once, Err(refused), "seed {seed}");
+        let kept = NoQuorum { up: 1, of: 3, child: Some(cart) };
+        assert_eq!(world.ensure_child(N3, named("ok", "cart")), Err(kept), "seed {seed}");
+        for request_id in early {
+            let Reply::Start(result) = world.answer(request_id) else {
+                panic!("unexpected reply to a start")
+            };
+            if let Err(error) = result {
+                let NoQuorum { up: 1, of: 3, child: Some(_) } = error else {
+                    panic!("unexpected error of a start: {error}, seed {seed}")
+                };
+            }
+        }
+        assert!(world.ensure_child(N1, named("ok", "till")).is_ok(), "seed {seed}");
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert!(world.ensure_child(N3, named("ok", "cart")).unwrap().found, "seed {seed}");
+    }
+}
+
+/// Other members relay heartbeats around the cut link, so no node is in the minority.
+#[test]
+fn one_cut_link_stops_no_children() {
+    for seed in seeds(3) {
+        for quorum in RULES {
+            let (mut world, _) = world(seed, 5, quorum, 15);
+            world.cut_link(N1, N2);
+            world.break_session(N1, N2);
+            world.run_for(Duration::from_secs(60));
+            assert_eq!(world.runs().len(), 15, "{quorum:?}, seed {seed}");
+            assert_ne!(world.status(N1, N2), Some(MemberStatus::Down), "seed {seed}");
+            world.heal();
+            world.run_for(LONG);
+            world.run_until_converged(CONVERGENCE);
+        }
+    }
+}
+
+/// No quorum rule prevents this: a node that receives from all others, and reaches none, does not
+/// find itself in the minority, while the others take over its children. The children run twice
+/// until the others, which consider the node down, stop sending to it.
+#[test]
+fn one_way_partition_can_run_children_twice() {
+    for seed in seeds(5) {
+        for quorum in RULES {
+            let (mut world, children) = world(seed, 5, quorum, 60);
+            let own = world.load(N5);
+            assert!(0 < own, "seed {seed}");
+            for other in [N1, N2, N3, N4] {
+                world.cut_one_way(N5, other);
+            }
+            let taken_over = world.run_until(LONG, |world| load(world, &[N1, N2, N3, N4]) == 60);
+            assert!(taken_over, "{quorum:?}, seed {seed}");
+            assert!(world.quorum(N5).may_run, "{quorum:?}, seed {seed}");
+            let twice = children.iter().filter(|&&child| world.running_child(child).len() == 2);
+            assert_eq!(twice.count(), own, "{quorum:?}: children that run twice, seed {seed}");
+            world.run_for(Duration::from_secs(1));
+            assert_eq!(world.load(N5), own, "{quorum:?}: n5 stopped too early, seed {seed}");
+
+            world.run_for(LONG);
+            assert_eq!(world.load(N5), 0, "{quorum:?}, seed {seed}");
+            world.heal();
+            world.run_for(LONG);
+            world.run_until_converged(CONVERGENCE);
+            for &child in &children {
+                assert_eq!(world.running_child(child).len(), 1, "{quorum:?}, seed {seed}");
+            }
+        }
+    }
+}
+
+/// Both sides of a split can meet a static quorum of at most half of the members.
+#[test]
+fn small_static_quorum_keeps_both_sides_running() {
+    for seed in seeds(5) {
+        let (mut world, children) = world(seed, 4, Quorum::Static { size: 2 }, 12);
+        world.partition(&[N1, N2], &[N3, N4]);
+        world.run_for(LONG * 2);
+        for &child in &children {
+            assert_eq!(world.running_child(child).len(), 2, "seed {seed}");
+        }
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// Neither a link that flaps within the failure timeout nor a suspended node stops children.
+#[test]
+fn short_faults_stop_no_children() {
+    for seed in seeds(5) {
+        let (mut world, _) = world(seed, 3, Quorum::KeepMajority, 12);
+        for _ in 0..10 {
+            world.partition_closed(&[N1], &[N2, N3]);
+            world.run_for(Duration::from_millis(700));
+            world.heal();
+            world.run_for(Duration::from_secs(2));
+        }
+        world.suspend(N1, Duration::from_secs(20));
+        world.run_for(Duration::from_secs(20) + LONG);
+        world.run_until_converged(CONVERGENCE);
+        let ends: BTreeSet<_> = world.runs().iter().map(|run| format!("{:?}", run.stop)).collect();
+        assert!(!ends.contains("Some(NoQuorum)"), "{ends:?}, seed {seed}");
+    }
+}
+
+/// The nodes have different rules for one supervisor, and at least one of them exits.
+#[test]
+fn nodes_with_different_quorum_rules_cannot_join() {
+    for seed in seeds(3) {
+        let rule = |host| if host == N1 { Quorum::Uniform } else { Quorum::KeepMajority };
+        let configure = move |host, config: &mut ordu_core::Config| {
+            config.modes.insert(Domain::Supervisor(scope()), Mode::Stopping(rule(host)));
+        };
+        let mut world = World::builder(seed, 2).configure(configure).build();
+        world.run_for(LONG);
+        let refused = |(_, _, event): &(ordu_core::Time, Host, Event)| {
+            matches!(event, Event::Incompatible { .. })
+        };
+        assert!(world.events().iter().any(refused), "seed {seed}");
+        let is_refused =
+            |host: Host| matches!(world.exited(host), Some(ExitReason::Refused { .. }));
+        assert!([N1, N2].into_iter().any(is_refused), "neither node exited; seed {seed}");
+    }
+}
+
+/// B124. With leases, too, a node that does not reach most voters refuses starts, and reports why.
+/// It keeps the children that it accepted just before, and starts them once there is a majority.
+#[test]
+fn starts_without_voter_majority_are_refused() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3).exclusive(3).joined();
+        let early = world.quorum(N1);
+        assert!(
+            early.may_run && early.abstains_for.is_some_and(|left| !left.is_zero()),
+            "{early:?}"
+        );
+        world.run_for(Duration::from_secs(6));
+        let children = start_children(&mut world, "ok", 9);
+        let view = world.quorum(N3);
+        assert_eq!(
+            (view.up, view.of, view.abstains_for),
+            (3, 3, Some(Duration::ZERO)),
+            "seed {seed}"
+        );
+        assert_eq!((view.leases_held, view.leases_requested), (world.load(N3), 0), "seed {seed}");
+        let ends = view.lease_expires_in.filter(|_| 0 < view.leases_held);
+        assert!(ends.is_none_or(|ends| ends <= Duration::from_secs(5)), "{view:?}, seed {seed}");
+
+        world.partition(&[N3], &[N1, N2]);
+        world.run_for(SHORT);
+        let command = Command::Start { scope: scope(), spec: spec("ok") };
+        let asked: Vec<_> = (0..12)
+            .map(|_| world.request_within(N3, command.clone(), Duration::from_secs(5)))
+            .collect();
+        world.run_for(LONG);
+        let mut kept = Vec::new();
+        for request_id in asked {
+            let answer = world.answer(request_id);
+            let Reply::Start(Err(NoQuorum { up: 1, of: 3, child: Some(child) })) = answer else {
+                panic!("unexpected reply to a start: {answer:?}, seed {seed}")
+            };
+            kept.push(child);
+        }
+        let refused = NoQuorum { up: 1, of: 3, child: None };
+        assert_eq!(world.start_child(N3, spec("ok")), Err(refused), "seed {seed}");
+        let view = world.quorum(N3);
+        assert_eq!((view.may_run, view.leases_held, world.load(N3)), (false, 0, 0), "seed {seed}");
+        assert_eq!(view.lease_expires_in, None, "seed {seed}");
+
+        world.heal();
+        world.run_for(LONG * 2);
+        for child in children.into_iter().chain(kept) {
+            assert_eq!(world.running_child(child).len(), 1, "seed {seed}");
+        }
+    }
+}

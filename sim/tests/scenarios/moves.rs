@@ -1,0 +1,205 @@
+//! Children that move to their owner after members have joined.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ordu_core::placement::{Move, Rebalance};
+use ordu_core::{ChildId, ChildSpec, StartReason, StopReason};
+use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, World, WorldBuilder, named, seeds, spec};
+
+use crate::{CONVERGENCE, LONG, home, start_children};
+
+const STABLE_FOR: Duration = Duration::from_secs(5);
+
+fn with_redistribution(seed: u64, hosts: u16, at_once: usize) -> WorldBuilder {
+    World::builder(seed, hosts).configure(move |_, config| {
+        config.rebalance = Rebalance::Active { at_once, stable_for: STABLE_FOR };
+    })
+}
+
+fn homes(world: &World, children: &[ChildId]) -> BTreeMap<ChildId, Host> {
+    children.iter().map(|&child| (child, home(world, child))).collect()
+}
+
+/// Returns the children of a plan with their destinations.
+fn destinations(moves: &[Move]) -> BTreeMap<ChildId, Host> {
+    let end = |to: &Move| (to.child, Host::of(&to.to).expect("every node has a machine"));
+    moves.iter().map(end).collect()
+}
+
+/// B21. When a member joins, only the children that it now owns move, as planned before. They
+/// receive the reason.
+#[test]
+fn new_member_receives_only_its_own_children() {
+    for seed in seeds(5) {
+        let mut world = with_redistribution(seed, 4, 3).absent(N4).joined();
+        let children = start_children(&mut world, "ok", 40);
+        world.run_until_converged(2 * STABLE_FOR);
+        let before = homes(&world, &children);
+        assert_eq!(world.plan_moves(N1, None), [], "a child is not on its owner; seed {seed}");
+
+        world.start(N4);
+        world.run_for(Duration::from_secs(2));
+        assert_eq!(homes(&world, &children), before, "a child moved too early");
+        let planned = destinations(&world.plan_moves(N2, None));
+        assert!(!planned.is_empty(), "n4 owns no child; seed {seed}");
+        assert!(
+            planned.values().all(|to| *to == N4),
+            "a child would move to another node; seed {seed}"
+        );
+
+        world.run_for(2 * STABLE_FOR);
+        world.run_until_converged(CONVERGENCE);
+        for (child, was) in before {
+            let now = home(&world, child);
+            assert_eq!(now, *planned.get(&child).unwrap_or(&was), "seed {seed}");
+            let runs = world.runs_of(child);
+            if planned.contains_key(&child) {
+                assert_eq!(runs[0].stop, Some(StopReason::Moving), "seed {seed}");
+                assert_eq!(runs[1].reason, Some(StartReason::Moved), "seed {seed}");
+                assert!(
+                    !runs[0].overlaps(runs[1]),
+                    "the child ran twice while it moved; seed {seed}"
+                );
+            } else {
+                assert_eq!(runs.len(), 1, "seed {seed}");
+            }
+        }
+        assert_eq!(world.plan_moves(N3, None), [], "seed {seed}");
+    }
+}
+
+/// No node moves more children at once than configured.
+#[test]
+fn concurrent_moves_are_limited() {
+    for seed in seeds(3) {
+        // Longer than a heartbeat interval, after which the node looks for further moves.
+        let slow = Behaviour::ok().stopping_in(Duration::from_millis(1_300));
+        let mut world = with_redistribution(seed, 3, 2).kind("slow", slow).absent(N3).joined();
+        start_children(&mut world, "slow", 40);
+        world.start(N3);
+        let mut most = 0;
+        for _ in 0..900 {
+            world.run_for(Duration::from_millis(50));
+            for host in [N1, N2] {
+                let moving = world.runs().iter().filter(|run| {
+                    let is_moving = run.stop == Some(StopReason::Moving);
+                    run.host == host && run.ended.is_none() && is_moving
+                });
+                most = most.max(moving.count());
+            }
+        }
+        assert_eq!(most, 2, "unexpected number of concurrent moves; seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.plan_moves(N1, None), [], "seed {seed}");
+        assert!(0 < world.load(N3));
+    }
+}
+
+#[test]
+fn children_that_stay_move_only_on_leave() {
+    for seed in seeds(5) {
+        let mut world = with_redistribution(seed, 3, 10).absent(N3).joined();
+        let start = |_| {
+            let spec = ChildSpec { stays: true, ..spec("ok") };
+            world.start_child(N1, spec).unwrap().child
+        };
+        let children: Vec<ChildId> = (0..20).map(start).collect();
+        let before = homes(&world, &children);
+        world.start(N3);
+        world.run_for(3 * STABLE_FOR);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(homes(&world, &children), before, "seed {seed}");
+
+        let of_n2: BTreeSet<ChildId> =
+            before.iter().filter(|(_, host)| **host == N2).map(|(child, _)| *child).collect();
+        let planned = destinations(&world.plan_moves(N1, Some(N2)));
+        assert_eq!(planned.keys().copied().collect::<BTreeSet<_>>(), of_n2, "seed {seed}");
+        world.leave(N2).unwrap();
+        world.run_for(2 * STABLE_FOR);
+        world.run_until_converged(CONVERGENCE);
+        for (child, to) in planned {
+            assert_eq!(home(&world, child), to, "the child did not move as planned; seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn plan_predicts_the_moves_of_a_leave() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 4);
+        let children = start_children(&mut world, "ok", 40);
+        world.run_until_converged(CONVERGENCE);
+        let before = homes(&world, &children);
+        let planned = destinations(&world.plan_moves(N1, Some(N3)));
+        world.leave(N3).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        for (child, was) in before {
+            assert_eq!(planned.contains_key(&child), was == N3, "seed {seed}");
+            let shall = planned.get(&child).copied().unwrap_or(was);
+            assert_eq!(home(&world, child), shall, "seed {seed}");
+        }
+    }
+}
+
+/// While all nodes are full no child moves. When a node has room, its children move back to it.
+#[test]
+fn full_cluster_converges() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3)
+            .configure(|_, config| {
+                config.max_children = Some(10);
+                config.rebalance = Rebalance::Active { at_once: 2, stable_for: STABLE_FOR };
+            })
+            .joined();
+        let children = start_children(&mut world, "ok", 30);
+        world.run_for(LONG);
+        world.run_until_converged(LONG);
+        let runs = world.runs().len();
+        world.run_for(Duration::from_secs(120));
+        assert_eq!(world.runs().len(), runs, "a child moved between full nodes; seed {seed}");
+        let ended = children[0];
+        world.terminate(N1, ended).unwrap();
+        // Each move makes room for the next one, until every child runs on its owner.
+        world.run_for(Duration::from_secs(240));
+        world.run_until_converged(LONG);
+        let runs = world.runs().len();
+        world.run_for(Duration::from_secs(120));
+        assert_eq!(world.runs().len(), runs, "children still move; seed {seed}");
+        homes(&world, &children[1..]);
+    }
+}
+
+/// Children that lose their names after a partition do not move first. Their state would be lost,
+/// because the winner merges only the state of a process that stops for the conflict.
+#[test]
+fn losers_of_name_conflicts_do_not_move() {
+    let stable_for = Duration::from_millis(100);
+    for seed in seeds(5) {
+        let builder = World::builder(seed, 3).configure(move |_, config| {
+            config.rebalance = Rebalance::Active { at_once: 100, stable_for };
+        });
+        let mut world = builder.joined();
+        world.partition(&[N1], &[N2, N3]);
+        world.run_for(LONG);
+        let mut children = Vec::new();
+        for number in 0..10 {
+            let spec = named("ok", &format!("name/{number}"));
+            let started = [N1, N2].map(|host| world.start_child(host, spec.clone()).unwrap());
+            children.extend(started.map(|started| started.child));
+        }
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        let last_stop = |child: &ChildId| {
+            let mut runs = world.runs_of(*child);
+            let has_ended = runs.iter().all(|run| run.ended.is_some());
+            runs.pop().filter(|_| has_ended).and_then(|run| run.stop.clone())
+        };
+        let stops: Vec<StopReason> = children.iter().filter_map(last_stop).collect();
+        assert_eq!(stops.len(), 10, "one child keeps each name; seed {seed}");
+        let is_conflict = |stop: &StopReason| matches!(stop, StopReason::Conflict(_));
+        assert!(stops.iter().all(is_conflict), "{stops:?}; seed {seed}");
+    }
+}

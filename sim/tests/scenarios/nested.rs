@@ -1,0 +1,297 @@
+//! Nested children, and nodes that are unfit to run children.
+
+use std::time::Duration;
+
+use ordu_core::{ChildId, ChildSpec, ExitReason, Outcome, Restart, StartChildError, StopReason};
+use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, World, seeds, spec};
+
+use crate::{CONVERGENCE, LONG, SHORT, home, others, start_children, start_known};
+
+/// Long enough for three nodes to spend their failure budgets, and for a parent to restart.
+const THREE_BUDGETS: Duration = Duration::from_secs(60);
+
+fn nested_spec(parent: ChildId, kind: &str) -> ChildSpec {
+    ChildSpec { parent: Some(parent), ..spec(kind) }
+}
+
+/// Starts a parent with five nested children, one of which has two of its own. Returns the parent
+/// first.
+fn family(world: &mut World) -> Vec<ChildId> {
+    let mut children = vec![start_known(world, N1, spec("ok")).child];
+    for (parent, count) in [(0, 5), (1, 2)] {
+        for number in 0..count {
+            let host = world.up()[number % world.up().len()];
+            let spec = nested_spec(children[parent], "ok");
+            children.push(start_known(world, host, spec).child);
+        }
+    }
+    children
+}
+
+fn running_count(world: &World, children: &[ChildId]) -> usize {
+    children.iter().filter(|&&child| !world.running_child(child).is_empty()).count()
+}
+
+/// B24. A nested child restarts according to its restart type. Its parent is not affected, nor is
+/// the nested child by a restart of the parent.
+#[test]
+fn nested_child_restarts_without_its_parent() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let parent = start_known(&mut world, N1, spec("ok"));
+        let nested = world.start_child(N2, nested_spec(parent.child, "ok")).unwrap();
+        let once = ChildSpec { restart: Restart::Transient, ..nested_spec(parent.child, "ok") };
+        let once = world.start_child(N3, once).unwrap();
+        world.end_process(&nested.process, None);
+        world.end_process(&once.process, None);
+        world.run_for(SHORT);
+        assert_eq!(
+            running_count(&world, &[parent.child, nested.child, once.child]),
+            2,
+            "seed {seed}"
+        );
+        assert_eq!(world.runs_of(nested.child).len(), 2, "seed {seed}");
+        assert_eq!(world.runs_of(parent.child).len(), 1, "seed {seed}");
+
+        world.end_process(&parent.process, Some("killed"));
+        world.run_for(SHORT);
+        assert_eq!(world.runs_of(parent.child).len(), 2, "seed {seed}");
+        assert_eq!(
+            world.runs_of(nested.child).len(),
+            2,
+            "the nested child restarted too; seed {seed}"
+        );
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// Nested children survive the death of the parent's node. They end, at every depth, when the
+/// parent ends for good.
+#[test]
+fn nested_children_end_only_with_their_parent() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 4);
+        let bystanders = start_children(&mut world, "ok", 4);
+        let family = family(&mut world);
+        let home_of_all = home(&world, family[0]);
+        world.kill(home_of_all);
+        world.run_for(LONG);
+        assert_eq!(running_count(&world, &family), family.len(), "seed {seed}");
+
+        let host = world.up()[0];
+        assert_eq!(world.terminate(host, family[0]), Ok(()));
+        world.run_until_converged(LONG);
+        assert_eq!(running_count(&world, &family), 0, "seed {seed}");
+        assert_eq!(running_count(&world, &bystanders), bystanders.len(), "seed {seed}");
+        let refused = world.start_child(host, nested_spec(family[0], "ok")).unwrap_err();
+        assert_eq!(refused, StartChildError::NoParent { parent: family[0] }, "seed {seed}");
+        world.start(home_of_all);
+        world.run_until_converged(LONG);
+        assert_eq!(running_count(&world, &family), 0, "an ended child came back; seed {seed}");
+    }
+}
+
+/// This holds when the parent is terminated, and when its node leaves.
+#[test]
+fn parent_stops_after_its_nested_children() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        let here = || ordu_core::placement::Requirement::Node(N2.id());
+        let on_one = |spec: ChildSpec| match seed % 2 {
+            0 => ChildSpec { needs: [here()].into(), ..spec },
+            _ => spec,
+        };
+        let top = start_known(&mut world, N1, on_one(spec("ok"))).child;
+        let middle = on_one(nested_spec(top, "slow-stop"));
+        let middle = start_known(&mut world, N2, middle).child;
+        let low = on_one(nested_spec(middle, "slow-stop"));
+        let low = start_known(&mut world, N3, low).child;
+        world.run_until_converged(CONVERGENCE);
+        if seed % 2 == 0 {
+            world.request(N2, ordu_core::Command::Leave);
+        } else {
+            world.request(
+                N3,
+                ordu_core::Command::Terminate { scope: ordu_sim::scope(), child: top },
+            );
+        }
+        world.run_for(LONG);
+        let ended = |child| world.runs_of(child)[0].ended.expect("the process has stopped");
+        assert!(ended(low) + Duration::from_secs(3) <= ended(middle), "seed {seed}");
+        assert!(ended(middle) < ended(top), "seed {seed}");
+        assert!(ended(top).since(ended(middle)) < Duration::from_secs(1), "seed {seed}");
+    }
+}
+
+/// A partitioned node keeps nested children running after their parent has ended, and can start
+/// more. All of them end after the heal.
+#[test]
+fn isolated_nested_children_end_after_heal() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 4);
+        let family = family(&mut world);
+        let (left, right) = ([N1, N2, N3], [N4]);
+        world.partition(&left, &right);
+        world.run_for(LONG);
+        assert_eq!(world.terminate(N1, family[0]), Ok(()));
+        let late = world.start_child(N4, nested_spec(family[0], "ok")).unwrap().child;
+        world.run_for(LONG);
+        let there = |child: &&ChildId| world.running_child(**child) == [N4];
+        assert_eq!(
+            family.iter().filter(there).count(),
+            family.len(),
+            "n4 does not run all nested children; seed {seed}"
+        );
+        assert_eq!(running_count(&world, &[late]), 1, "seed {seed}");
+
+        world.heal();
+        world.run_until_converged(LONG);
+        assert_eq!(
+            running_count(&world, &family) + running_count(&world, &[late]),
+            0,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn nested_children_end_despite_node_crashes() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 4);
+        let family = family(&mut world);
+        let ender = world.up()[usize::try_from(seed % 4).unwrap()];
+        assert_eq!(world.terminate(ender, family[0]), Ok(()));
+        world.kill(ender);
+        world.run_for(Duration::from_micros(100 * (seed % 16)));
+        let next = others(&world, ender)[0];
+        world.restart(next);
+        world.run_until_converged(2 * LONG);
+        assert_eq!(running_count(&world, &family), 0, "seed {seed}");
+    }
+}
+
+/// Starts a parent, and a nested child that fails until three nodes have given it up. After that
+/// the nested child works.
+fn failing_family(seed: u64, escalates: bool) -> (World, ChildId, ChildId) {
+    let failing = Behaviour::fails_on(&(2..=18).collect::<Vec<u64>>());
+    let mut world = World::builder(seed, 4).kind("failing", failing).joined();
+    let parent = start_known(&mut world, N1, spec("ok")).child;
+    let spec = ChildSpec { escalates, ..nested_spec(parent, "failing") };
+    let nested = world.start_child(N2, spec).expect("the first start succeeds");
+    world.end_process(&nested.process, Some("killed"));
+    world.run_for(THREE_BUDGETS);
+    (world, parent, nested.child)
+}
+
+/// An escalating quarantine counts as a failure of the parent: it restarts, and the nested child
+/// with it.
+#[test]
+fn escalating_quarantine_restarts_parent_and_nested_child() {
+    for seed in seeds(5) {
+        let (mut world, parent, nested) = failing_family(seed, true);
+        let runs = world.runs_of(parent);
+        assert_eq!(runs.len(), 2, "the parent did not restart once; seed {seed}");
+        assert_eq!(runs[0].stop, Some(StopReason::Escalated), "seed {seed}");
+        home(&world, nested);
+        assert_eq!(world.quarantined(N3), [], "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// The quarantine also outlasts a restart of the parent. Only an escalating one ends with that.
+#[test]
+fn quarantine_without_escalation_does_not_affect_parent() {
+    for seed in seeds(5) {
+        let (mut world, parent, nested) = failing_family(seed, false);
+        let tried = world.runs_of(nested).len();
+        assert_eq!(world.runs_of(parent).len(), 1, "seed {seed}");
+        assert_eq!(world.quarantined(N3).len(), 1, "seed {seed}");
+        world.restart_child(N4, parent).unwrap();
+        world.run_for(LONG);
+        assert_eq!((world.runs_of(nested).len(), world.quarantined(N1).len()), (tried, 1));
+        assert_eq!(world.terminate(N2, parent), Ok(()));
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.quarantined(N1), [], "the quarantine outlived the parent; seed {seed}");
+    }
+}
+
+/// Kills each process of `child` that runs on `host`, until `host` gives the child up.
+fn fail_on(world: &mut World, host: Host, child: ChildId) {
+    for _ in 0..6 {
+        let process = world.children(host)[&child].process.clone();
+        let Some(process) = process.filter(|at| *at.node() == host.id()) else { return };
+        world.end_process(&process, Some("the disk is full"));
+        world.run_for(Duration::from_secs(4));
+    }
+}
+
+/// With `unfit_after`, a node leaves if children fail on it that run on other nodes. Children
+/// that fail on every node do not count.
+#[test]
+fn unfit_node_leaves_if_configured() {
+    for seed in seeds(3) {
+        let mut world =
+            World::builder(seed, 3).configure(|_, config| config.unfit_after = Some(2)).joined();
+        let poison = start_children(&mut world, "crash-after-50ms", 3);
+        let children = start_children(&mut world, "ok", 12);
+        world.run_for(THREE_BUDGETS);
+        assert_eq!(world.quarantined(N1).len(), poison.len(), "seed {seed}");
+        assert_eq!(world.up().len(), 3, "a fit node left; seed {seed}");
+
+        let ill = home(&world, children[0]);
+        let here: Vec<ChildId> =
+            children.iter().copied().filter(|&child| home(&world, child) == ill).collect();
+        if here.len() < 2 {
+            continue;
+        }
+        fail_on(&mut world, ill, here[0]);
+        world.run_for(THREE_BUDGETS);
+        assert_eq!(world.exited(ill), None, "the node left after one failed child; seed {seed}");
+        fail_on(&mut world, ill, here[1]);
+        assert_eq!(
+            world.exited(ill),
+            None,
+            "the node left before the child ran elsewhere; seed {seed}"
+        );
+        world.run_for(THREE_BUDGETS);
+        assert_eq!(world.exited(ill), Some(&ExitReason::Unfit { children: 2 }), "seed {seed}");
+        assert_eq!(running_count(&world, &children), children.len(), "seed {seed}");
+
+        // After a repair and a restart the node stays, although the failed children were not
+        // released.
+        world.start(ill);
+        world.run_for(THREE_BUDGETS);
+        assert_eq!(world.exited(ill), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn start_reports_child_ended_with_its_parent() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 2);
+        let parent = start_known(&mut world, N1, spec("ok")).child;
+        world.start_once(N2, "key", nested_spec(parent, "ok")).unwrap();
+        assert_eq!(world.terminate(N1, parent), Ok(()));
+        world.run_until_converged(CONVERGENCE);
+        let outcome = Outcome::ParentEnded { parent };
+        let ended = world.start_once(N1, "key", nested_spec(parent, "ok"));
+        assert_eq!(ended.unwrap_err(), StartChildError::Ended { outcome }, "seed {seed}");
+    }
+}
+
+/// The nested child that escalates ends with its parent.
+#[test]
+fn escalation_ends_temporary_parent() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 4);
+        let temporary = ChildSpec { restart: Restart::Temporary, ..spec("ok") };
+        let parent = start_known(&mut world, N1, temporary).child;
+        let spec = ChildSpec { escalates: true, ..nested_spec(parent, "crash-after-50ms") };
+        let nested = world.start_child(N2, spec).unwrap().child;
+        world.run_for(THREE_BUDGETS);
+        assert_eq!(running_count(&world, &[parent, nested]), 0, "seed {seed}");
+        assert_eq!(world.runs_of(parent).len(), 1, "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.children(N3).len(), 0, "seed {seed}");
+    }
+}

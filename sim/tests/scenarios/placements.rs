@@ -1,0 +1,341 @@
+//! Where children run: their needs, the capacity of nodes, and the minimum of members.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ordu_core::placement::{Exclusion, Requirement};
+use ordu_core::{
+    ChildError, ChildId, ChildSpec, Command, Delay, Event, NodeId, Reply, StartChildError,
+};
+use ordu_sim::{Host, N1, N2, N3, N4, Network, World, WorldBuilder, named, scope, seeds, spec};
+
+use crate::{CONVERGENCE, LONG, home, start_children};
+
+/// Machines 1 and 2 are in zone `a`, all others in zone `b`.
+fn zones(seed: u64, hosts: u16) -> WorldBuilder {
+    World::builder(seed, hosts).configure(|host, config| {
+        let zone = if [N1, N2].contains(&host) { "a" } else { "b" };
+        config.labels.insert("zone", zone).expect("the label is valid");
+    })
+}
+
+fn in_zone(value: &str) -> Requirement {
+    Requirement::Label { key: "zone".into(), value: value.into() }
+}
+
+fn spec_with_needs(needs: impl Into<Vec<Requirement>>) -> ChildSpec {
+    ChildSpec { needs: needs.into(), ..spec("ok") }
+}
+
+fn homes(world: &World, children: &[ChildId]) -> BTreeSet<Host> {
+    children.iter().map(|&child| home(world, child)).collect()
+}
+
+/// The label also restricts a failover. Without a node that has it, the child does not run.
+#[test]
+fn child_runs_only_on_nodes_with_label() {
+    for seed in seeds(5) {
+        let mut world = zones(seed, 4).joined();
+        let start = |world: &mut World, need: Requirement| -> Vec<ChildId> {
+            let started = (0..20).map(|_| world.start_child(N3, spec_with_needs([need.clone()])));
+            started.map(|started| started.unwrap().child).collect()
+        };
+        let inside = start(&mut world, in_zone("a"));
+        let outside =
+            start(&mut world, Requirement::NoLabel { key: "zone".into(), value: "a".into() });
+        assert_eq!(homes(&world, &inside), [N1, N2].into(), "seed {seed}");
+        assert_eq!(homes(&world, &outside), [N3, N4].into(), "seed {seed}");
+
+        world.kill(N1);
+        world.run_for(LONG);
+        assert_eq!(homes(&world, &inside), [N2].into(), "seed {seed}");
+        world.kill(N2);
+        world.run_for(LONG);
+        assert!(inside.iter().all(|&child| world.running_child(child).is_empty()));
+        world.assert_converged();
+
+        world.start(N1);
+        world.run_until_converged(LONG);
+        assert_eq!(homes(&world, &inside), [N1].into(), "seed {seed}");
+        assert_eq!(homes(&world, &outside), [N3, N4].into(), "seed {seed}");
+    }
+}
+
+#[test]
+fn child_waits_for_its_required_node() {
+    for seed in seeds(5) {
+        let mut world = zones(seed, 3).joined();
+        let pinned =
+            world.start_child(N1, spec_with_needs([Requirement::Node(N2.id())])).unwrap().child;
+        assert_eq!(home(&world, pinned), N2, "seed {seed}");
+        world.kill(N2);
+        world.run_for(LONG);
+        assert!(
+            world.running_child(pinned).is_empty(),
+            "the child runs on another node; seed {seed}"
+        );
+        world.start(N2);
+        world.run_until_converged(LONG);
+        assert_eq!(home(&world, pinned), N2, "seed {seed}");
+    }
+}
+
+/// B132. A start that no member can carry out fails at its deadline, with the reason for each
+/// member. The child is kept, and starts once a member can run it.
+#[test]
+fn unplaceable_child_is_kept_and_explained() {
+    for seed in seeds(5) {
+        let mut world = zones(seed, 3).absent(N3).unsupported(N2, "echo").joined();
+        let spec = ChildSpec { needs: [in_zone("b")].into(), ..spec("echo") };
+        let before = world.now();
+        let (child, members) = match world.start_child(N1, spec) {
+            Err(StartChildError::NoEligibleMember { child, members }) => (child, members),
+            other => panic!("unexpected reply: {other:?}; seed {seed}"),
+        };
+        assert!(Duration::from_secs(1) < world.now().since(before));
+        let mut members: Vec<(NodeId, Exclusion)> = members;
+        members.sort_by(|a, b| a.0.cmp(&b.0));
+        let expected =
+            [(N1.id(), Exclusion::Requirement(in_zone("b"))), (N2.id(), Exclusion::Kind)];
+        assert_eq!(members, expected);
+        let explained = world.explain(N2, child).unwrap();
+        assert_eq!((explained.owner, explained.candidates.len()), (None, 2));
+
+        world.start(N3);
+        world.run_until_converged(LONG);
+        assert_eq!(home(&world, child), N3, "seed {seed}");
+        let unknown = ChildId::from_bytes([7; 16]);
+        let error = ChildError::Unknown { child: unknown };
+        assert_eq!(world.explain(N1, unknown), Err(error));
+    }
+}
+
+/// One event reports that no member supports the kind of a child any more. Requests for that child,
+/// or for another of its kind, then fail at once.
+#[test]
+fn child_of_unsupported_kind_is_reported() {
+    for seed in seeds(6) {
+        let mut world =
+            World::builder(seed, 3).unsupported(N1, "echo").unsupported(N2, "echo").joined();
+        let host = if seed % 2 == 0 { N1 } else { N3 };
+        let child = world.start_child(host, named("echo", "it")).unwrap().child;
+        assert_eq!(home(&world, child), N3, "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+        world.kill(N3);
+        world.run_for(LONG);
+        let is_told = |event: &Event| {
+            let obstacle = Some(Exclusion::Kind);
+            *event == Event::ChildStranded { child, kind: "echo".into(), obstacle }
+        };
+        let told = world.events().iter().filter(|(_, _, event)| is_told(event)).count();
+        assert_eq!(told, 1, "seed {seed}");
+
+        let before = world.now();
+        let ensure = Command::Ensure { scope: scope(), spec: named("echo", "it") };
+        let ensure = world.request(N2, ensure);
+        let answer = world.answer(ensure);
+        let Reply::Start(Err(StartChildError::NoEligibleMember { child: found, .. })) = answer
+        else {
+            panic!("{answer:?}; seed {seed}")
+        };
+        assert_eq!(found, child);
+        let refused = StartChildError::UnknownKind { kind: "echo".into() };
+        assert_eq!(world.start_child(N1, spec("echo")), Err(refused), "seed {seed}");
+        assert!(world.now().since(before) < Duration::from_millis(100), "seed {seed}");
+
+        world.start(N3);
+        world.run_until_converged(LONG);
+        assert_eq!(home(&world, child), N3, "seed {seed}");
+    }
+}
+
+/// B132. No node runs more children than its limit, also after a failover. If all nodes are full, a
+/// child waits for room. None is lost.
+#[test]
+fn full_node_leaves_children_to_next_one() {
+    for seed in seeds(5) {
+        let mut world =
+            World::builder(seed, 4).configure(|_, config| config.max_children = Some(20)).joined();
+        let children = start_children(&mut world, "ok", 60);
+        world.run_until_converged(CONVERGENCE);
+        let loads = |world: &World| [N1, N2, N3, N4].map(|host| world.load(host));
+        assert!(loads(&world).iter().all(|&load| load <= 20), "{:?}", loads(&world));
+        assert_eq!(homes(&world, &children).len(), 4, "seed {seed}");
+
+        // Three nodes have room for all sixty, and not for one more.
+        world.kill(N4);
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(loads(&world), [20, 20, 20, 0], "seed {seed}");
+        assert_eq!(homes(&world, &children).len(), 3);
+        let full = [N1, N2, N3].map(|host| (host.id(), Exclusion::Full));
+        let extra = match world.start_child(N1, spec("ok")) {
+            Err(StartChildError::NoEligibleMember { child, mut members }) => {
+                members.sort_by(|a, b| a.0.cmp(&b.0));
+                assert_eq!(members, full, "seed {seed}");
+                child
+            }
+            other => panic!("unexpected reply of a full cluster: {other:?}; seed {seed}"),
+        };
+        assert!(world.members(N1)[&N2.id()].full);
+
+        let at = home(&world, children[7]);
+        world.terminate(N2, children[7]).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(home(&world, extra), at, "the child did not use the free place; seed {seed}");
+        assert_eq!(loads(&world), [20, 20, 20, 0], "seed {seed}");
+    }
+}
+
+#[test]
+fn burst_of_starts_respects_node_capacity() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3)
+            .configure(|host, config| {
+                config.max_children = Some(if host == N1 { 5 } else { 100 });
+            })
+            .joined();
+        let start = |_| Command::Start { scope: scope(), spec: spec("ok") };
+        for (number, command) in (0..150_u16).map(start).enumerate() {
+            world.request([N1, N2, N3][number % 3], command);
+        }
+        world.run_for(Duration::from_secs(1));
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.load(N1), 5, "seed {seed}");
+        assert_eq!(world.load(N2) + world.load(N3), 145, "seed {seed}");
+        assert_eq!(world.runs().len(), 150, "a child started twice; seed {seed}");
+    }
+}
+
+/// A cluster that waits for its members when it starts spreads the children over all of them.
+#[test]
+fn children_wait_for_enough_members() {
+    for seed in seeds(5) {
+        let build = |min_members| {
+            let builder = World::builder(seed, 4).configure(move |_, config| {
+                config.min_members = min_members;
+                config.min_members_wait = Duration::from_secs(30);
+            });
+            let mut world = builder.absent(N2).absent(N3).absent(N4).build();
+            world.run_for(Duration::from_secs(5));
+            let start = |_| start_pending_child(&mut world);
+            let children: Vec<ChildId> = (0..40).map(start).collect();
+            (world, children)
+        };
+        let (mut world, children) = build(3);
+        assert!(children.iter().all(|&child| world.running_child(child).is_empty()));
+        let explained = world.explain(N1, children[0]).unwrap();
+        assert_eq!(explained.delay, Some(Delay::TooFewMembers), "seed {seed}");
+        world.start(N2);
+        world.run_for(Duration::from_secs(3));
+        assert!(children.iter().all(|&child| world.running_child(child).is_empty()));
+        world.start(N3);
+        world.run_for(Duration::from_secs(3));
+        assert_eq!(
+            homes(&world, &children).len(),
+            3,
+            "the children do not run on all members; seed {seed}"
+        );
+        // After the minimum was reached once, fewer members suffice.
+        world.kill(N2);
+        world.kill(N3);
+        world.run_for(LONG);
+        assert_eq!(homes(&world, &children), [N1].into(), "seed {seed}");
+
+        let (world, children) = build(1);
+        assert_eq!(
+            homes(&world, &children),
+            [N1].into(),
+            "the children waited without a minimum; seed {seed}"
+        );
+        let (mut world, children) = build(3);
+        world.run_for(Duration::from_secs(30));
+        assert_eq!(
+            homes(&world, &children),
+            [N1].into(),
+            "the children waited too long; seed {seed}"
+        );
+    }
+}
+
+fn start_pending_child(world: &mut World) -> ChildId {
+    let command = Command::Start { scope: scope(), spec: spec("ok") };
+    let before: BTreeSet<ChildId> = world.children(N1).into_keys().collect();
+    world.request(N1, command);
+    world.run_for(Duration::from_millis(50));
+    let after: BTreeSet<ChildId> = world.children(N1).into_keys().collect();
+    *after.difference(&before).next().expect("the node accepts the start")
+}
+
+#[test]
+fn every_node_explains_where_a_child_runs() {
+    for seed in seeds(5) {
+        let mut world = zones(seed, 4).joined();
+        let spec = ChildSpec { needs: [in_zone("a")].into(), ..named("ok", "till") };
+        let started = world.start_child(N4, spec).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        let at = home(&world, started.child);
+        for host in [N1, N2, N3, N4] {
+            let explained = world.explain(host, started.child).unwrap();
+            assert_eq!(explained.placement_key.as_bytes(), started.child.to_bytes());
+            assert_eq!(explained.owner, Some(at.id()), "seed {seed}");
+            let able = explained.candidates.iter().find(|by| by.exclusion.is_none());
+            assert_eq!(able.map(|by| by.node.clone()), explained.owner);
+            assert_eq!(explained.candidates.len(), 4, "a candidate is missing");
+            let [claim] = explained.claims.as_slice() else { panic!("{explained:?}") };
+            assert_eq!((&claim.rank.process, claim.running), (&started.process, true));
+            assert_eq!((claim.epoch, claim.rank.takeovers, claim.rank.moves), (1, 0, 0));
+            assert_eq!((explained.delay, explained.quarantined), (None, false));
+        }
+        world.kill(at);
+        world.run_for(LONG);
+        let explained = world.explain(N4, started.child).unwrap();
+        let running = explained.claims.iter().find(|claim| claim.running && claim.visible);
+        assert_eq!(running.map(|claim| (claim.rank.takeovers, claim.rank.moves)), Some((1, 0)));
+    }
+}
+
+/// A full node has room again before all members know that it leaves. It does not report that,
+/// since it would have to wait for a further acknowledgement.
+#[test]
+fn full_node_leaves_without_delay() {
+    for seed in seeds(10) {
+        let even = Network { delay: Duration::from_millis(50), ..Network::lan() };
+        let mut world = World::builder(seed, 3)
+            .network(even)
+            .configure(|host, config| {
+                config.max_children = Some(if host == N1 { 1 } else { 100 });
+            })
+            .joined();
+        start_children(&mut world, "ok", 60);
+        world.run_until_converged(LONG);
+        assert!(world.members(N2)[&N1.id()].full, "seed {seed}");
+        // A heartbeat is due before the last message is acknowledged.
+        let late = Network { delay: Duration::from_millis(500), ..Network::lan() };
+        world.set_one_way(N2, N1, &late);
+        let before = world.now();
+        world.leave(N1).unwrap();
+        let took = world.now().since(before);
+        assert!(took < Duration::from_millis(600), "it took {took:?}; seed {seed}");
+        world.heal();
+        world.run_until_converged(LONG);
+    }
+}
+
+#[test]
+fn conflict_loser_without_room_does_not_prevent_convergence() {
+    for seed in seeds(10) {
+        let mut world =
+            World::builder(seed, 3).configure(|_, config| config.max_children = Some(1)).joined();
+        let start = |kind: &str, spec: ChildSpec| {
+            let spec = ChildSpec { kind: kind.to_owned(), ..spec };
+            Command::Start { scope: scope(), spec }
+        };
+        for host in [N1, N2, N3] {
+            world.request(host, start("ok", named("ok", "till")));
+            world.request(host, start("ok", spec("ok")));
+        }
+        world.run_for(LONG);
+        world.run_until_converged(LONG);
+    }
+}

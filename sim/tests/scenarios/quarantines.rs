@@ -1,0 +1,255 @@
+//! Children that fail repeatedly: one node after another gives them up, and then they are
+//! quarantined.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ordu_core::{
+    Budget, ChildError, ChildId, ChildSpec, Event, NameHolder, NodeId, StartChildError,
+};
+use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, World, name, named, seeds, spec};
+
+use crate::{CONVERGENCE, home, others, start_children};
+
+/// Time in which three nodes use up their restart budgets.
+const THREE_BUDGETS: Duration = Duration::from_secs(30);
+
+/// How long nodes in these tests remember a stopped member.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+
+/// Returns the behaviour of a process that starts once and then fails 17 times. Together with the
+/// first run, which the test kills, this uses up the budgets of three nodes.
+fn fails_after_first_start() -> Behaviour {
+    Behaviour::fails_on(&(2..=18).collect::<Vec<u64>>())
+}
+
+/// Returns a world and a child in it that three nodes have given up.
+fn quarantined(seed: u64, hosts: u16, spec: ChildSpec) -> (World, ChildId) {
+    let mut world = World::builder(seed, hosts)
+        .kind("spent", fails_after_first_start())
+        .configure(|_, config| config.forget_after = FORGET_AFTER)
+        .joined();
+    let started = world.start_child(N1, spec).expect("its first start succeeds");
+    world.end_process(&started.process, Some("killed"));
+    world.run_for(THREE_BUDGETS);
+    (world, started.child)
+}
+
+/// Returns the nodes that have given up `child`, as `host` sees it. Panics unless `child` alone is
+/// in quarantine.
+#[track_caller]
+fn given_up_by(world: &mut World, host: Host, child: ChildId) -> Vec<NodeId> {
+    let quarantined = world.quarantined(host);
+    let [only] = quarantined.as_slice() else {
+        panic!("expected one child in quarantine: {quarantined:?}")
+    };
+    assert_eq!(only.child, child);
+    only.given_up.iter().map(|by| by.node.clone()).collect()
+}
+
+/// B125. Each of three nodes runs the child until its budget is spent, and then no node does. Other
+/// children keep running, and all nodes list the quarantine.
+#[test]
+fn crashing_child_is_quarantined_after_three_nodes() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 4);
+        let healthy = start_children(&mut world, "ok", 20);
+        let child = world.start_child(N1, spec("crash-after-50ms")).unwrap().child;
+        world.run_for(THREE_BUDGETS);
+
+        let runs = world.runs_of(child);
+        let hosts: BTreeSet<Host> = runs.iter().map(|run| run.host).collect();
+        assert_eq!(hosts.len(), 3, "the child ran on three of four nodes; seed {seed}");
+        for host in &hosts {
+            let here = runs.iter().filter(|run| run.host == *host).count();
+            assert_eq!(here, 6, "the sixth failure exceeds the budget");
+        }
+        for host in [N1, N2, N3, N4] {
+            let by = given_up_by(&mut world, host, child);
+            assert_eq!(by, hosts.iter().map(|host| host.id()).collect::<Vec<_>>());
+        }
+        world.run_for(Duration::from_secs(600));
+        assert_eq!(
+            world.runs_of(child).len(),
+            18,
+            "a quarantined child does not start; seed {seed}"
+        );
+        for child in healthy {
+            assert_eq!(world.runs_of(child).len(), 1, "a healthy child restarted; seed {seed}");
+        }
+        world.assert_converged();
+    }
+}
+
+/// Each node reports the last failure of the child, and the third also reports the quarantine.
+#[test]
+fn nodes_report_children_they_give_up() {
+    for seed in seeds(5) {
+        let (world, child) = quarantined(seed, 4, spec("spent"));
+        let mut said = Vec::new();
+        for (_, _, event) in world.events() {
+            if let Event::ChildGivenUp { child: of, reason, given_up_by, quarantined } = event {
+                assert_eq!((*of, reason.as_str()), (child, "not yet"));
+                said.push((*given_up_by, *quarantined));
+            }
+        }
+        assert_eq!(said, [(1, false), (2, false), (3, true)], "seed {seed}");
+    }
+}
+
+/// B125. A released child starts again, and keeps running once it works.
+#[test]
+fn released_child_restarts_with_a_full_budget() {
+    for seed in seeds(5) {
+        let (mut world, child) = quarantined(seed, 3, spec("spent"));
+        assert_eq!(given_up_by(&mut world, N2, child).len(), 3, "seed {seed}");
+        let runs = world.runs_of(child).len();
+
+        assert_eq!(world.release_child(N2, child), Ok(()));
+        world.run_for(Duration::from_secs(1));
+        home(&world, child);
+        assert_eq!(world.runs_of(child).len(), runs + 1, "seed {seed}");
+        for host in [N1, N2, N3] {
+            assert_eq!(world.quarantined(host), [], "seed {seed}");
+        }
+        assert_eq!(
+            world.release_child(N3, child),
+            Ok(()),
+            "the release of a running child changes nothing"
+        );
+        assert_eq!(world.runs_of(child).len(), runs + 1, "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// Requests under the name report the quarantine.
+#[test]
+fn quarantined_child_keeps_its_name_until_terminated() {
+    for seed in seeds(5) {
+        let (mut world, child) = quarantined(seed, 3, named("spent", "poison"));
+        let taken = world.start_child(N2, named("ok", "poison"));
+        let (name, holder) = (name("poison"), NameHolder::Child(child));
+        assert_eq!(taken.unwrap_err(), StartChildError::NameTaken { name, holder });
+        match world.ensure_child(N3, named("spent", "poison")) {
+            Err(StartChildError::Quarantined { child: found, given_up }) => {
+                assert_eq!((found, given_up.len()), (child, 3), "seed {seed}");
+            }
+            other => panic!("expected a quarantine error: {other:?}"),
+        }
+        let restarted = world.restart_child(N1, child);
+        assert_eq!(restarted, Err(ChildError::Quarantined { child }));
+
+        assert_eq!(world.terminate(N1, child), Ok(()));
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.quarantined(N2), [], "seed {seed}");
+        assert_eq!(world.release_child(N3, child), Err(ChildError::Unknown { child }));
+        world.start_child(N2, named("ok", "poison")).unwrap();
+    }
+}
+
+/// S17. The failures of a child are remembered after the nodes on which it failed have stopped.
+#[test]
+fn failures_are_remembered_after_node_death() {
+    for seed in seeds(5) {
+        let (mut world, child) = quarantined(seed, 5, spec("spent"));
+        let by = given_up_by(&mut world, N1, child);
+        let runs = world.runs_of(child).len();
+        for host in [N1, N2, N3, N4].into_iter().filter(|host| by.contains(&host.id())).take(2) {
+            world.kill(host);
+        }
+        world.run_for(2 * FORGET_AFTER);
+        let up = world.up()[0];
+        assert_eq!(given_up_by(&mut world, up, child), by, "seed {seed}");
+        assert_eq!(world.runs_of(child).len(), runs, "seed {seed}");
+    }
+}
+
+/// A quarantine by two nodes ends when a third one joins.
+#[test]
+fn new_member_tries_child_others_gave_up() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3)
+            .kind("spent", Behaviour::fails_on(&(2..=12).collect::<Vec<u64>>()))
+            .absent(N3)
+            .joined();
+        let started = world.start_child(N1, spec("spent")).unwrap();
+        world.end_process(&started.process, Some("killed"));
+        world.run_for(THREE_BUDGETS);
+        assert_eq!(given_up_by(&mut world, N1, started.child), [N1.id(), N2.id()], "seed {seed}");
+        world.assert_converged();
+
+        world.start(N3);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(home(&world, started.child), N3, "seed {seed}");
+        assert_eq!(world.quarantined(N1), []);
+    }
+}
+
+#[test]
+fn each_child_has_its_own_budget() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let patient = ChildSpec { budget: None, ..spec("crash-after-50ms") };
+        let patient = world.start_child(N1, patient).unwrap().child;
+        let once = Budget { failures: 0, within: Duration::from_secs(1), nodes: 1 };
+        let fragile = ChildSpec { budget: Some(once), ..spec("crash-after-50ms") };
+        let fragile = world.start_child(N1, fragile).unwrap().child;
+        world.run_for(Duration::from_secs(60));
+
+        assert_eq!(world.runs_of(fragile).len(), 1, "seed {seed}");
+        assert_eq!(given_up_by(&mut world, N2, fragile).len(), 1, "seed {seed}");
+        let runs = world.runs_of(patient);
+        assert!((8..60).contains(&runs.len()), "{} starts; seed {seed}", runs.len());
+        assert!(runs.iter().all(|run| run.host == runs[0].host), "the child stays on its node");
+    }
+}
+
+/// Failures do not add up if they are further apart than the period of the budget.
+#[test]
+fn rare_failures_do_not_cause_quarantine() {
+    for seed in seeds(3) {
+        let slow = Behaviour::crashes_after(Duration::from_secs(7));
+        let mut world = World::builder(seed, 3).kind("fails-at-times", slow).joined();
+        let child = world.start_child(N1, spec("fails-at-times")).unwrap().child;
+        world.run_for(Duration::from_secs(600));
+        assert!(12 < world.runs_of(child).len(), "seed {seed}");
+        assert_eq!(world.quarantined(N1), [], "seed {seed}");
+    }
+}
+
+/// Both sides of a partition give the child up. After the heal the failures of both sides count.
+#[test]
+fn failures_on_both_partition_sides_add_up() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 4)
+            .kind("works-once", Behaviour::fails_on(&FAILING_STARTS))
+            .joined();
+        let started = world.start_child(N1, spec("works-once")).unwrap();
+        let home = home(&world, started.child);
+        let near = others(&world, home)[0];
+        let far: Vec<Host> = others(&world, home)[1..].to_vec();
+        world.partition(&[home, near], &far);
+        world.run_for(Duration::from_secs(8));
+        for host in [home, far[0]] {
+            let process = world.children(host)[&started.child].process.clone();
+            world.end_process(&process.expect("the child runs on both sides"), Some("killed"));
+        }
+        world.run_for(THREE_BUDGETS);
+        world.heal();
+        world.run_until_converged(CONVERGENCE);
+        let by = given_up_by(&mut world, N1, started.child);
+        assert_eq!(by.len(), 4, "two nodes on each side gave up; seed {seed}");
+        assert!(world.running_child(started.child).is_empty());
+    }
+}
+
+/// The starts that fail: all after the first two, one on each side of a partition.
+const FAILING_STARTS: [u64; 60] = {
+    let mut starts = [0; 60];
+    let mut next = 0;
+    while next < 60 {
+        starts[next] = next as u64 + 3;
+        next += 1;
+    }
+    starts
+};

@@ -1,0 +1,123 @@
+//! Children that a caller restarts.
+
+use std::time::Duration;
+
+use ordu_core::{ChildError, ChildSpec, Command, Reply, StartReason, StopReason, Target};
+use ordu_sim::{Behaviour, N1, N2, N3, World, name, named, scope, seeds, spec};
+
+use crate::{CONVERGENCE, home, others};
+
+/// The process stops within its grace period. Its successor runs on the same node, under the same
+/// name.
+#[test]
+fn any_node_can_restart_a_child() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        let started = world.start_child(N1, named("ok", "till")).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        let child = started.child;
+        let at = home(&world, child);
+
+        for (asked, host) in (1..).zip([N1, N2, N3]) {
+            let process = world.restart_child(host, child).unwrap();
+            let runs = world.runs_of(child);
+            assert_eq!(runs.len(), asked + 1, "seed {seed}");
+            assert_eq!(runs[asked - 1].stop, Some(StopReason::Restarting));
+            assert_eq!((home(&world, child), runs[asked].number), (at, process.number));
+            assert_eq!(world.lookup(host, "till").map(|held| &held.process), Some(&process));
+        }
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// A restart does not wait for the backoff, and resets the budget.
+#[test]
+fn restart_skips_the_backoff() {
+    for seed in seeds(5) {
+        let fails = Behaviour::fails_on(&[2, 3, 4, 5, 6]);
+        let mut world = World::builder(seed, 2)
+            .kind("fails", fails)
+            .configure(|_, config| config.backoff_min = Duration::from_secs(20))
+            .joined();
+        let started = world.start_child(N1, spec("fails")).unwrap();
+        let at = home(&world, started.child);
+        world.run_until_converged(CONVERGENCE);
+        world.end_process(&started.process, Some("killed"));
+        for _ in 2..=6 {
+            let before = world.now();
+            let host = others(&world, at)[0];
+            let answer = world.restart_child(host, started.child);
+            let child = started.child;
+            assert_eq!(answer, Err(ChildError::TimedOut { child }), "the start fails");
+            assert!(world.now().since(before) < Duration::from_secs(20));
+        }
+        world.restart_child(at, started.child).unwrap();
+        assert_eq!(home(&world, started.child), at, "the child stays on its node; seed {seed}");
+        assert_eq!(world.quarantined(at), []);
+    }
+}
+
+/// The state of the old process is lost, and calls reach the new one.
+#[test]
+fn restarted_child_starts_without_old_state() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let spec = ChildSpec { args: "40".into(), ..named("counter", "till") };
+        let started = world.start_child(N2, spec).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        let target = || Target::Name(scope(), name("till"));
+        assert_eq!(world.call(N3, target(), "2").unwrap().as_bytes(), b"42");
+
+        let process = world.restart_child(N3, started.child).unwrap();
+        assert_eq!(world.call(N3, target(), "2").unwrap().as_bytes(), b"42", "seed {seed}");
+        let runs = world.runs_of(started.child);
+        assert_eq!(runs[1].reason, Some(StartReason::Restarted));
+        assert_eq!(runs[1].number, process.number);
+    }
+}
+
+/// The node stops during the restart. The failover starts the child elsewhere, which answers the
+/// caller.
+#[test]
+fn restart_is_answered_after_node_death() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        let started = world.start_child(N1, spec("slow-stop")).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        let at = home(&world, started.child);
+        let host = others(&world, at)[0];
+        let command = Command::Restart { scope: scope(), child: started.child };
+        let request_id = world.request(host, command);
+        world.run_for(Duration::from_millis(500));
+        world.kill(at);
+        world.run_for(Duration::from_secs(4));
+
+        let answer = world.answer(request_id);
+        let Reply::Restart(Ok(process)) = answer else { panic!("{answer:?}; seed {seed}") };
+        assert_ne!(process.node(), &at.id(), "the child runs on another node; seed {seed}");
+    }
+}
+
+#[test]
+fn restart_of_unreachable_or_unknown_child_fails() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let started = world.start_child(N1, spec("ok")).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        let child = started.child;
+        let at = home(&world, child);
+        let host = others(&world, at)[0];
+
+        world.cut_link(at, host);
+        world.break_session(at, host);
+        world.run_for(Duration::from_millis(100));
+        let unreachable = Err(ChildError::Unreachable { child });
+        assert_eq!(world.restart_child(host, child), unreachable, "seed {seed}");
+        world.heal();
+        world.run_until_converged(CONVERGENCE);
+
+        world.terminate(host, child).unwrap();
+        assert_eq!(world.restart_child(host, child), Err(ChildError::Unknown { child }));
+        world.assert_converged();
+    }
+}

@@ -1,0 +1,218 @@
+//! Regression tests for bugs that the soak test found, each as short as possible.
+
+use std::time::Duration;
+
+use ordu_core::{Command, Reply, RequestError};
+use ordu_sim::{Behaviour, N1, N2, N3, Network, World, named, scope, seeds, spec};
+
+use crate::{CONVERGENCE, LONG, home};
+
+/// A node that restarts during a partition finds no peer that knows its previous incarnation, and
+/// may choose a lower one. Peers used to reject it forever. Now they report the higher incarnation,
+/// and the node chooses one above it.
+#[test]
+fn node_restarted_during_partition_rejoins() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 3);
+        world.partition(&[N1, N2], &[N3]);
+        world.restart(N3);
+        world.run_for(LONG);
+        let child = world.start_child(N3, spec("ok")).unwrap().child;
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        home(&world, child);
+        assert_eq!(world.converged(N1), Ok(()), "seed {seed}");
+    }
+}
+
+/// Each node restarted without the other, and sees the incarnation of the other as outdated.
+#[test]
+fn two_nodes_restarted_during_partition_rejoin() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 2);
+        world.partition(&[N1], &[N2]);
+        world.restart(N1);
+        world.restart(N2);
+        world.run_for(LONG);
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.converged(N2), Ok(()), "seed {seed}");
+    }
+}
+
+/// A partitioned node that never saw the claim of a running child starts the child too. If this
+/// start failed, it used to end the child on all nodes.
+#[test]
+fn failed_start_during_partition_keeps_remote_child() {
+    for seed in seeds(5) {
+        let mut world =
+            World::builder(seed, 3).kind("fails-second", Behaviour::fails_on(&[2])).joined();
+        world.cut_link(N2, N3);
+        let start = |world: &mut World| world.start_child(N1, spec("fails-second")).unwrap().child;
+        let mut children: Vec<_> = (0..12).map(|_| start(&mut world)).collect();
+        while children.iter().all(|&child| home(&world, child) != N2) {
+            children.push(start(&mut world));
+        }
+        world.partition(&[N1, N2], &[N3]);
+        world.run_for(LONG);
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        for child in children {
+            home(&world, child);
+        }
+    }
+}
+
+/// Two children request one name at once. The loser that never ran ends once it has lost for long
+/// enough, even if the winner keeps failing. It used to wait forever.
+///
+/// The test skips seeds in which both children ran before they saw each other: a winner that rarely
+/// runs cannot merge the state of the loser, and both stay.
+#[test]
+fn loser_ends_though_winner_keeps_failing() {
+    let mut told = 0;
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 3);
+        for (host, kind) in [(N1, "crash-after-50ms"), (N2, "ok")] {
+            let (scope, spec) = (scope(), named(kind, "worker"));
+            let _ = world.request(host, Command::Start { scope, spec });
+        }
+        world.run_for(Duration::from_secs(90));
+        let ran = |kind: &str| world.runs().iter().any(|run| run.kind == kind);
+        if !(ran("ok") && ran("crash-after-50ms")) {
+            assert_eq!(world.children(N1).len(), 1, "seed {seed}");
+            told += 1;
+        }
+    }
+    assert!(told > 0, "no seed reached the scenario");
+}
+
+/// A leaving node may miss where a child runs, and its own writes may be lost with it.
+#[test]
+fn leaving_node_refuses_to_terminate_children() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let child = world.start_child(N1, spec("slow-stop")).unwrap().child;
+        world.run_until_converged(CONVERGENCE);
+        let host = home(&world, child);
+        let _ = world.request(host, Command::Leave);
+        let request_id = world.request(host, Command::Terminate { scope: scope(), child });
+        let refused = Reply::Terminate(Err(RequestError::NotReady.into()));
+        assert_eq!(world.reply(request_id), Some(&refused), "seed {seed}");
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        home(&world, child);
+    }
+}
+
+/// The child started without a name, and its process got one later. If the process loses that name,
+/// the child restarts without it. It used to end.
+#[test]
+fn child_survives_the_loss_of_an_alias() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 2);
+        world.partition(&[N1], &[N2]);
+        world.run_for(LONG);
+        let elder = world.spawn(N1);
+        world.register(N1, "alias", &elder).unwrap();
+        world.run_for(Duration::from_secs(1));
+        let child = world.start_child(N2, spec("ok")).unwrap();
+        world.register(N2, "alias", &child.process).unwrap();
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        let holder = world.lookup(N2, "alias").map(|holder| holder.process.clone());
+        assert_eq!(holder, Some(elder), "the older process keeps the name; seed {seed}");
+        home(&world, child.child);
+        assert_eq!(world.children(N1).len(), 1, "seed {seed}");
+    }
+}
+
+/// The answer used to arrive before the entry if another node wrote it.
+#[test]
+fn remote_registration_is_readable_at_once() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        let process = world.spawn(N1);
+        world.register(N2, "alias", &process).unwrap();
+        let holder = world.lookup(N2, "alias").map(|holder| holder.process.clone());
+        assert_eq!(holder, Some(process), "seed {seed}");
+    }
+}
+
+/// Repeated frames used to repeat calls, and changes that one node makes for another.
+#[test]
+fn repeated_frames_take_effect_once() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        let process = world.spawn(N1);
+        world.set_network(Network { repeat_per_mille: 1_000, ..Network::lossy() });
+        let mut counted = 0;
+        for number in 0..20 {
+            let name = format!("counter-{number}");
+            if world.register(N2, &name, &process).is_ok() && world.count(N2, &name, 1).is_ok() {
+                counted += 1;
+            }
+            let _ = world.unregister(N2, &name, &process);
+        }
+        world.set_network(Network::lan());
+        world.run_for(LONG);
+        assert!(counted > 0, "seed {seed}");
+        assert!(world.total(&process) <= Some(20), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// The process of an unreachable child may still run, and be the older one. The child used to end
+/// after the failure timeout if another child held its name meanwhile.
+#[test]
+fn unreachable_child_survives_younger_one_of_its_name() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 2);
+        world.partition(&[N1], &[N2]);
+        world.run_for(LONG);
+        let elder = world.start_child(N1, named("counter", "cart")).unwrap().child;
+        world.run_for(Duration::from_secs(1));
+        let younger = world.start_child(N2, named("counter", "cart")).unwrap().child;
+        assert_eq!(world.count(N1, "cart", 5), Ok(5));
+        world.heal();
+        world.run_until(LONG, |world| world.children(N2).contains_key(&elder));
+
+        // The nodes have just met, and are partitioned again for longer than any failure timeout.
+        world.partition(&[N1], &[N2]);
+        world.run_for(LONG);
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        home(&world, elder);
+        assert!(world.running_child(younger).is_empty(), "seed {seed}");
+        assert_eq!(world.count(N2, "cart", 0), Ok(5), "seed {seed}");
+    }
+}
+
+/// A restarted node announces its previous incarnation. If it stopped before it learned that no
+/// peer needs the old journal, that journal used to be kept forever, since each new node requested
+/// all of them.
+#[test]
+fn journals_of_repeatedly_restarted_nodes_are_removed() {
+    for seed in seeds(3) {
+        let mut world = World::new(seed, 4);
+        let hosts = world.up();
+        for number in 0..200 {
+            world.restart(hosts[number % 3]);
+            world.run_for(Duration::from_millis(350));
+        }
+        let held = world.node(hosts[3]).expect("n4 was never restarted").journals().count();
+        assert!(held <= 12, "n4 holds {held} journals of four nodes; seed {seed}");
+
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+    }
+}

@@ -1,0 +1,401 @@
+//! Children and names during a network partition, and after it heals.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ordu_core::{ChildSpec, Command, Config, MemberStatus, Replicas, Reply, Restart};
+use ordu_sim::{Host, N1, N2, N3, N4, Network, World, name, named, scope, seeds};
+
+use crate::{CONVERGENCE, LONG, SHORT, home, others, start_children};
+
+/// B100, B101. Both sides of a partition start a worker of the same name. After the heal one is
+/// left, and it survives the end of either node.
+#[test]
+fn children_of_one_name_merge_after_heal() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 2);
+        world.partition(&[N1], &[N2]);
+        world.run_for(LONG);
+        world.start_child(N1, named("counter", "worker")).unwrap();
+        world.start_child(N2, named("counter", "worker")).unwrap();
+        assert_eq!(world.running_name("worker").len(), 2);
+        assert_eq!(world.count(N1, "worker", 1), Ok(1));
+        assert_eq!(world.count(N2, "worker", 2), Ok(2));
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.running_name("worker").len(), 1, "seed {seed}");
+        assert_eq!(world.children(N1).len(), 1, "seed {seed}");
+        assert_eq!(
+            world.count(N1, "worker", 0),
+            Ok(3),
+            "the counts of both sides add up; seed {seed}"
+        );
+
+        let host = world.running_name("worker")[0];
+        let other = others(&world, host)[0];
+        world.kill(host);
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.running_name("worker"), [other], "seed {seed}");
+        assert_eq!(world.children(other).len(), 1, "seed {seed}");
+    }
+}
+
+/// Three sides start a child of the same name, and meet one after the other. A child is merged into
+/// the next one, which is merged later. All nodes know the child that remains.
+#[test]
+fn merged_child_leads_to_the_remaining_one() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        world.partition(&[N1], &[N2]);
+        world.partition(&[N1, N2], &[N3]);
+        world.run_for(LONG);
+        // The oldest child remains. Nodes remember how a child with a key has ended.
+        let [oldest, others @ ..] = [N3, N2, N1].map(|host| {
+            let started = world.start_once(host, &host.to_string(), named("counter", "worker"));
+            world.run_for(Duration::from_secs(1));
+            started.expect("the child starts").child
+        });
+        world.heal_link(N1, N2);
+        world.run_for(LONG);
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        for host in [N1, N2, N3] {
+            let node = world.node(host).expect("the node is up");
+            assert_eq!(node.merged_into(scope(), oldest), None, "{host}; seed {seed}");
+            let remaining = others.map(|child| node.merged_into(scope(), child));
+            assert_eq!(remaining, [Some(oldest); 2], "{host}; seed {seed}");
+        }
+    }
+}
+
+/// Each side of a partition forgets the other. After the heal the cluster has the members, children
+/// and metadata of both sides, each once.
+#[test]
+fn long_partition_heals_as_union_of_clusters() {
+    for seed in seeds(10) {
+        let forget = |_, config: &mut Config| config.forget_after = Duration::from_secs(30);
+        let mut world = World::builder(seed, 4).configure(forget).joined();
+        let mut children = start_children(&mut world, "counter", 8);
+        world.run_until_converged(CONVERGENCE);
+        world.partition(&[N1, N2], &[N3, N4]);
+        world.run_for(Duration::from_secs(90));
+        for (host, side) in [(N1, "left"), (N3, "right")] {
+            assert_eq!(
+                world.members(host).len(),
+                2,
+                "the {side} side has forgotten the other; seed {seed}"
+            );
+            children.push(world.start_child(host, named("counter", side)).unwrap().child);
+            world.start_child(host, named("counter", "worker")).unwrap();
+            assert_eq!(world.write_meta(host, side, Some("here"), Replicas::Two), Ok(()));
+        }
+        assert_eq!(world.running_name("worker").len(), 2, "seed {seed}");
+
+        world.heal();
+        world.run_for(LONG * 2);
+        world.run_until_converged(CONVERGENCE);
+        for host in [N1, N2, N3, N4] {
+            assert_eq!(world.members(host).len(), 4, "{host} lists all members; seed {seed}");
+            for side in ["left", "right"] {
+                let kept = world.view(host).metadata.contains_key(&(scope(), name(side)));
+                assert!(kept, "{host} reads what {side} wrote; seed {seed}");
+            }
+        }
+        for child in children {
+            assert_eq!(world.running_child(child).len(), 1, "{child} runs once; seed {seed}");
+        }
+        assert_eq!(world.running_name("worker").len(), 1, "seed {seed}");
+    }
+}
+
+/// B102, with 40 names where the original has 1,000. Each side of a 2 | 2 partition runs a process
+/// for each name. After the heal each name has one process again.
+#[test]
+fn each_partition_side_runs_all_named_children() {
+    const NAMES: usize = 40;
+    for seed in seeds(3) {
+        let mut world = World::new(seed, 4);
+        let text = |number: usize| format!("child {number}");
+        for number in 0..NAMES {
+            let host = [N1, N2, N3, N4][number % 4];
+            let spec = ChildSpec { restart: Restart::Transient, ..named("ok", &text(number)) };
+            world.start_child(host, spec).unwrap();
+        }
+        world.run_until_converged(CONVERGENCE);
+
+        world.partition(&[N1, N2], &[N3, N4]);
+        world.run_for(LONG);
+        for (asked, side) in [(N1, [N1, N2]), (N3, [N3, N4])] {
+            let mut processes = BTreeSet::new();
+            for number in 0..NAMES {
+                let holder = world.lookup(asked, &text(number)).expect("every name resolves");
+                assert!(world.runs_process(&holder.process), "seed {seed}");
+                assert!(side.iter().any(|host| host.id() == *holder.process.node()));
+                processes.insert(holder.process.clone());
+            }
+            assert_eq!(processes.len(), NAMES, "seed {seed}");
+        }
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        for number in 0..NAMES {
+            assert_eq!(world.running_name(&text(number)).len(), 1, "seed {seed}");
+        }
+        assert_eq!(world.children(N1).len(), NAMES);
+    }
+}
+
+/// B103, with a rule of our own. A partition creates a copy of a worker. After the heal the
+/// original keeps running, and has the counts of both.
+#[test]
+fn original_process_wins_over_partition_copy() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed, 3);
+        let cart = world.start_child(N1, named("counter", "cart")).unwrap().child;
+        world.run_until_converged(CONVERGENCE);
+        let alone = home(&world, cart);
+        let majority = others(&world, alone);
+        assert_eq!(world.count(alone, "cart", 100), Ok(100));
+
+        world.partition(&[alone], &majority);
+        world.run_for(LONG);
+        assert_eq!(world.running_child(cart).len(), 2, "seed {seed}");
+        assert_eq!(world.count(alone, "cart", 10), Ok(110), "seed {seed}");
+        assert_eq!(world.count(majority[0], "cart", 1), Ok(1), "seed {seed}");
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(home(&world, cart), alone, "the original keeps running; seed {seed}");
+        assert_eq!(world.count(majority[1], "cart", 0), Ok(111), "seed {seed}");
+    }
+}
+
+/// P8. One link between three or five nodes is cut, with or without its session. The other nodes
+/// confirm that both ends are up, so no node is down and no child starts.
+#[test]
+fn one_cut_link_starts_no_child() {
+    for seed in seeds(3) {
+        for hosts in [3, 5] {
+            for closed in [false, true] {
+                let mut world = World::new(seed, hosts);
+                start_children(&mut world, "ok", 12);
+                world.run_until_converged(CONVERGENCE);
+
+                if closed {
+                    world.partition_closed(&[N1], &[N2]);
+                } else {
+                    world.cut_link(N1, N2);
+                }
+                world.run_for(Duration::from_secs(60));
+                assert_eq!(world.runs().len(), 12, "{hosts} hosts, closed {closed}; seed {seed}");
+                let status = world.status(N1, N2);
+                assert_ne!(status, Some(MemberStatus::Down), "seed {seed}");
+
+                world.heal();
+                world.run_for(LONG);
+                world.run_until_converged(CONVERGENCE);
+                assert_eq!(world.runs().len(), 12, "{hosts} hosts, closed {closed}; seed {seed}");
+            }
+        }
+    }
+}
+
+/// n1 receives nothing from n2 directly, but n3 confirms that n2 is up.
+#[test]
+fn one_way_link_starts_no_child() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        start_children(&mut world, "ok", 9);
+        world.run_until_converged(CONVERGENCE);
+        world.cut_one_way(N2, N1);
+        world.run_for(Duration::from_secs(30));
+        assert_eq!(world.runs().len(), 9, "seed {seed}");
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// B141. A partition shorter than the failure timeout has no effect.
+#[test]
+fn short_partition_keeps_names_and_children() {
+    for seed in seeds(10) {
+        for closed in [false, true] {
+            let mut world = World::new(seed, 3);
+            let process = world.spawn(N3);
+            world.register(N3, "cart", &process).unwrap();
+            start_children(&mut world, "ok", 9);
+            world.run_until_converged(CONVERGENCE);
+
+            if closed {
+                world.partition_closed(&[N1, N2], &[N3]);
+            } else {
+                world.partition(&[N1, N2], &[N3]);
+            }
+            world.run_for(SHORT);
+            assert!(world.lookup(N1, "cart").is_some(), "closed {closed}; seed {seed}");
+            world.heal();
+            world.run_for(LONG);
+            world.run_until_converged(CONVERGENCE);
+            assert_eq!(world.runs().len(), 10, "closed {closed}; seed {seed}");
+            for host in [N1, N2, N3] {
+                let holder = world.lookup(host, "cart").map(|holder| &holder.process);
+                assert_eq!(holder, Some(&process), "closed {closed}; seed {seed}");
+            }
+        }
+    }
+}
+
+/// Pushes during a short partition are lost. The exchange of digests detects and repairs this
+/// without another write.
+#[test]
+fn digests_repair_lost_pushes() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        let process = world.spawn(N1);
+        world.run_until_converged(CONVERGENCE);
+
+        world.partition(&[N1], &[N2, N3]);
+        for number in 0..20 {
+            world.register(N1, &format!("name {number}"), &process).unwrap();
+        }
+        world.run_for(Duration::from_millis(100));
+        world.heal();
+        assert_eq!(world.lookup(N2, "name 7"), None, "the push was lost; seed {seed}");
+
+        world.run_for(Duration::from_secs(5));
+        for host in [N2, N3] {
+            assert_eq!(world.view(host).names.len(), 20, "as {host} sees it; seed {seed}");
+        }
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
+/// Each of three nodes is alone for a while, and runs all children.
+#[test]
+fn fully_partitioned_cluster_recovers() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        start_children(&mut world, "counter", 9);
+        world.run_until_converged(CONVERGENCE);
+        world.partition(&[N1], &[N2, N3]);
+        world.partition(&[N2], &[N3]);
+        world.run_for(LONG);
+        for host in [N1, N2, N3] {
+            assert_eq!(world.load(host), 9, "each node runs all children; seed {seed}");
+        }
+
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.children(N2).len(), 9);
+    }
+}
+
+/// The link recovers each time before the failure timeout.
+#[test]
+fn flapping_link_moves_no_child() {
+    for seed in seeds(3) {
+        let mut world = World::new(seed, 3);
+        start_children(&mut world, "ok", 9);
+        world.run_until_converged(CONVERGENCE);
+        for _ in 0..20 {
+            world.partition_closed(&[N1], &[N2, N3]);
+            world.run_for(Duration::from_millis(700));
+            world.heal();
+            world.run_for(Duration::from_secs(2));
+        }
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.runs().len(), 9, "seed {seed}");
+    }
+}
+
+/// A lossy network delays the result, and does not change it (I9).
+#[test]
+fn lossy_network_only_delays_the_result() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3).network(Network::lossy()).joined();
+        let children = start_children(&mut world, "ok", 6);
+        let process = world.spawn(N2);
+        world.register_on(N2, "cart", &process, Replicas::All).unwrap();
+        world.run_until_converged(Duration::from_secs(30));
+        for child in children {
+            home(&world, child);
+        }
+        assert_eq!(world.lookup(N3, "cart").unwrap().process, process);
+    }
+}
+
+/// The network has all faults for 30 seconds, and a node crashes meanwhile. The cluster converges
+/// once the network is good again.
+#[test]
+fn cluster_survives_a_wild_network() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        start_children(&mut world, "ok", 9);
+        let cart = world.start_child(N1, named("counter", "cart")).unwrap().child;
+        world.run_until_converged(CONVERGENCE);
+
+        world.set_network(Network::wild());
+        world.run_for(Duration::from_secs(15));
+        world.kill(N2);
+        world.run_for(Duration::from_secs(5));
+        world.start(N2);
+        world.run_for(Duration::from_secs(10));
+
+        world.set_network(Network::lan());
+        world.run_for(LONG);
+        world.run_until_converged(Duration::from_secs(30));
+        home(&world, cart);
+        let holder = world.lookup(N3, "cart").map(|holder| holder.child);
+        assert_eq!(holder, Some(Some(cart)), "{}; seed {seed}", name("cart"));
+    }
+}
+
+/// A child that never ran on this side of a partition may run on the other. It does not end in
+/// favour of a child that holds its name here, and keeps running after that child has ended.
+#[test]
+fn remote_child_survives_local_one_of_its_name() {
+    let mut met = 0;
+    for seed in seeds(60) {
+        let mut world = World::new(seed, 4);
+        // The other side receives the claims of n2 through n1 alone, and so a moment later.
+        world.cut_link(N2, N3);
+        world.cut_link(N2, N4);
+        let start = |spec| Command::Start { scope: scope(), spec };
+        let theirs = world.request(N1, start(named("ok", "cart")));
+        world.run_for(Duration::from_micros(200));
+        world.request(N4, start(named("ok", "cart")));
+        world.run_for(Duration::from_millis(4));
+        world.partition(&[N1, N2], &[N3, N4]);
+        world.run_for(LONG);
+
+        let Reply::Start(Ok(theirs)) = world.answer(theirs) else { continue };
+        let theirs = theirs.child;
+        let on = |world: &World, child, hosts: &[Host]| {
+            world.running_child(child).iter().all(|host| hosts.contains(host))
+                && !world.running_child(child).is_empty()
+        };
+        let known = world.children(N3);
+        let ours = known.keys().copied().find(|child| *child != theirs);
+        let Some(ours) = ours.filter(|&ours| on(&world, ours, &[N3, N4])) else { continue };
+        if !known.contains_key(&theirs) || !on(&world, theirs, &[N1, N2]) {
+            continue;
+        }
+        met += 1;
+        world.terminate(N3, ours).expect("n3 knows the child");
+        world.heal();
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.running_child(theirs).len(), 1, "seed {seed}");
+        assert_eq!(world.running_child(ours), [], "seed {seed}");
+    }
+    assert!(met > 3, "only {met} of 60 seeds reached the scenario");
+}

@@ -1,0 +1,358 @@
+//! Children that are placed by built-in and by user strategies.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ordu_core::placement::{
+    Choice, Exclusion, Host as Member, Placement, PlacementStrategy, Rebalance, Weight,
+};
+use ordu_core::{ChildId, ChildSpec, Command, Delay, Reply, StartChildError, StopReason};
+use ordu_sim::{Host, N1, N2, N3, N4, N5, Network, World, WorldBuilder, scope, seeds, spec};
+
+use crate::drift::run_until_voters_grant;
+use crate::{CONVERGENCE, LONG, home, start_at_once};
+
+/// Always chooses another member than the one that runs the strategy.
+struct AnotherMember;
+
+impl PlacementStrategy for AnotherMember {
+    fn name(&self) -> &'static str {
+        "elsewhere/1"
+    }
+
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Member<'a>> {
+        let others: Vec<_> = choice.able().filter(|member| member.node != choice.me).collect();
+        let place = usize::try_from(choice.chance).ok()?.checked_rem(others.len())?;
+        Some(others[place])
+    }
+}
+
+/// Chooses machine 2, and no member while machine 2 is absent.
+struct SecondMachine;
+
+impl PlacementStrategy for SecondMachine {
+    fn name(&self) -> &'static str {
+        "second/1"
+    }
+
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Member<'a>> {
+        choice.able().find(|member| *member.node == N2.id())
+    }
+}
+
+fn builder_with_strategies(seed: u64, hosts: u16) -> WorldBuilder {
+    World::builder(seed, hosts).configure(|_, config| {
+        config.strategies.insert(AnotherMember);
+        config.strategies.insert(SecondMachine);
+    })
+}
+
+fn spec_with_placement(placement: Placement) -> ChildSpec {
+    ChildSpec { placement, ..spec("ok") }
+}
+
+fn spec_with_strategy(name: &str) -> ChildSpec {
+    spec_with_placement(Placement::User(name.into()))
+}
+
+/// Returns how many of `children` run on each machine. Panics unless each child runs exactly once.
+fn counts(world: &World, children: &[ChildId]) -> BTreeMap<Host, usize> {
+    let mut counts = BTreeMap::new();
+    for &child in children {
+        *counts.entry(home(world, child)).or_default() += 1;
+    }
+    counts
+}
+
+/// B34, B39. Two hundred starts with random placement arrive at all members at once. All are
+/// answered, and each child runs once, on the chosen member.
+#[test]
+fn two_hundred_randomly_placed_children_start_at_once() {
+    for seed in seeds(3) {
+        let mut world = World::builder(seed, 4).joined();
+        let hosts = world.up();
+        let specs =
+            (0..200).map(|number| (hosts[number % 4], spec_with_placement(Placement::Random)));
+        let children = start_at_once(&mut world, specs);
+        world.run_until_converged(CONVERGENCE);
+        let counts = counts(&world, &children);
+        assert_eq!(counts.values().sum::<usize>(), 200);
+        // The mean is 50 for each of four members, with a standard deviation of 6.
+        assert!(hosts.iter().all(|host| (20..80).contains(&counts[host])), "{counts:?} {seed}");
+        let runs = children.iter().map(|&child| world.runs_of(child).len());
+        assert!(runs.into_iter().all(|runs| runs == 1), "each child runs once; seed {seed}");
+        // The ring would place them elsewhere, but that is no reason to move them.
+        assert_eq!(world.plan_moves(N1, None), [], "seed {seed}");
+    }
+}
+
+/// The chosen member runs the child, even if the strategy would choose another one there.
+#[test]
+fn strategy_is_called_once_for_each_start() {
+    for seed in seeds(5) {
+        // A slow network makes the number of messages measurable.
+        let delay = Duration::from_millis(20);
+        let network = Network { delay, ..Network::lan() };
+        let mut world = builder_with_strategies(seed, 3).network(network).joined();
+        let before = world.now();
+        let started = world.start_child(N1, spec_with_strategy("elsewhere/1")).unwrap();
+        let took = world.now().since(before);
+        // The specification, the choice, the claim and the answer take at most five delays, each
+        // with some jitter.
+        assert!(took < 6 * delay, "{took:?}; seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+        home(&world, started.child);
+        assert_eq!(world.runs_of(started.child).len(), 1, "seed {seed}");
+        let explained = world.explain(N3, started.child).unwrap();
+        assert_eq!(explained.strategy, "elsewhere/1");
+
+        let specs = [N1, N2, N3].map(|host| (host, spec_with_strategy("second/1")));
+        let children = start_at_once(&mut world, specs.into_iter().cycle().take(30));
+        assert_eq!(counts(&world, &children), [(N2, 30)].into(), "seed {seed}");
+    }
+}
+
+/// The child reports the reason for its delay, and the strategy runs again when a member joins.
+#[test]
+fn child_waits_while_strategy_chooses_no_member() {
+    for seed in seeds(5) {
+        let mut world = builder_with_strategies(seed, 3).absent(N2).joined();
+        let refused = world.start_child(N1, spec_with_strategy("second/1"));
+        let Err(StartChildError::TimedOut { child }) = refused else {
+            panic!("{refused:?}; seed {seed}");
+        };
+        let delays = [N1, N3].map(|host| world.explain(host, child).unwrap().delay);
+        assert_eq!(delays.iter().flatten().collect::<Vec<_>>(), [&Delay::NoMemberChosen]);
+        world.start(N2);
+        world.run_until_converged(LONG);
+        assert_eq!(home(&world, child), N2, "seed {seed}");
+    }
+}
+
+/// A member without the code of a strategy does not run it, and is not chosen by it.
+#[test]
+fn members_without_the_strategy_are_excluded() {
+    for seed in seeds(5) {
+        let world = World::builder(seed, 3).configure(|host, config| {
+            if host != N3 {
+                config.strategies.insert(AnotherMember);
+            }
+        });
+        let mut world = world.joined();
+        let specs = (0..20).map(|_| (N3, spec_with_strategy("elsewhere/1")));
+        let children = start_at_once(&mut world, specs);
+        let counts = counts(&world, &children);
+        assert!(!counts.contains_key(&N3), "{counts:?}; seed {seed}");
+        let explained = world.explain(N1, children[0]).unwrap();
+        let without = explained.candidates.iter().find(|by| by.exclusion.is_some()).unwrap();
+        assert_eq!((&without.node, &without.exclusion), (&N3.id(), &Some(Exclusion::Strategy)));
+    }
+}
+
+/// A member has no sessions with two of the three voters, so it gets no lease. No strategy chooses
+/// it, and the other members do not wait for it to call one.
+#[test]
+fn member_without_voter_majority_is_not_chosen() {
+    for seed in seeds(3) {
+        for placement in [Placement::Random, Placement::bounded(100), Placement::spread()] {
+            let builder = World::builder(seed, 5).exclusive(3);
+            let mut world = run_until_voters_grant(
+                [N1, N2, N3].into_iter().fold(builder, |b, h| b.unsupported(h, "ok")),
+            );
+            world.cut_link(N4, N1);
+            world.cut_link(N4, N2);
+            world.run_for(LONG);
+            let specs = (0..20).map(|_| (N5, spec_with_placement(placement.clone())));
+            let children = start_at_once(&mut world, specs);
+            assert_eq!(counts(&world, &children), [(N5, 20)].into(), "{placement:?}; seed {seed}");
+        }
+    }
+}
+
+/// No member has much more than its share by weight. The children of one key stay together as far
+/// as there is room.
+#[test]
+fn bounded_loads_respect_weights() {
+    for seed in seeds(3) {
+        let mut world = World::builder(seed, 3)
+            .configure(|host, config| {
+                let points = if host == N1 { 2 * Weight::DEFAULT.points() } else { 256 };
+                config.weight = Weight::new(points).expect("the weight is valid");
+            })
+            .joined();
+        let spec = ChildSpec {
+            placement_key: Some("one key".into()),
+            ..spec_with_placement(Placement::bounded(120))
+        };
+        let mut children = Vec::new();
+        for number in 0..80_usize {
+            let host = world.up()[number % 3];
+            children.push(world.start_child(host, spec.clone()).unwrap().child);
+        }
+        let counts = counts(&world, &children);
+        // The shares of 80 children are 40, 20 and 20. Sequential starts keep each member within
+        // 120 %.
+        assert!(counts[&N1] <= 48 && counts[&N2] <= 24 && counts[&N3] <= 24, "{counts:?} {seed}");
+        let fullest = counts.values().filter(|&&count| [24, 48].contains(&count)).count();
+        assert!(1 <= fullest, "one key fills one member first: {counts:?}; seed {seed}");
+    }
+}
+
+#[test]
+fn weight_sets_the_share_of_the_ring() {
+    for seed in seeds(2) {
+        let mut world = World::builder(seed, 3)
+            .configure(|host, config| {
+                let points = if host == N2 { 3 * Weight::DEFAULT.points() } else { 256 };
+                config.weight = Weight::new(points).expect("the weight is valid");
+            })
+            .joined();
+        let children = start_at_once(&mut world, (0..500).map(|_| (N1, spec("ok"))));
+        let counts = counts(&world, &children);
+        assert!((250..350).contains(&counts[&N2]), "expected about 300 of 500: {counts:?} {seed}");
+    }
+}
+
+/// Children of one key run on different members, in different zones first. If a node stops, its
+/// child moves to the zone and member with the fewest of them.
+#[test]
+fn children_of_one_key_spread_over_zones() {
+    for seed in seeds(5) {
+        let zone = |host: Host| if [N1, N2].contains(&host) { "a" } else { "b" };
+        let mut world = World::builder(seed, 4)
+            .configure(move |host, config| {
+                config.labels.insert("zone", zone(host)).expect("the label is valid");
+            })
+            .joined();
+        let spec = ChildSpec {
+            placement_key: Some("copies".into()),
+            ..spec_with_placement(Placement::spread_over("zone"))
+        };
+        let mut children = Vec::new();
+        for (number, host) in world.up().into_iter().enumerate() {
+            children.push(world.start_child(host, spec.clone()).unwrap().child);
+            let homes = counts(&world, &children);
+            assert_eq!(
+                homes.len(),
+                number + 1,
+                "each child has its own member: {homes:?}; seed {seed}"
+            );
+            let in_a = homes.keys().filter(|&&host| zone(host) == "a").count();
+            assert!(in_a.abs_diff(number + 1 - in_a) <= 1, "{homes:?}; seed {seed}");
+        }
+        let lone = world.explain(N1, children[0]).unwrap();
+        let kin = lone.candidates.iter().map(|by| (Host::of(&by.node).unwrap(), by.kin));
+        let mut kin: Vec<_> = kin.collect();
+        kin.sort_unstable();
+        let at = home(&world, children[0]);
+        let expected = world.up().into_iter().map(|host| (host, usize::from(host != at)));
+        assert_eq!(
+            kin,
+            expected.collect::<Vec<_>>(),
+            "the child itself does not count; seed {seed}"
+        );
+
+        world.kill(at);
+        world.run_until_converged(LONG);
+        let homes = counts(&world, &children);
+        assert_eq!(homes.values().max(), Some(&2), "{homes:?}; seed {seed}");
+        let doubled = homes.iter().find(|(_, count)| **count == 2).map(|(host, _)| *host);
+        assert_eq!(doubled.map(zone), Some(zone(at)), "the child stays in its zone; seed {seed}");
+    }
+}
+
+/// The member that chooses, or the chosen one, crashes during the start. The child still runs once.
+#[test]
+fn child_starts_though_chosen_member_crashes() {
+    for seed in seeds(20) {
+        let mut world = World::builder(seed, 4).joined();
+        let up = world.up();
+        let specs: Vec<_> = (0..12).map(|_| (N4, spec_with_placement(Placement::Random))).collect();
+        let request_ids: Vec<_> = specs
+            .into_iter()
+            .map(|(host, spec)| {
+                world.request_within(host, Command::Start { scope: scope(), spec }, LONG)
+            })
+            .collect();
+        // Some choices are in flight, and some have arrived. Any member but the requested one may
+        // crash.
+        world.run_for(Duration::from_micros(300 + 400 * (seed % 8)));
+        let victim = up[usize::try_from(seed % 3).unwrap()];
+        world.crash_machine(victim);
+        let mut children: Vec<ChildId> = Vec::new();
+        for request_id in request_ids {
+            let reply = world.answer(request_id);
+            let Reply::Start(Ok(started)) = reply else { panic!("{reply:?}; seed {seed}") };
+            children.push(started.child);
+        }
+        world.run_until_converged(LONG);
+        let counts = counts(&world, &children);
+        assert!(!counts.contains_key(&victim), "{counts:?}; seed {seed}");
+        assert_eq!(counts.values().sum::<usize>(), 12, "seed {seed}");
+    }
+}
+
+/// Randomly placed children start all the time. Their leases arrive after their choices have been
+/// deleted. A new member still receives the children that the ring places on it.
+#[test]
+fn randomly_placed_starts_do_not_delay_rebalancing() {
+    for seed in seeds(3) {
+        let builder = World::builder(seed, 4).exclusive(1).unsupported(N1, "ok").absent(N4);
+        let mut world = run_until_voters_grant(builder.configure(|_, config| {
+            let stable_for = Duration::from_secs(5);
+            config.rebalance = Rebalance::Active { at_once: 10, stable_for };
+        }));
+        let distant = Network { delay: Duration::from_millis(20), ..Network::lan() };
+        for host in [N2, N3, N4] {
+            world.set_link(N1, host, &distant);
+        }
+        let children = start_at_once(&mut world, (0..40).map(|_| (N2, spec("ok"))));
+        world.start(N4);
+        for _ in 0..20 {
+            let random = (0..10).map(|_| (N2, spec_with_placement(Placement::Random)));
+            start_at_once(&mut world, random);
+            world.run_for(Duration::from_secs(1));
+        }
+        assert!(counts(&world, &children).contains_key(&N4), "seed {seed}");
+        assert_eq!(world.plan_moves(N2, None), [], "seed {seed}");
+    }
+}
+
+/// A new member receives children from members far above their bound, a few at a time. Nothing
+/// moves while moves are paused, or only because children are spread unevenly.
+#[test]
+fn new_member_relieves_overloaded_members() {
+    const STABLE_FOR: Duration = Duration::from_secs(3);
+    for seed in seeds(3) {
+        let mut world = World::builder(seed, 3)
+            .configure(|_, config| {
+                config.rebalance = Rebalance::Active { at_once: 2, stable_for: STABLE_FOR };
+            })
+            .absent(N3)
+            .joined();
+        let specs = (0..60).map(|number| {
+            let placement = if number < 40 { Placement::bounded(110) } else { Placement::Random };
+            (N1, spec_with_placement(placement))
+        });
+        let children = start_at_once(&mut world, specs);
+        let (bounded, random) = children.split_at(40);
+        let before = random.iter().map(|&child| home(&world, child)).collect::<Vec<_>>();
+        world.pause_moves(N2, true);
+        world.start(N3);
+        world.run_for(LONG);
+        assert_eq!(counts(&world, bounded).get(&N3), None, "moves are paused; seed {seed}");
+        assert!(!world.plan_moves(N1, None).is_empty(), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+
+        world.pause_moves(N1, false);
+        world.run_for(2 * LONG);
+        world.run_until_converged(CONVERGENCE);
+        let counts = counts(&world, bounded);
+        assert!((5..20).contains(&counts[&N3]), "{counts:?}; seed {seed}");
+        assert_eq!(world.plan_moves(N2, None), [], "seed {seed}");
+        let after = random.iter().map(|&child| home(&world, child)).collect::<Vec<_>>();
+        assert_eq!(after, before, "randomly placed children stay; seed {seed}");
+        let moved = bounded.iter().find(|&&child| home(&world, child) == N3).unwrap();
+        assert_eq!(world.runs_of(*moved)[0].stop, Some(StopReason::Moving), "seed {seed}");
+    }
+}

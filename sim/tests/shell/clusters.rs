@@ -1,0 +1,250 @@
+//! Real nodes survive the faults of their machines, on both transports. Each run is repeated, and
+//! must be identical.
+
+use std::future::{Future, poll_fn};
+use std::task::Poll;
+use std::time::Duration;
+
+use ordu::{ChildId, Event, ExitReason, MemberStatus, Node};
+use ordu_sim::shell::{Cluster, Log, Medium, replay};
+use ordu_sim::{N1, N2, N3, N4, seeds};
+
+use crate::counter::{
+    CHILD_COUNT, CONVERGENCE_TIMEOUT, add, assert_each_runs_once, boot_three_nodes, counter_name,
+    running, start_children, wait_until_all_answer,
+};
+
+/// Runs `scenario` twice on each seed and transport.
+fn replay_on_all_transports<S, F>(scenario: S)
+where
+    S: Fn(Log, Medium) -> F + Copy + Send + 'static,
+    F: Future<Output = ()>,
+{
+    for medium in Medium::ALL {
+        for seed in seeds(5) {
+            replay(seed, move |log| scenario(log, medium));
+        }
+    }
+}
+
+/// Returns the children that run on `n3`.
+///
+/// # Panics
+///
+/// Panics if there are none.
+fn children_on_n3(children: &[ChildId]) -> Vec<ChildId> {
+    let there = |child: &ChildId| running(*child) == [N3];
+    let those: Vec<_> = children.iter().copied().filter(there).collect();
+    assert!(!those.is_empty(), "none of {CHILD_COUNT} children runs on n3");
+    those
+}
+
+#[test]
+fn children_answer_calls_from_every_node() {
+    replay_on_all_transports(async |log, medium| {
+        let cluster = boot_three_nodes(&log, medium).await;
+        let children = start_children(&cluster, N1).await;
+        for host in cluster.up() {
+            for number in 0..CHILD_COUNT {
+                let total = add(&cluster, host, number, 2).await;
+                assert_eq!(total, Ok(2 * u64::from(host.number())), "{}", counter_name(number));
+            }
+        }
+        assert_each_runs_once(&cluster, &children, |_| 6).await;
+    });
+}
+
+#[test]
+fn children_of_killed_node_restart_elsewhere() {
+    replay_on_all_transports(async |log, medium| {
+        let mut cluster = boot_three_nodes(&log, medium).await;
+        let children = start_children(&cluster, N1).await;
+        for number in 0..CHILD_COUNT {
+            assert_eq!(add(&cluster, N2, number, 5).await, Ok(5));
+        }
+        let lost = children_on_n3(&children);
+        let mut events = cluster.node(N1).events();
+
+        // The child restarts, but its count is lost with the machine.
+        cluster.kill(N3);
+        wait_until_all_answer(&cluster, N1).await;
+        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        let total = |child| if lost.contains(&child) { 0 } else { 5 };
+        assert_each_runs_once(&cluster, &children, total).await;
+        assert_eq!(cluster.members(N1).get("n3"), Some(&MemberStatus::Down));
+        let told = loop {
+            if let Event::MemberDown { member_id, .. } = events.next().await.unwrap().unwrap() {
+                break member_id;
+            }
+        };
+        assert_eq!(*told.node(), N3.id());
+
+        // After its restart the node is a member again.
+        cluster.restart(N3);
+        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        assert_eq!(cluster.members(N1).get("n3"), Some(&MemberStatus::Alive));
+        assert_each_runs_once(&cluster, &children, total).await;
+    });
+}
+
+#[test]
+fn resumed_node_merges_its_counts() {
+    replay_on_all_transports(async |log, medium| {
+        let cluster = boot_three_nodes(&log, medium).await;
+        let children = start_children(&cluster, N1).await;
+        for number in 0..CHILD_COUNT {
+            assert_eq!(add(&cluster, N2, number, 5).await, Ok(5));
+        }
+        let frozen = children_on_n3(&children);
+
+        // The other nodes cannot tell a frozen node from a dead one, so its children run twice.
+        cluster.pause(N3);
+        let judged = async || cluster.members(N1).get("n3") == Some(&MemberStatus::Down);
+        cluster.until("n3 to be declared dead", CONVERGENCE_TIMEOUT, judged).await;
+        wait_until_all_answer(&cluster, N1).await;
+        for (number, child) in children.iter().enumerate() {
+            let alone = !frozen.contains(child);
+            assert_eq!(running(*child).len(), if alone { 1 } else { 2 }, "{child}");
+            let total = add(&cluster, N1, number, 3).await;
+            assert_eq!(total, Ok(if alone { 8 } else { 3 }), "{}", counter_name(number));
+        }
+
+        // After the node resumes, one process of each pair remains, with the counts of both.
+        cluster.thaw(N3);
+        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        assert_each_runs_once(&cluster, &children, |_| 8).await;
+    });
+}
+
+/// A caller on another machine must not do the work of the frozen node.
+#[test]
+fn frozen_node_handles_no_request() {
+    replay_on_all_transports(async |log, medium| {
+        let cluster = boot_three_nodes(&log, medium).await;
+        cluster.pause(N3);
+        let registry = cluster.node(N3).registry("default");
+        let mut write = registry.put_meta("key", "value").into_future();
+        for _ in 0..10 {
+            let look = poll_fn(|context| Poll::Ready(write.as_mut().poll(context))).await;
+            assert!(look.is_pending(), "{look:?}");
+            cluster.pass(Duration::from_millis(100)).await;
+        }
+        assert_eq!(registry.meta("key"), None);
+        cluster.thaw(N3);
+        write.await.expect("the node handles the request after it resumes");
+        assert!(registry.meta("key").is_some());
+    });
+}
+
+#[test]
+fn counts_of_both_partition_sides_are_merged() {
+    replay_on_all_transports(async |log, medium| {
+        let mut cluster = boot_three_nodes(&log, medium).await;
+        let children = start_children(&cluster, N1).await;
+        for number in 0..CHILD_COUNT {
+            assert_eq!(add(&cluster, N2, number, 5).await, Ok(5));
+        }
+
+        // Each side declares the other dead, and runs all children.
+        cluster.partition(&[N1, N2], &[N3]);
+        for (host, others) in [(N1, vec![N3]), (N2, vec![N3]), (N3, vec![N1, N2])] {
+            let down = async || {
+                let members = cluster.members(host);
+                let status = |other: &_| members[&format!("{other}")];
+                others.iter().all(|other| status(other) == MemberStatus::Down)
+            };
+            cluster.until("the other side to be declared dead", CONVERGENCE_TIMEOUT, down).await;
+        }
+        for host in [N1, N3] {
+            wait_until_all_answer(&cluster, host).await;
+        }
+        for (number, child) in children.iter().enumerate() {
+            assert_eq!(running(*child).len(), 2, "{child} runs once on each side");
+            add(&cluster, N1, number, 3).await.unwrap();
+            add(&cluster, N3, number, 2).await.unwrap();
+        }
+
+        cluster.heal();
+        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        assert_each_runs_once(&cluster, &children, |_| 10).await;
+    });
+}
+
+#[test]
+fn children_of_leaving_node_restart_at_once() {
+    replay_on_all_transports(async |log, medium| {
+        let mut cluster = boot_three_nodes(&log, medium).await;
+        let children = start_children(&cluster, N1).await;
+        for number in 0..CHILD_COUNT {
+            assert_eq!(add(&cluster, N2, number, 5).await, Ok(5));
+        }
+        let moved = children_on_n3(&children);
+
+        // The children restart elsewhere without waiting for failure detection. Their counts do not
+        // move with them.
+        let before = cluster.now();
+        cluster.leave(N3).await;
+        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        assert!(cluster.now().since(before) < Duration::from_secs(1), "{}", cluster.now());
+        let total = |child| if moved.contains(&child) { 0 } else { 5 };
+        assert_each_runs_once(&cluster, &children, total).await;
+        assert_eq!(cluster.members(N1).get("n3"), None, "n3 is still a member");
+
+        cluster.pass(CONVERGENCE_TIMEOUT).await;
+        assert_each_runs_once(&cluster, &children, total).await;
+    });
+}
+
+/// F14. A second node starts with the id of a running node. It supersedes the older node, which
+/// stops at once with a reason. No child runs twice in the meantime.
+#[test]
+fn newer_node_supersedes_older_with_same_id() {
+    for seed in seeds(5) {
+        replay(seed, async |log| {
+            let mut cluster = boot_three_nodes(&log, Medium::Tcp).await;
+            let children = start_children(&cluster, N1).await;
+            let original = cluster.node(N3);
+
+            cluster.clone_machine(N3, N4);
+            let before = cluster.now();
+            let once = || children.iter().all(|&child| running(child).len() <= 1);
+            let reason = wait_until_stopped(&cluster, &original, once).await;
+            assert!(matches!(reason, Some(ExitReason::Superseded { .. })), "{reason:?}");
+            let took = cluster.now().since(before);
+            assert!(took < Duration::from_secs(2), "the older node stopped only after {took:?}");
+
+            cluster.pass(CONVERGENCE_TIMEOUT).await;
+            assert_eq!(cluster.members(N1).get("n3"), Some(&MemberStatus::Alive));
+            assert_eq!(cluster.members(N4).len(), 3, "the copy has not joined");
+            wait_until_all_answer(&cluster, N1).await;
+            wait_until_all_answer(&cluster, N4).await;
+            for &child in &children {
+                assert_eq!(running(child).len(), 1, "{child} runs once");
+            }
+            let copy = cluster.node(N4).wait_converged().timeout(CONVERGENCE_TIMEOUT).await;
+            assert_eq!(copy, Ok(()), "the cluster did not converge");
+        });
+    }
+}
+
+/// Waits until `node` has stopped, and returns the reason. Panics if `holds` returns false before.
+async fn wait_until_stopped(
+    cluster: &Cluster,
+    node: &Node,
+    holds: impl Fn() -> bool,
+) -> Option<ExitReason> {
+    let mut stopped = node.wait_stopped().into_future();
+    let mut reason = None;
+    cluster
+        .until("the node to stop", CONVERGENCE_TIMEOUT, async || {
+            assert!(holds());
+            let look = poll_fn(|context| Poll::Ready(stopped.as_mut().poll(context)));
+            if let Poll::Ready(told) = look.await {
+                reason = told.expect("the node has stopped");
+                return true;
+            }
+            false
+        })
+        .await;
+    reason
+}

@@ -1,0 +1,95 @@
+//! The hash of a simulated cluster is equal for equal seeds. It differs between seeds, and between
+//! runs that depend on anything other than the seed.
+
+use ordu_sim::shell::{Log, Medium, simulate};
+use ordu_sim::{N1, N2, N3, seeds};
+
+use crate::counter::{CHILD_COUNT, CONVERGENCE_TIMEOUT, add, boot_three_nodes, start_children};
+
+/// Runs a short scenario with calls, a restart and a partition.
+async fn run_scenario(log: Log, medium: Medium) {
+    let mut cluster = boot_three_nodes(&log, medium).await;
+    start_children(&cluster, N2).await;
+    cluster.kill(N3);
+    for number in 0..CHILD_COUNT {
+        // Some calls reach the dead node. Their errors are part of the log.
+        let _ = add(&cluster, N1, number, 1).await;
+    }
+    cluster.restart(N3);
+    cluster.partition(&[N1], &[N2, N3]);
+    cluster.pass(CONVERGENCE_TIMEOUT / 10).await;
+    cluster.heal();
+    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+}
+
+#[test]
+fn different_seeds_have_different_hashes() {
+    for medium in Medium::ALL {
+        for seed in seeds(2) {
+            let hash = |seed| simulate(seed, move |log| run_scenario(log, medium));
+            let first = hash(seed);
+            assert_eq!(first, hash(seed), "seed {seed} on {medium:?}");
+            assert_ne!(first, hash(seed + 1), "seed {seed} on {medium:?}");
+        }
+    }
+}
+
+/// The hash covers only the log, so the log must contain all visible events.
+#[test]
+fn log_contains_visible_events_in_order() {
+    for medium in Medium::ALL {
+        simulate(1, async move |log| {
+            run_scenario(log.clone(), medium).await;
+            let lines = log.written();
+            for seen in [
+                "n1 names: Snapshot",
+                "n2 names: Registered",
+                "n1 names: Moved",
+                "n1 MemberDown { member_id: n2",
+                "n1 Joined",
+                "[n1] and [n2, n3] are partitioned",
+                "n1 sees {",
+            ] {
+                assert!(lines.iter().any(|line| line.contains(seen)), "{medium:?}: {seen}");
+            }
+            // The seed decides which counters ran on the killed node.
+            let is_sum =
+                |line: &String| line.contains("n1 adds 1 to counter/") && line.ends_with(": Ok(1)");
+            assert!(lines.iter().any(is_sum), "{medium:?}: a sum");
+            let at = |line: &String| {
+                line[..12].trim().parse::<f64>().expect("a line starts with the time")
+            };
+            assert!(lines.is_sorted_by_key(|line| at(line).to_bits()), "{medium:?}");
+        });
+    }
+}
+
+/// Calls counters from `n1` if `biased`, and otherwise from a node that tokio selects at random.
+async fn call_from_two_nodes(log: Log, biased: bool) {
+    let cluster = boot_three_nodes(&log, Medium::Mem).await;
+    start_children(&cluster, N1).await;
+    for number in 0..64 {
+        let host = if biased {
+            tokio::select! {
+                biased;
+                () = std::future::ready(()) => N1,
+                () = std::future::ready(()) => N2,
+            }
+        } else {
+            // Without `biased` the macro uses its own source of randomness.
+            tokio::select! {
+                () = std::future::ready(()) => N1,
+                () = std::future::ready(()) => N2,
+            }
+        };
+        add(&cluster, host, number % CHILD_COUNT, 1).await.expect("the cluster has no fault");
+    }
+}
+
+/// Proves that the hash detects a choice that does not depend on the seed.
+#[test]
+fn unseeded_choice_changes_the_hash() {
+    let hash = |biased| simulate(1, move |log| call_from_two_nodes(log, biased));
+    assert_eq!(hash(true), hash(true));
+    assert_ne!(hash(false), hash(false));
+}

@@ -1,0 +1,136 @@
+//! User conflict rules on real nodes, on both transports.
+
+use std::cmp::Ordering;
+use std::time::Duration;
+
+use ordu::{ClaimKey, ConflictRule, Contender, ExitReason, Process, ProcessId, Rule};
+use ordu_sim::shell::{Cluster, Log, Medium, simulate};
+use ordu_sim::{Host, N1, N2, N3, seeds};
+
+use crate::counter::{self, CONVERGENCE_TIMEOUT};
+
+/// Prefers the process with the highest precedence.
+struct HighestPrecedence;
+
+impl ConflictRule for HighestPrecedence {
+    fn name(&self) -> &str {
+        "highest/1"
+    }
+
+    fn compare(&self, a: &Contender<'_>, b: &Contender<'_>) -> Ordering {
+        b.precedence.cmp(a.precedence)
+    }
+}
+
+/// A process that only holds names.
+struct IdleProcess;
+
+impl Process for IdleProcess {
+    const KIND: &'static str = "holder";
+    type Args = ();
+    type Message = ();
+    type Reply = ();
+
+    async fn start((): (), _: &mut ordu::Context<Self>) -> Result<Self, ordu::StartError> {
+        Ok(Self)
+    }
+
+    async fn handle(&mut self, (): (), _: &mut ordu::Context<Self>) {}
+}
+
+/// Starts a process with `precedence` on `host`, and registers it under `names`.
+async fn spawn_with_names(
+    cluster: &Cluster,
+    host: Host,
+    precedence: &str,
+    names: &[&str],
+) -> ProcessId {
+    let node = cluster.node(host);
+    let process = node
+        .spawn_process::<IdleProcess>(&())
+        .precedence(precedence)
+        .await
+        .expect("the process starts");
+    for name in names {
+        node.registry("default")
+            .register(*name, &process)
+            .await
+            .expect("the name is free on this side");
+    }
+    process
+}
+
+/// Each side of a split registers the same two names for its own process, in opposite order.
+async fn register_conflicting_names_during_split(log: Log, medium: Medium) {
+    let mut cluster = Cluster::boot(&log, medium, 3, |_, builder| {
+        builder.kind::<IdleProcess>().conflict_rule(Rule::from(HighestPrecedence))
+    });
+    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+    cluster.partition(&[N1, N2], &[N3]);
+    cluster.pass(Duration::from_secs(10)).await;
+    let first = spawn_with_names(&cluster, N1, "1", &["left", "right"]).await;
+    cluster.pass(Duration::from_secs(1)).await;
+    let highest = spawn_with_names(&cluster, N3, "2", &["right", "left"]).await;
+    cluster.heal();
+    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+
+    // The other process is older, so the default rule would select it.
+    for host in cluster.up() {
+        let registry = cluster.node(host).registry("default");
+        for name in ["left", "right"] {
+            let found = registry.lookup(name).expect("the winner has the name");
+            assert_eq!(found.process, highest, "{host} on {name}");
+        }
+        assert_eq!(registry.names_of(&first), [], "{host}");
+    }
+    // Both nodes report the contenders, the rule and the name of the conflict.
+    for host in [N1, N3] {
+        let told = cluster.node(host).conflicts();
+        let [conflict] = &told[..] else { panic!("expected one conflict on {host}: {told:?}") };
+        let (winner, loser) = (&conflict.winner, &conflict.loser);
+        assert_eq!((&winner.process, &loser.process), (&highest, &first), "{host}");
+        assert!(
+            loser.origin.stamp < winner.origin.stamp,
+            "{host}: the winner is not the younger process"
+        );
+        assert_eq!(
+            (winner.precedence.as_bytes(), loser.precedence.as_bytes()),
+            (&b"2"[..], &b"1"[..])
+        );
+        assert_eq!(conflict.rule, "highest/1", "{host}");
+        assert!(matches!(conflict.claim_key, ClaimKey::Name(..)), "{host}");
+    }
+    assert_eq!(cluster.node(N2).conflicts(), [], "n2 reports a conflict");
+}
+
+/// The third node has a different rule, so the others refuse it, and it stops.
+async fn boot_node_with_other_rule(log: Log, medium: Medium) {
+    let cluster = Cluster::boot(&log, medium, 3, |host, builder| {
+        let rule = if host == N3 { Rule::newest() } else { Rule::from(HighestPrecedence) };
+        counter::add_counter_kind(host, builder).conflict_rule(rule)
+    });
+    cluster.pass(CONVERGENCE_TIMEOUT).await;
+    let refused = cluster.node(N3);
+    assert_eq!(cluster.members(N1).keys().collect::<Vec<_>>(), ["n1", "n2"]);
+    assert!(!refused.is_ready());
+    let Ok(Some(ExitReason::Refused { reason })) = refused.wait_stopped().await else {
+        panic!("the node stopped for another reason")
+    };
+    assert!(reason.contains("newest/1") && reason.contains("highest/1"), "{reason}");
+}
+
+#[test]
+fn user_rule_selects_the_winner() {
+    for medium in Medium::ALL {
+        for seed in seeds(2) {
+            simulate(seed, move |log| register_conflicting_names_during_split(log, medium));
+        }
+    }
+}
+
+#[test]
+fn nodes_with_different_rules_cannot_join() {
+    for medium in Medium::ALL {
+        simulate(1, move |log| boot_node_with_other_rule(log, medium));
+    }
+}
