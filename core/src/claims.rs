@@ -262,8 +262,8 @@ fn sort_by_rule(rule: &Rule, claimants: &mut [Claimant]) {
     claimants.sort_unstable_by(|a, b| a.rank.cmp(&b.rank));
     for end in 1..claimants.len() {
         let (before, rest) = claimants.split_at(end);
-        let is_beaten = |other: &Claimant| rule.beats(&rest[0].rank, &other.rank);
-        let place = before.iter().position(is_beaten).unwrap_or(end);
+        let is_outranked = |other: &Claimant| rule.beats(&rest[0].rank, &other.rank);
+        let place = before.iter().position(is_outranked).unwrap_or(end);
         claimants[place..=end].rotate_right(1);
     }
 }

@@ -201,11 +201,11 @@ impl Conflicts {
     ) {
         let number = offer.winner;
         let key = (from.key(), offer.loser);
-        let is_fit = own.registry.is_running(number)
+        let may_merge = own.registry.is_running(number)
             && !self.frozen.contains_key(&number)
             && self.merged.get(&key).is_none_or(|merged_loser| merged_loser.round < offer.round)
             && own.is_unbeaten(number);
-        let winner = own.claim(&offer.claim_key, own.me, number).filter(|_| is_fit);
+        let winner = own.claim(&offer.claim_key, own.me, number).filter(|_| may_merge);
         let loser = own.claim(&offer.claim_key, from, offer.loser);
         let (Some(winner), Some(claim)) = (&winner, &loser) else { return };
         let conflict = conflict_on(own.rule, &offer.claim_key, winner, claim);

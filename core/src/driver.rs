@@ -102,7 +102,7 @@ impl<T: Clone + Ord> Driver<T> {
     ///
     /// # Panics
     ///
-    /// Panics if two open calls or monitors have the same ticket.
+    /// Panics if two open calls or monitors have the same tag.
     pub fn route(&mut self, now: Time, input: RouterInput<T>) {
         self.now = now;
         self.router.handle(now, input);

@@ -36,12 +36,12 @@ mod types;
 pub mod wire;
 
 pub use crate::api::{
-    CallError, CallId, Candidate, ChangeVotersError, ChildClaim, ChildError, ChildMove, ChildView,
-    Command, Config, ConfigError, Conflict, Delay, Event, EvictError, ExitReason, Explanation,
-    Export, GivenUp, Holder, Input, Lease, LeaveError, LinkView, MemberStatus, MemberView,
-    NameConflict, Output, ProcessEvent, Published, Quarantined, Replicas, Reply, RequestError,
-    Start, StartChildError, StartReason, StartedChild, StopReason, Target, UnknownRegistry,
-    ViewChange, WaitError, WriteError, transport,
+    CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove, ChildView,
+    ClaimView, Command, Config, ConfigError, Conflict, Delay, Event, EvictError, ExitReason,
+    Explanation, Export, GivenUp, Holder, Input, Lease, LeaveError, LinkView, MemberStatus,
+    MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined, Replicas, Reply,
+    RequestError, Start, StartChildError, StartReason, StartedChild, StopReason, Target,
+    UnknownRegistry, ViewChange, WaitError, WriteError, transport,
 };
 pub use crate::codec::DecodeError;
 pub use crate::crdt::CausalToken;

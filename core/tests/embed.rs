@@ -36,7 +36,7 @@ struct Cluster {
     members: BTreeMap<NodeId, Driver<u64>>,
     planned: VecDeque<(Time, NodeId, Work)>,
     replies: BTreeMap<u64, Reply>,
-    /// The results of calls, by ticket.
+    /// The results of calls, by tag.
     results: BTreeMap<u64, Result<Payload, CallError>>,
     request_ids: u64,
 }
@@ -121,8 +121,8 @@ impl Cluster {
                 let result = Ok(Blob::from(&*payload));
                 self.plan(node, Work::Message(RouterInput::Answer { call, result }));
             }
-            DriverOutput::Router(RouterOutput::Reply { ticket, result }) => {
-                let twin = self.results.insert(ticket, result);
+            DriverOutput::Router(RouterOutput::Reply { tag, result }) => {
+                let twin = self.results.insert(tag, result);
                 assert_eq!(twin, None, "a call ends once");
             }
             DriverOutput::Router(_) => panic!("unexpected output: {output:?}"),
@@ -169,11 +169,11 @@ impl Cluster {
     /// Calls a process, which must reply at once.
     fn call(&mut self, node: &str, to: Target, payload: &str) -> Result<Payload, CallError> {
         self.request_ids += 1;
-        let (ticket, payload) = (self.request_ids, Blob::from(payload));
+        let (tag, payload) = (self.request_ids, Blob::from(payload));
         let info = CallInfo { remaining: TIMEOUT, ..CallInfo::default() };
-        self.feed(&id(node), Work::Message(RouterInput::Call { ticket, to, info, payload }));
+        self.feed(&id(node), Work::Message(RouterInput::Call { tag, to, info, payload }));
         self.run_for(DELAY * 5);
-        self.results.remove(&ticket).expect("the process replies at once")
+        self.results.remove(&tag).expect("the process replies at once")
     }
 }
 

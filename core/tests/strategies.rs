@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use ordu_core::limits::STRATEGIES_MAX;
-use ordu_core::placement::{Choice, Host, PlacementStrategy, Weight};
+use ordu_core::placement::{Candidate, Choice, PlacementStrategy, Weight};
 use ordu_core::{Address, Config, ConfigError, NodeId, wire};
 
 struct Named(String);
@@ -13,7 +13,7 @@ impl PlacementStrategy for Named {
         &self.0
     }
 
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Host<'a>> {
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
         choice.able().last()
     }
 }

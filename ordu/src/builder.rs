@@ -32,18 +32,18 @@ use crate::events::Broadcast;
 use crate::flight::Flight;
 #[cfg(feature = "flight")]
 use crate::flight::FlightRecorder;
+use crate::lifecycle::Lifecycle;
 use crate::links::Links;
 use crate::machine::Machine;
 use crate::node::processes::Processes;
 use crate::node::{Node, Shared};
 use crate::panics::Contained;
-use crate::phase::Lifecycle;
 use crate::process::{Process, Termination};
-use crate::pump::{pump, receive_messages};
 use crate::runner::{ProcessFn, function_code, process_code};
 use crate::scopes::Scopes;
 use crate::store::{self, RecordSaver, RecordStore};
 use crate::timeouts::Timeouts;
+use crate::transport_events::{forward_events, receive_messages};
 use crate::view::View;
 
 /// Configures and starts a node. [`Node::builder`] creates a builder.
@@ -428,11 +428,11 @@ impl NodeBuilder {
         let mut seed = [0; 8];
         runtime.fill_random(&mut seed);
         let seed = u64::from_le_bytes(seed);
-        let born = runtime.now();
-        let flight = self.flight.map(|make| make(&config, seed, born, Arc::clone(&runtime)));
+        let created_at = runtime.now();
+        let flight = self.flight.map(|make| make(&config, seed, created_at, Arc::clone(&runtime)));
         let seeds = config.seeds.clone();
         let conflict_grace = config.conflict_grace;
-        let core = ordu_core::Node::new(config, seed, born);
+        let core = ordu_core::Node::new(config, seed, created_at);
         let engine = Arc::new(Engine::new(Arc::clone(&own_runtime)));
         let messages = self.messages.clone().map(|messages| messages as Arc<dyn Transport>);
         let node = Node {
@@ -470,7 +470,7 @@ impl NodeBuilder {
         }
         DiscoveryTask::start_all(&node, seeds, self.discoveries);
         own_runtime.spawn(Box::pin(node.clone().run_timeouts()));
-        own_runtime.spawn(Box::pin(pump(transport, node.clone())));
+        own_runtime.spawn(Box::pin(forward_events(transport, node.clone())));
         if let Some(thread) = self.thread {
             runtime.spawn(Box::pin(thread.end_with(node.clone())));
         }

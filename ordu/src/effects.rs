@@ -16,11 +16,11 @@ use ordu_core::{
 use tokio::sync::oneshot;
 
 use crate::events::add_conflict;
+use crate::lifecycle::Phase;
 use crate::locks::lock;
 use crate::node::Node;
 use crate::node::instance::Instance;
 use crate::node::mail::ProcessFnOnce;
-use crate::phase::Phase;
 use crate::runner::ProcessFn;
 use crate::store::RecordSaver;
 use crate::watchdog::Watchdog;

@@ -103,6 +103,7 @@ mod flight;
 mod flight;
 mod groups;
 mod later;
+mod lifecycle;
 mod links;
 mod locks;
 mod log;
@@ -112,9 +113,7 @@ mod monitor;
 mod node;
 mod operation;
 mod panics;
-mod phase;
 mod process;
-mod pump;
 mod recipient;
 mod registry;
 mod request;
@@ -126,6 +125,7 @@ mod supervisor;
 #[cfg(test)]
 mod testing;
 mod timeouts;
+mod transport_events;
 mod typed_message;
 mod view;
 mod waits;
@@ -134,7 +134,7 @@ mod watchdog;
 /// Where children run: strategies, requirements, weights and moves.
 pub mod placement {
     pub use ordu_core::placement::{
-        Choice, Exclusion, Host, Move, MovePlan, Placement, PlacementStrategy, Rebalance,
+        Candidate, Choice, Exclusion, Move, MovePlan, Placement, PlacementStrategy, Rebalance,
         Requirement, Weight,
     };
 }
@@ -145,8 +145,8 @@ pub use ordu_core::message::{CallFailure, ClaimKey, Link};
 pub use ordu_core::messages::{EndReason, TraceContext};
 pub use ordu_core::transport::{BoxFuture, Runtime, Transport};
 pub use ordu_core::{
-    Address, Blob, Budget, CallError, Candidate, CausalToken, ChangeVotersError, ChildClaim,
-    ChildError, ChildId, ChildMove, ChildView, Config, ConfigError, Conflict, ConflictRule,
+    Address, Blob, Budget, CallError, CandidateView, CausalToken, ChangeVotersError, ChildError,
+    ChildId, ChildMove, ChildView, ClaimView, Config, ConfigError, Conflict, ConflictRule,
     Contender, DecodeError, Delay, DeletionReason, Domain, Event, EvictError, ExitReason,
     Explanation, Export, FencingToken, GivenUp, Holder, IdError, Incarnation, LabelError, Labels,
     LeaveError, LinkView, MemberId, MemberStatus, MemberView, Mode, Name, NameConflict, NameError,

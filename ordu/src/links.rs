@@ -121,12 +121,12 @@ pub(crate) struct Link {
     node: NodeId,
     transport: Arc<dyn Transport>,
     /// Frames are sent while the state is locked, because they must keep their order.
-    state: Mutex<State>,
+    state: Mutex<LinkState>,
 }
 
 #[derive(Default)]
-struct State {
-    peer: Peer<Ticket>,
+struct LinkState {
+    peer: Peer<Waiter>,
     /// The current incarnation of the peer, and whether it is up; `None` if the view does not
     /// contain the peer.
     member: Option<(Incarnation, bool)>,
@@ -135,12 +135,12 @@ struct State {
 }
 
 /// The task that waits for the result of a call or monitor.
-pub(crate) enum Ticket {
+pub(crate) enum Waiter {
     Call(oneshot::Sender<Answer>),
     Monitor(oneshot::Sender<EndReason>),
 }
 
-impl Ticket {
+impl Waiter {
     /// Reports that the peer, or the session with it, has ended.
     pub(crate) fn end(self) {
         // The send fails if the task no longer waits.
@@ -182,7 +182,7 @@ impl Link {
     ) -> Sent<Open<Answer>> {
         let (caller, result) = oneshot::channel();
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
-        let (key, frame) = state.peer.call(process, info, when, message, Ticket::Call(caller));
+        let (key, frame) = state.peer.call(process, info, when, message, Waiter::Call(caller));
         let sent = self.send(frame);
         drop(state);
         let open = Open { link: Arc::clone(self), key, result };
@@ -211,7 +211,7 @@ impl Link {
         if state.member != Some((process.member_id.incarnation(), true)) {
             return Err(self.unreachable());
         }
-        let (key, frame) = state.peer.monitor(process, Ticket::Monitor(owner));
+        let (key, frame) = state.peer.monitor(process, Waiter::Monitor(owner));
         // The next session sends the monitor again.
         let sent = if state.peer.is_connected() { self.send(frame) } else { Ok(Some(())) };
         drop(state);
@@ -222,10 +222,10 @@ impl Link {
 
     fn cancel(&self, key: CallKey) {
         let mut state = lock(&self.state);
-        let Some((ticket, frame)) = state.peer.cancel(key) else { return };
+        let Some((tag, frame)) = state.peer.cancel(key) else { return };
         self.send_all(frame);
         drop(state);
-        drop(ticket);
+        drop(tag);
     }
 
     /// Answers a call of the peer.
@@ -266,7 +266,7 @@ impl Link {
             self.transport.dial(address);
         }
         drop(state);
-        calls.into_iter().for_each(Ticket::end);
+        calls.into_iter().for_each(Waiter::end);
     }
 
     /// Dials the peer at `address` from now on. Returns the earlier address if it has changed, and
@@ -296,7 +296,7 @@ impl Link {
         let up = up.map(|(incarnation, _)| MemberId::new(self.node.clone(), incarnation).key());
         let lost = state.peer.handle_member(up);
         drop(state);
-        lost.into_iter().for_each(|(ticket, _)| ticket.end());
+        lost.into_iter().for_each(|(tag, _)| tag.end());
     }
 
     /// Handles a frame of the peer, except for what concerns the processes of this node. `me` is
@@ -309,7 +309,7 @@ impl Link {
         &self,
         me: MemberKey,
         frame: &Blob,
-    ) -> Result<Arrival<Ticket>, WireError> {
+    ) -> Result<Arrival<Waiter>, WireError> {
         let mut state = lock(&self.state);
         let arrival = state.peer.handle_frame(me, frame)?;
         if let Arrival::Refuse(frame) = arrival {
@@ -320,7 +320,7 @@ impl Link {
     }
 
     /// Locks the state if there is a session with the peer.
-    fn connected(&self) -> Sent<MutexGuard<'_, State>> {
+    fn connected(&self) -> Sent<MutexGuard<'_, LinkState>> {
         let state = lock(&self.state);
         if state.peer.is_connected() {
             Ok(Some(state))
@@ -332,7 +332,7 @@ impl Link {
     }
 
     /// Locks the state if `process` can receive messages now.
-    fn reachable(&self, process: &ProcessId) -> Sent<MutexGuard<'_, State>> {
+    fn reachable(&self, process: &ProcessId) -> Sent<MutexGuard<'_, LinkState>> {
         let Some(state) = self.connected()? else { return Ok(None) };
         let incarnation = process.member_id.incarnation();
         match state.member {

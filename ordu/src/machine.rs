@@ -8,9 +8,9 @@ use ordu_core::{Event, Input, Output, Time, WallTime};
 use crate::effects::Effects;
 use crate::engine::Handler;
 use crate::flight::Flight;
+use crate::lifecycle::Phase;
 use crate::node::Node;
 use crate::node::mail::Mail;
-use crate::phase::Phase;
 
 /// The state machine of a node. Passes inputs to [`ordu_core::Node`], and its outputs to
 /// [`Effects`].

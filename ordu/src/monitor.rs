@@ -6,9 +6,9 @@ use ordu_core::messages::EndReason;
 use ordu_core::{CallError, ProcessId, Time};
 use tokio::sync::oneshot;
 
+use crate::lifecycle::Phase;
 use crate::node::Node;
 use crate::node::instance::watchers::Watcher;
-use crate::phase::Phase;
 
 /// The end of a process, from [`Node::monitor`].
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -26,12 +26,12 @@ use crate::engine::Engine;
 use crate::events::{Broadcast, Events};
 #[cfg(feature = "flight")]
 use crate::flight::{DumpFlightError, DumpSender};
+use crate::lifecycle::{Lifecycle, Phase};
 use crate::links::Links;
 use crate::locks::lock;
 use crate::log;
 use crate::node::mail::{Mail, ProcessFnOnce};
 use crate::node::processes::Processes;
-use crate::phase::{Lifecycle, Phase};
 use crate::request::RequestResult;
 use crate::scopes::Scopes;
 use crate::timeouts::Timeouts;

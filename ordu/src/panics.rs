@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use ordu_core::placement::{Choice, Host, PlacementStrategy};
+use ordu_core::placement::{Candidate, Choice, PlacementStrategy};
 use ordu_core::{ConflictRule, Contender};
 
 /// Runs `code`.
@@ -102,15 +102,15 @@ impl<S: PlacementStrategy> PlacementStrategy for Contained<S> {
         (**self).name()
     }
 
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Host<'a>> {
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
         catch(|| (**self).choose(choice)).unwrap_or_else(|text| {
             tracing::error!(text, child = %choice.child, "a placement strategy panicked");
             None
         })
     }
 
-    fn keeps(&self, choice: &Choice<'_>, host: &Host<'_>) -> bool {
-        catch(|| (**self).keeps(choice, host)).unwrap_or_else(|text| {
+    fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
+        catch(|| (**self).keeps(choice, candidate)).unwrap_or_else(|text| {
             tracing::error!(text, child = %choice.child, "a placement strategy panicked");
             true
         })

@@ -16,13 +16,13 @@ use tokio::time::Instant;
 
 use crate::engine::Engine;
 use crate::events::Broadcast;
+use crate::lifecycle::Lifecycle;
 use crate::links::Links;
 use crate::locks::lock;
 use crate::node::instance::Instance;
 use crate::node::mail::Mail;
 use crate::node::processes::Processes;
 use crate::node::{Node, Shared};
-use crate::phase::Lifecycle;
 use crate::scopes::Scopes;
 use crate::timeouts::Timeouts;
 use crate::view::View;

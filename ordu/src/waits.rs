@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ordu_core::{CausalToken, Command, ExitReason, WaitError};
 
+use crate::lifecycle::Phase;
 use crate::node::Node;
 use crate::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT};
-use crate::phase::Phase;
 
 impl Node {
     /// Waits until the node is ready: a member of the cluster, with a copy of the state that the

@@ -31,11 +31,10 @@
 //! step, every fault is available, and thousands of clusters take minutes. It does not cover the
 //! shell: tasks, mailboxes, timers, sockets and cryptography.
 //!
-//! With the feature `madsim` and `--cfg madsim`, the module `shell` runs the same kind of plans with
-//! complete nodes, on both transports and a simulated runtime. It checks the same promises by what
-//! users and processes observe. Its network and clocks support fewer faults; the module lists the
-//! gaps. `cargo test -p ordu-sim --test shell` runs twenty seeds of five minutes, each twice. This
-//! command runs two hundred:
+//! With the feature `madsim` and `--cfg madsim`, the module `shell` runs the same kind of plans
+//! with complete nodes, on both transports and a simulated runtime. It checks the same promises by
+//! what users and processes observe. Its network and clocks support fewer faults; the module lists
+//! the gaps. This command runs two hundred seeds of five minutes:
 //!
 //! ```text
 //! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-sim --test shell plans:: -- --nocapture

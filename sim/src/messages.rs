@@ -141,17 +141,17 @@ impl World {
         let deadline = state.clock.true_time(until);
         let open = OpenRequest { host, incarnation, until, command };
         let message = self.messages.open(open, deadline);
-        let ticket = message.number();
+        let tag = message.number();
         let input = match request {
             MessageRequest::Call { to, payload } => {
                 let info = CallInfo { remaining: REQUEST_TIMEOUT, ..CallInfo::default() };
-                RouterInput::Call { ticket, to, info, payload }
+                RouterInput::Call { tag, to, info, payload }
             }
-            MessageRequest::Send { to, payload } => RouterInput::Send { ticket, to, payload },
+            MessageRequest::Send { to, payload } => RouterInput::Send { tag, to, payload },
             MessageRequest::Publish { group, payload } => {
-                RouterInput::Publish { ticket, scope: scope(), group, payload }
+                RouterInput::Publish { tag, scope: scope(), group, payload }
             }
-            MessageRequest::Monitor { process, .. } => RouterInput::Monitor { ticket, process },
+            MessageRequest::Monitor { process, .. } => RouterInput::Monitor { tag, process },
         };
         let now = self.now;
         self.state_mut(host).add_busy_time(now);
@@ -193,15 +193,15 @@ impl World {
                 let plans = self.processes.deliver(host, number, payload, call, &mut self.random);
                 self.plan_all(host, plans);
             }
-            RouterOutput::Reply { ticket, result } => {
+            RouterOutput::Reply { tag, result } => {
                 let result = result.map(|reply| Blob::from(&*reply));
-                self.handle_result(host, ticket, MessageResult::Reply(result));
+                self.handle_result(host, tag, MessageResult::Reply(result));
             }
-            RouterOutput::Sent { ticket, result } => {
-                self.handle_result(host, ticket, MessageResult::Sent(result));
+            RouterOutput::Sent { tag, result } => {
+                self.handle_result(host, tag, MessageResult::Sent(result));
             }
-            RouterOutput::Ended { ticket, reason } => {
-                self.handle_result(host, ticket, MessageResult::Ended(reason));
+            RouterOutput::Ended { tag, reason } => {
+                self.handle_result(host, tag, MessageResult::Ended(reason));
             }
             RouterOutput::Dropped { number, failure } => {
                 let remark = format!("a message to process {number} was dropped: {failure}");
@@ -210,8 +210,8 @@ impl World {
         }
     }
 
-    fn handle_result(&mut self, host: Host, ticket: u64, result: MessageResult) {
-        let answered = self.messages.handle_reply(host, ticket, result, is_result);
+    fn handle_result(&mut self, host: Host, tag: u64, result: MessageResult) {
+        let answered = self.messages.handle_reply(host, tag, result, is_result);
         let answered = answered.unwrap_or_else(|wrong| {
             self.violate(Class::Safety, "S46", format!("{host}: {wrong}"));
         });

@@ -1,5 +1,5 @@
-//! Checks the structure of the sources: the order of modules, the size of `Node`, and the language
-//! of comments.
+//! Checks the structure of the sources: the order of modules, the size of `Node`, the names of
+//! types, and the language of comments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,8 +23,7 @@ fn imports(package: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
     for path in sources(&directory, &["rs"]) {
         let file = path.strip_prefix(&directory).unwrap();
-        let is_test = file.iter().any(|part| part == "tests" || part == "tests.rs");
-        if is_test || file == Path::new("lib.rs") {
+        if is_test(file) || file == Path::new("lib.rs") {
             continue;
         }
         let first = file.iter().next().unwrap().to_str().unwrap();
@@ -93,6 +92,37 @@ fn node_has_few_fields() {
     let lines = body.lines().take_while(|line| *line != "}");
     let fields = lines.filter(|line| !line.trim_start().starts_with("//")).count();
     assert!(fields <= NODE_FIELDS_MAX, "Node has {fields} fields; group them by subject");
+}
+
+/// A search for the name of a type must find one definition. Tests can define their own types.
+#[test]
+fn types_of_a_crate_have_distinct_names() {
+    for package in ["core", "ordu", "sim", "transport-mem", "transport-tcp"] {
+        let (directory, mut types) = (root().join(package).join("src"), BTreeMap::new());
+        for path in sources(&directory, &["rs"]) {
+            let file = path.strip_prefix(&directory).unwrap().to_owned();
+            // Without the feature `flight`, `no_flight.rs` replaces `flight.rs`.
+            if is_test(&file) || file == Path::new("no_flight.rs") {
+                continue;
+            }
+            let code = fs::read_to_string(&path).unwrap();
+            for name in code.lines().filter_map(defined_type) {
+                let other = types.insert(name.to_owned(), file.clone());
+                assert_eq!(other, None, "{} also defines {name}", path.display());
+            }
+        }
+    }
+}
+
+/// Returns the name of the type that `line` defines at the top level of a file.
+fn defined_type(line: &str) -> Option<&str> {
+    let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
+    let is_type = ["struct", "enum", "trait", "type"].contains(&words.next()?);
+    words.next().filter(|_| is_type)?.split(|c| !is_in_word(c)).next()
+}
+
+fn is_test(file: &Path) -> bool {
+    file.iter().any(|part| part == "tests" || part == "tests.rs")
 }
 
 #[test]

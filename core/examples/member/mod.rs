@@ -36,7 +36,7 @@ pub(crate) struct Member {
     id: NodeId,
     address: Address,
     now: Time,
-    /// The state machines of the node. The ticket of a call is the called name.
+    /// The state machines of the node. The tag of a call is the called name.
     driver: Driver<Name>,
     /// The session with each peer, and the address of the peer.
     sessions: BTreeMap<NodeId, (u64, Address)>,
@@ -141,9 +141,9 @@ impl Member {
                 let result = Ok(Blob::from(format!("hello from {}", self.id)));
                 self.driver.route(self.now, RouterInput::Answer { call, result });
             }
-            DriverOutput::Router(RouterOutput::Reply { ticket, result }) => match result {
-                Ok(reply) => println!("{ticket}: {}", Blob::from(&*reply)),
-                Err(error) => println!("{ticket}: {error}"),
+            DriverOutput::Router(RouterOutput::Reply { tag, result }) => match result {
+                Ok(reply) => println!("{tag}: {}", Blob::from(&*reply)),
+                Err(error) => println!("{tag}: {error}"),
             },
             // The processes have no state and no leases, and the nodes send only calls.
             DriverOutput::Node(_) | DriverOutput::Router(_) => (),
@@ -154,10 +154,10 @@ impl Member {
     fn call_all(&mut self) {
         let names: Vec<_> = self.driver.router().view().names.keys().cloned().collect();
         for (scope, name) in names {
-            let (ticket, to, payload) = (name.clone(), Target::Name(scope, name), Blob::default());
-            // The call ends before the next one with this ticket.
+            let (tag, to, payload) = (name.clone(), Target::Name(scope, name), Blob::default());
+            // The call ends before the next one with this tag.
             let info = CallInfo { remaining: ROUND / 2, ..CallInfo::default() };
-            self.driver.route(self.now, RouterInput::Call { ticket, to, info, payload });
+            self.driver.route(self.now, RouterInput::Call { tag, to, info, payload });
         }
     }
 

@@ -43,7 +43,7 @@ pub struct Quarantined {
 /// A live member, and whether it can run a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Candidate {
+pub struct CandidateView {
     /// The member.
     pub node: NodeId,
     /// Why the member cannot run the child; `None` if it can.
@@ -52,7 +52,7 @@ pub struct Candidate {
     pub children: usize,
     /// Number of other children on the member with the same supervisor and placement key. 0 if the
     /// ring places the child.
-    pub kin: usize,
+    pub with_same_key: usize,
 }
 
 /// A move of a child from one node to another.
@@ -79,7 +79,7 @@ pub struct Explanation {
     pub placement_key: Blob,
     /// The claims on the child, including those of nodes that are down. A child normally has one
     /// claim, and none while it moves to another node.
-    pub claims: Vec<ChildClaim>,
+    pub claims: Vec<ClaimView>,
     /// The member that starts the child if no member runs it. The placement strategy chooses the
     /// owner. Until the strategy has chosen, the owner is the first of `candidates` without an
     /// exclusion, which calls the strategy.
@@ -90,7 +90,7 @@ pub struct Explanation {
     /// The last moves of the child that this node has seen, at most 8, oldest first.
     pub history: Vec<ChildMove>,
     /// All live members, in ring order.
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<CandidateView>,
     /// The nodes that have given the child up, in the order of their ids.
     pub given_up: Vec<GivenUp>,
     /// Whether the child is in quarantine, so that no node starts it.
@@ -102,7 +102,7 @@ pub struct Explanation {
 /// A claim of a node to run a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct ChildClaim {
+pub struct ClaimView {
     /// The rank of the process, which conflict rules compare.
     pub rank: Rank,
     /// Whether the process runs, and is not starting, stopping, or waiting for a restart.

@@ -209,15 +209,15 @@ impl Membership {
     /// `forget_after`, and nodes that never joined and were not reported recently.
     pub(super) fn forget(&mut self) {
         let (now, forget_after) = (self.now, self.settings.forget_after);
-        let is_gone = |(node, known): &(&NodeId, &NodeRecord)| {
+        let is_expired = |(node, known): &(&NodeId, &NodeRecord)| {
             let is_old = match self.present(node) {
                 Some(record) => !record.state.is_up() && now.since(record.heard) >= forget_after,
                 None => known.address.is_none() || now.since(known.since) >= forget_after,
             };
             is_old && known.session.is_none()
         };
-        let gone = self.nodes.iter().filter(is_gone).map(|(node, _)| node.clone());
-        gone.collect::<Vec<_>>().iter().for_each(|node| self.forget_node(node));
+        let expired = self.nodes.iter().filter(is_expired).map(|(node, _)| node.clone());
+        expired.collect::<Vec<_>>().iter().for_each(|node| self.forget_node(node));
     }
 
     /// Makes room for one more node, and returns whether there is room.

@@ -104,29 +104,28 @@ impl Membership {
     /// Handles a heartbeat of `from`, with one row for each incarnation that `from` knows.
     pub(crate) fn handle_heartbeat(&mut self, from: &MemberId, heartbeat: &Heartbeat) {
         let now = self.now;
-        for pulse in heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX) {
-            let age = Duration::from_millis(pulse.age_ms);
-            if self.own == Some(pulse.member_id) {
+        for row in heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX) {
+            let age = Duration::from_millis(row.age_ms);
+            if self.own == Some(row.member_id) {
                 // Peers ignore a heartbeat unless its counter is higher than all counters that they
                 // know.
-                if pulse.counter.saturating_sub(self.heartbeat) <= JUMP_MAX {
-                    self.heartbeat = self.heartbeat.max(pulse.counter);
+                if row.counter.saturating_sub(self.heartbeat) <= JUMP_MAX {
+                    self.heartbeat = self.heartbeat.max(row.counter);
                 }
             } else {
-                self.handle_rival_heartbeat(pulse.member_id, pulse.counter, age);
-                self.raise_counter(pulse.member_id, pulse.counter, age);
+                self.handle_rival_heartbeat(row.member_id, row.counter, age);
+                self.raise_counter(row.member_id, row.counter, age);
             }
-            let Some(record) = self.incarnations.get_mut(&pulse.member_id) else { continue };
+            let Some(record) = self.incarnations.get_mut(&row.member_id) else { continue };
             // The journal stays hidden until this node's copy has reached the reported head.
-            if record.state == (Liveness::Returning { head: None })
-                && record.counter <= pulse.counter
+            if record.state == (Liveness::Returning { head: None }) && record.counter <= row.counter
             {
-                record.state = Liveness::Returning { head: Some(pulse.head) };
-                self.complete_return(pulse.member_id);
+                record.state = Liveness::Returning { head: Some(row.head) };
+                self.complete_return(row.member_id);
             }
         }
-        if let Some(witness) = self.record_mut(from).filter(|record| record.state.is_up()) {
-            witness.link_reports = Some(LinkReports::of(heartbeat, now));
+        if let Some(reporter) = self.record_mut(from).filter(|record| record.state.is_up()) {
+            reporter.link_reports = Some(LinkReports::of(heartbeat, now));
         }
         self.update_isolated();
         self.check();

@@ -72,8 +72,8 @@ impl Membership {
         let reason = exit_reason(excluded);
         match excluded {
             Excluded::NotListed => self.handle_join_refusal(Some(from), reason),
-            Excluded::Evicted(life) | Excluded::Delisted(life) => {
-                if self.is_joined() && self.incarnation() <= *life {
+            Excluded::Evicted(last) | Excluded::Delisted(last) => {
+                if self.is_joined() && self.incarnation() <= *last {
                     self.exit_with(reason);
                 }
             }
@@ -103,18 +103,18 @@ impl Membership {
     /// Applies the decisions of operators to all members, including this node.
     pub(super) fn apply_policy(&mut self) {
         for key in self.incarnations.keys().copied().collect::<Vec<MemberKey>>() {
-            let life = &self.incarnations[&key];
-            let (node, incarnation) = (life.member_id.node(), life.member_id.incarnation());
+            let record = &self.incarnations[&key];
+            let (node, incarnation) = (record.member_id.node(), record.member_id.incarnation());
             let Some(unwanted) = self.policy.exclusion(node, incarnation) else { continue };
             let at_once = self.policy.is_evicted_at_once(node, incarnation);
             if self.own != Some(key) {
-                let is_gone = matches!(life.state, Liveness::Down | Liveness::Returning { .. });
-                if at_once || is_gone {
+                let is_down = matches!(record.state, Liveness::Down | Liveness::Returning { .. });
+                if at_once || is_down {
                     self.retire(key);
                 }
             } else if at_once {
                 self.exit_with(exit_reason(&unwanted));
-            } else if !life.is_leaving() && self.is_joined() {
+            } else if !record.is_leaving() && self.is_joined() {
                 self.outputs.push_back(MembershipOutput::Leave(exit_reason(&unwanted)));
             }
         }

@@ -77,14 +77,14 @@ impl Membership {
         }
         let here = self.nodes.values().filter(|known| known.address.as_ref() == Some(address));
         let here = here.filter(|known| known.session.is_none()).filter_map(|known| known.current);
-        let mut is_news = false;
+        let mut is_new = false;
         for key in here {
             let record =
                 self.incarnations.get_mut(&key).expect("every current incarnation is known");
-            is_news |= record.state.is_up() && !record.is_unreachable;
+            is_new |= record.state.is_up() && !record.is_unreachable;
             record.is_unreachable = record.state.is_up();
         }
-        if is_news {
+        if is_new {
             self.hasten_heartbeat();
         }
         self.update_isolated();

@@ -41,9 +41,9 @@ impl<T> Deadlines<T> {
     /// Adds a deadline. Returns its key, which belongs to no other deadline of this set.
     ///
     /// If [`Deadlines::next`] changes, the caller must set its timer again.
-    pub fn insert(&mut self, at: Time, ticket: T) -> u64 {
+    pub fn insert(&mut self, at: Time, tag: T) -> u64 {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
-        self.entries.insert((at, ticket))
+        self.entries.insert((at, tag))
     }
 
     /// Removes a deadline. Returns `None` if it has passed or was removed.
@@ -51,12 +51,12 @@ impl<T> Deadlines<T> {
     /// Leaves [`Deadlines::next`] as it is. Otherwise, a caller that makes one call after another
     /// would set its timer for each of them.
     pub fn remove(&mut self, key: u64) -> Option<T> {
-        self.entries.remove(key).map(|(_, ticket)| ticket)
+        self.entries.remove(key).map(|(_, tag)| tag)
     }
 
-    /// Returns the ticket of a deadline, for example to replace the waker of a task.
+    /// Returns the tag of a deadline, for example to replace the waker of a task.
     pub fn get_mut(&mut self, key: u64) -> Option<&mut T> {
-        self.entries.get_mut(key).map(|(_, ticket)| ticket)
+        self.entries.get_mut(key).map(|(_, tag)| tag)
     }
 
     /// Returns when to call [`Deadlines::pop_expired`]. The time can be earlier than the first
@@ -65,7 +65,7 @@ impl<T> Deadlines<T> {
         self.next
     }
 
-    /// Removes the deadlines up to and including `now`, and returns their tickets, sorted by
+    /// Removes the deadlines up to and including `now`, and returns their tags, sorted by
     /// deadline, then by insertion.
     ///
     /// Takes constant time before [`Deadlines::next`], and O(n log n) time for n deadlines after
@@ -77,7 +77,7 @@ impl<T> Deadlines<T> {
         let mut expired = self.entries.extract(|(at, _)| *at <= now);
         expired.sort_by_key(|(at, _)| *at);
         self.next = self.entries.iter().map(|(_, (at, _))| *at).min();
-        expired.into_iter().map(|(_, ticket)| ticket).collect()
+        expired.into_iter().map(|(_, tag)| tag).collect()
     }
 }
 

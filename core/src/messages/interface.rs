@@ -5,8 +5,8 @@ use crate::messages::{CallInfo, EndReason, Payload};
 use crate::types::{Blob, MemberId, Name, NodeId, ProcessId, Scope};
 use crate::wire::message::CallFailure;
 
-/// An input of a [`Router`](crate::messages::Router). `T` is the ticket with which the router
-/// answers a request. The tickets of open requests must differ.
+/// An input of a [`Router`](crate::messages::Router). `T` is the tag with which the router
+/// answers a request. The tags of open requests must differ.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RouterInput<T> {
     /// This node has joined the cluster as a new incarnation
@@ -34,8 +34,8 @@ pub enum RouterInput<T> {
     /// A user calls a process. [`RouterOutput::Reply`] answers the call, at the latest when the
     /// remaining time has passed.
     Call {
-        /// The ticket of the call.
-        ticket: T,
+        /// The tag of the call.
+        tag: T,
         /// The process.
         to: Target,
         /// What travels with the call. [`CallInfo::remaining`] is the timeout.
@@ -46,8 +46,8 @@ pub enum RouterInput<T> {
     /// A user sends a message to a process, and expects no reply. [`RouterOutput::Sent`] answers
     /// the request at once.
     Send {
-        /// The ticket of the request.
-        ticket: T,
+        /// The tag of the request.
+        tag: T,
         /// The process.
         to: Target,
         /// The message.
@@ -56,8 +56,8 @@ pub enum RouterInput<T> {
     /// A user sends a message to all members of a group. [`RouterOutput::Sent`] answers the request
     /// at once.
     Publish {
-        /// The ticket of the request.
-        ticket: T,
+        /// The tag of the request.
+        tag: T,
         /// The set of groups.
         scope: Scope,
         /// The group.
@@ -67,16 +67,16 @@ pub enum RouterInput<T> {
     },
     /// A user waits for the end of a process. [`RouterOutput::Ended`] answers the request.
     Monitor {
-        /// The ticket of the monitor.
-        ticket: T,
+        /// The tag of the monitor.
+        tag: T,
         /// The process, on any node.
         process: ProcessId,
     },
     /// A user no longer waits for a call or monitor. The router answers it only if its deadline has
     /// already passed.
     Cancel {
-        /// The ticket of the call or monitor.
-        ticket: T,
+        /// The tag of the call or monitor.
+        tag: T,
     },
     /// A process of this node runs, and can receive messages.
     Started {
@@ -135,22 +135,22 @@ pub enum RouterOutput<T> {
     },
     /// The result of a call.
     Reply {
-        /// The ticket of the call.
-        ticket: T,
+        /// The tag of the call.
+        tag: T,
         /// The reply, or why there is none.
         result: Result<Payload, CallError>,
     },
     /// A message was sent to a process or a group, or could not be sent.
     Sent {
-        /// The ticket of the request.
-        ticket: T,
+        /// The tag of the request.
+        tag: T,
         /// How many processes the message was sent to, or why it was not sent.
         result: Result<Published, CallError>,
     },
     /// A monitored process has ended.
     Ended {
-        /// The ticket of the monitor.
-        ticket: T,
+        /// The tag of the monitor.
+        tag: T,
         /// Why the process ended.
         reason: EndReason,
     },

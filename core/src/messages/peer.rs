@@ -39,7 +39,7 @@ pub struct RemoteCall {
 
 /// The calls, messages and monitors between this node and one peer, in both directions.
 ///
-/// `T` is the ticket of a caller on this node. Each ticket comes back exactly once, with the result
+/// `T` is the tag of a caller on this node. Each tag comes back exactly once, with the result
 /// of its call or monitor.
 ///
 /// The methods return the frames to send. Send them in one [`Lane`](crate::wire::message::Lane), in
@@ -69,7 +69,7 @@ pub struct Peer<T> {
 /// A call or monitor of a caller on this node.
 #[derive(Debug)]
 struct Open<T> {
-    ticket: T,
+    tag: T,
     /// The incarnation that runs the process.
     to: MemberKey,
     /// The number of the monitored process; `None` for a call.
@@ -115,15 +115,15 @@ pub enum Arrival<T> {
     },
     /// The result of a call.
     Reply {
-        /// The ticket of the call.
-        ticket: T,
+        /// The tag of the call.
+        tag: T,
         /// The reply of the process, or why there is none.
         result: Result<Payload, CallFailure>,
     },
     /// The end of a monitored process.
     Ended {
-        /// The ticket of the monitor.
-        ticket: T,
+        /// The tag of the monitor.
+        tag: T,
         /// Why the process ended.
         reason: EndReason,
     },
@@ -180,7 +180,7 @@ impl<T> Peer<T> {
         self.is_connected = false;
         self.served.clear();
         let calls = self.open.extract(|open| open.monitored.is_none());
-        calls.into_iter().map(|open| open.ticket).collect()
+        calls.into_iter().map(|open| open.tag).collect()
     }
 
     /// Handles a change of the peer's incarnation. `up` is the current incarnation, or `None` if
@@ -190,7 +190,7 @@ impl<T> Peer<T> {
     /// [`EndReason::NodeDown`]. The calls fail with [`CallFailure::Ended`].
     pub fn handle_member(&mut self, up: Option<MemberKey>) -> Vec<(T, EndReason)> {
         let lost = self.open.extract(|open| Some(open.to) != up);
-        lost.into_iter().map(|open| (open.ticket, EndReason::NodeDown)).collect()
+        lost.into_iter().map(|open| (open.tag, EndReason::NodeDown)).collect()
     }
 
     /// Calls the process `to`. Returns the id of the call, and the frame to send.
@@ -203,10 +203,10 @@ impl<T> Peer<T> {
         info: &CallInfo,
         when: AnswerWhen,
         payload: &[u8],
-        ticket: T,
+        tag: T,
     ) -> (CallKey, Blob) {
         let (to, number) = (to.member_id.key(), to.number);
-        let key = CallKey(self.open.insert(Open { ticket, to, monitored: None }));
+        let key = CallKey(self.open.insert(Open { tag, to, monitored: None }));
         let dropped = info.path.len().saturating_sub(PATH_MAX);
         let path = info.path.iter().skip(dropped).copied().collect();
         let (remaining_ms, trace) = (millis(info.remaining), info.trace);
@@ -233,19 +233,19 @@ impl<T> Peer<T> {
     /// If the peer runs as another incarnation than the process, or is down, no later event ends
     /// the monitor. The caller must check this after the call, and then [cancel](Peer::cancel) the
     /// monitor.
-    pub fn monitor(&mut self, process: &ProcessId, ticket: T) -> (CallKey, Blob) {
+    pub fn monitor(&mut self, process: &ProcessId, tag: T) -> (CallKey, Blob) {
         let (to, number) = (process.member_id.key(), process.number);
-        let key = CallKey(self.open.insert(Open { ticket, to, monitored: Some(number) }));
+        let key = CallKey(self.open.insert(Open { tag, to, monitored: Some(number) }));
         (key, self.encode(&Header::Monitor { to, key, number }, &[]))
     }
 
     /// Drops a call or monitor, because its deadline has passed or its caller no longer waits.
     ///
-    /// Returns the ticket and, if a session is open, the frame to send. Returns `None` if the
-    /// ticket was returned before.
+    /// Returns the tag and, if a session is open, the frame to send. Returns `None` if the
+    /// tag was returned before.
     pub fn cancel(&mut self, key: CallKey) -> Option<(T, Option<Blob>)> {
-        let ticket = self.open.remove(key.0)?.ticket;
-        Some((ticket, self.is_connected.then(|| self.encode(&Header::Forget { key }, &[]))))
+        let tag = self.open.remove(key.0)?.tag;
+        Some((tag, self.is_connected.then(|| self.encode(&Header::Forget { key }, &[]))))
     }
 
     /// Answers a call of the peer. Returns the frame to send, or `None` if the call was answered
@@ -313,11 +313,11 @@ impl<T> Peer<T> {
                 None => Arrival::Nothing,
             },
             Header::Reply { key, result } => match self.complete(key, false) {
-                Some(ticket) => Arrival::Reply { ticket, result: result.map(|()| payload) },
+                Some(tag) => Arrival::Reply { tag, result: result.map(|()| payload) },
                 None => Arrival::Nothing,
             },
             Header::Ended { key, reason } => match self.complete(key, true) {
-                Some(ticket) => Arrival::Ended { ticket, reason },
+                Some(tag) => Arrival::Ended { tag, reason },
                 None => Arrival::Nothing,
             },
         })
@@ -357,12 +357,12 @@ impl<T> Peer<T> {
         self.served.remove(&call.key)
     }
 
-    /// Removes a call or monitor of this node, and returns its ticket.
+    /// Removes a call or monitor of this node, and returns its tag.
     fn complete(&mut self, key: CallKey, is_monitor: bool) -> Option<T> {
         if self.open.get(key.0)?.monitored.is_some() != is_monitor {
             return None;
         }
-        self.open.remove(key.0).map(|open| open.ticket)
+        self.open.remove(key.0).map(|open| open.tag)
     }
 
     fn encode_reply(&mut self, key: CallKey, result: Result<&[u8], CallFailure>) -> Blob {

@@ -43,13 +43,13 @@ use crate::wire::message::CallFailure;
 ///
 /// let info = CallInfo { remaining: Duration::from_secs(5), ..CallInfo::default() };
 /// let (to, payload) = (Target::Process(process), Blob::from("ping"));
-/// router.handle(Time::ZERO, RouterInput::Call { ticket: "first", to, info, payload });
+/// router.handle(Time::ZERO, RouterInput::Call { tag: "first", to, info, payload });
 /// let Some(RouterOutput::Deliver { call: Some(call), .. }) = router.poll_output() else {
 ///     panic!("the process received no call");
 /// };
 /// router.handle(Time::ZERO, RouterInput::Answer { call, result: Ok(Blob::from("pong")) });
 /// let result = Ok(Payload::from(Blob::from("pong")));
-/// assert_eq!(router.poll_output(), Some(RouterOutput::Reply { ticket: "first", result }));
+/// assert_eq!(router.poll_output(), Some(RouterOutput::Reply { tag: "first", result }));
 /// # Ok::<(), ordu_core::IdError>(())
 /// ```
 #[derive(Debug)]
@@ -66,14 +66,14 @@ pub struct Router<T> {
     /// The number of calls and monitors in `served` so far.
     last_served: u64,
     /// The open calls and monitors of users of this node.
-    waits: Map<T, Wait>,
+    waits: Map<T, OpenCall>,
     deadlines: Deadlines<T>,
     outputs: VecDeque<RouterOutput<T>>,
 }
 
 /// An open call or monitor of a user of this node.
 #[derive(Debug)]
-struct Wait {
+struct OpenCall {
     process: ProcessId,
     key: CallKey,
     /// The key of the deadline, and the timeout; `None` for a monitor.
@@ -129,10 +129,10 @@ impl<T: Clone + Ord> Router<T> {
     ///
     /// # Panics
     ///
-    /// Panics if two open calls or monitors have the same ticket.
+    /// Panics if two open calls or monitors have the same tag.
     pub fn handle(&mut self, now: Time, input: RouterInput<T>) {
-        for ticket in self.deadlines.pop_expired(now) {
-            self.handle_timeout(ticket);
+        for tag in self.deadlines.pop_expired(now) {
+            self.handle_timeout(tag);
         }
         match input {
             RouterInput::Joined(member_id) => {
@@ -146,21 +146,21 @@ impl<T: Clone + Ord> Router<T> {
             RouterInput::Connected { peer } => self.handle_connected(&peer),
             RouterInput::Disconnected { peer } => self.handle_disconnected(&peer),
             RouterInput::Frame { from, frame } => self.handle_frame(&from, &frame),
-            RouterInput::Call { ticket, to, info, payload } => {
-                if let Err(error) = self.call(now, &ticket, &to, &info, &payload) {
-                    self.outputs.push_back(RouterOutput::Reply { ticket, result: Err(error) });
+            RouterInput::Call { tag, to, info, payload } => {
+                if let Err(error) = self.call(now, &tag, &to, &info, &payload) {
+                    self.outputs.push_back(RouterOutput::Reply { tag, result: Err(error) });
                 }
             }
-            RouterInput::Send { ticket, to, payload } => {
+            RouterInput::Send { tag, to, payload } => {
                 let result = self.send(&to, &payload);
-                self.outputs.push_back(RouterOutput::Sent { ticket, result });
+                self.outputs.push_back(RouterOutput::Sent { tag, result });
             }
-            RouterInput::Publish { ticket, scope, group, payload } => {
+            RouterInput::Publish { tag, scope, group, payload } => {
                 let result = self.publish(&(scope, group), &payload);
-                self.outputs.push_back(RouterOutput::Sent { ticket, result });
+                self.outputs.push_back(RouterOutput::Sent { tag, result });
             }
-            RouterInput::Monitor { ticket, process } => self.monitor(ticket, process),
-            RouterInput::Cancel { ticket } => drop(self.abandon(&ticket)),
+            RouterInput::Monitor { tag, process } => self.monitor(tag, process),
+            RouterInput::Cancel { tag } => drop(self.abandon(&tag)),
             RouterInput::Started { number } => {
                 self.processes.get_or_insert_with(number, || true);
             }
@@ -182,7 +182,7 @@ impl<T: Clone + Ord> Router<T> {
     fn call(
         &mut self,
         now: Time,
-        ticket: &T,
+        tag: &T,
         to: &Target,
         info: &CallInfo,
         payload: &Blob,
@@ -190,11 +190,11 @@ impl<T: Clone + Ord> Router<T> {
         let process = self.reachable(to, payload)?;
         let peer = connected(&mut self.peers, process.node())?;
         let when = AnswerWhen::Handled;
-        let (key, frame) = peer.call(&process, info, when, payload, ticket.clone());
+        let (key, frame) = peer.call(&process, info, when, payload, tag.clone());
         let node = process.node().clone();
-        let deadline = self.deadlines.insert(now + info.remaining, ticket.clone());
+        let deadline = self.deadlines.insert(now + info.remaining, tag.clone());
         let deadline = Some((deadline, info.remaining));
-        self.wait(ticket.clone(), Wait { process, key, deadline });
+        self.wait(tag.clone(), OpenCall { process, key, deadline });
         self.send_frames(&node, [frame]);
         Ok(())
     }
@@ -225,17 +225,17 @@ impl<T: Clone + Ord> Router<T> {
         Ok(published)
     }
 
-    fn monitor(&mut self, ticket: T, process: ProcessId) {
+    fn monitor(&mut self, tag: T, process: ProcessId) {
         let (node, member_id) = (process.node().clone(), &process.member_id);
         if self.me.as_ref() != Some(member_id) && self.view.up(&node) != Some(member_id.key()) {
             let reason = EndReason::NodeDown;
-            return self.outputs.push_back(RouterOutput::Ended { ticket, reason });
+            return self.outputs.push_back(RouterOutput::Ended { tag, reason });
         }
         let peer = self.peers.get_or_default(node.clone());
-        let (key, frame) = peer.monitor(&process, ticket.clone());
+        let (key, frame) = peer.monitor(&process, tag.clone());
         // The next session sends the monitor again.
         let frame = peer.is_connected().then_some(frame);
-        self.wait(ticket, Wait { process, key, deadline: None });
+        self.wait(tag, OpenCall { process, key, deadline: None });
         self.send_frames(&node, frame);
     }
 
@@ -293,8 +293,8 @@ impl<T: Clone + Ord> Router<T> {
         let calls = state.handle_disconnected();
         self.prune(peer);
         self.served.retain(|_, served| served.by != *peer);
-        for ticket in calls {
-            self.finish_call(ticket, Err(CallFailure::Ended));
+        for tag in calls {
+            self.finish_call(tag, Err(CallFailure::Ended));
         }
     }
 
@@ -315,11 +315,11 @@ impl<T: Clone + Ord> Router<T> {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let lost = peer.handle_member(up);
         self.prune(&node);
-        for (ticket, reason) in lost {
-            if self.waits.get(&ticket).is_some_and(|wait| wait.deadline.is_some()) {
-                self.finish_call(ticket, Err(CallFailure::Ended));
+        for (tag, reason) in lost {
+            if self.waits.get(&tag).is_some_and(|wait| wait.deadline.is_some()) {
+                self.finish_call(tag, Err(CallFailure::Ended));
             } else {
-                self.finish_monitor(ticket, reason);
+                self.finish_monitor(tag, reason);
             }
         }
     }
@@ -382,8 +382,8 @@ impl<T: Clone + Ord> Router<T> {
                     self.served.remove(&id);
                 }
             }
-            Arrival::Reply { ticket, result } => self.finish_call(ticket, result),
-            Arrival::Ended { ticket, reason } => self.finish_monitor(ticket, reason),
+            Arrival::Reply { tag, result } => self.finish_call(tag, result),
+            Arrival::Ended { tag, reason } => self.finish_monitor(tag, reason),
             Arrival::Refuse(frame) => self.send_frames(from, [frame]),
             Arrival::Nothing => (),
         }
@@ -423,35 +423,35 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     /// Returns the result of a call to the user.
-    fn finish_call(&mut self, ticket: T, result: Result<Payload, CallFailure>) {
-        if let Some(wait) = self.remove_wait(&ticket) {
+    fn finish_call(&mut self, tag: T, result: Result<Payload, CallFailure>) {
+        if let Some(wait) = self.remove_wait(&tag) {
             let result = result.map_err(|failure| failure.at(wait.process));
-            self.outputs.push_back(RouterOutput::Reply { ticket, result });
+            self.outputs.push_back(RouterOutput::Reply { tag, result });
         }
     }
 
     /// Returns the result of a monitor to the user.
-    fn finish_monitor(&mut self, ticket: T, reason: EndReason) {
-        if self.remove_wait(&ticket).is_some() {
-            self.outputs.push_back(RouterOutput::Ended { ticket, reason });
+    fn finish_monitor(&mut self, tag: T, reason: EndReason) {
+        if self.remove_wait(&tag).is_some() {
+            self.outputs.push_back(RouterOutput::Ended { tag, reason });
         }
     }
 
-    fn handle_timeout(&mut self, ticket: T) {
-        if let Some(Wait { deadline: Some((_, timeout)), .. }) = self.abandon(&ticket) {
+    fn handle_timeout(&mut self, tag: T) {
+        if let Some(OpenCall { deadline: Some((_, timeout)), .. }) = self.abandon(&tag) {
             let result = Err(CallError::TimedOut { timeout });
-            self.outputs.push_back(RouterOutput::Reply { ticket, result });
+            self.outputs.push_back(RouterOutput::Reply { tag, result });
         }
     }
 
-    fn wait(&mut self, ticket: T, wait: Wait) {
-        let before = self.waits.insert(ticket, wait);
-        assert!(before.is_none(), "the tickets of open calls and monitors differ");
+    fn wait(&mut self, tag: T, wait: OpenCall) {
+        let before = self.waits.insert(tag, wait);
+        assert!(before.is_none(), "the tags of open calls and monitors differ");
     }
 
     /// Removes a call or monitor of a user, and its deadline.
-    fn remove_wait(&mut self, ticket: &T) -> Option<Wait> {
-        let wait = self.waits.remove(ticket)?;
+    fn remove_wait(&mut self, tag: &T) -> Option<OpenCall> {
+        let wait = self.waits.remove(tag)?;
         if let Some((key, _)) = wait.deadline {
             self.deadlines.remove(key);
         }
@@ -459,8 +459,8 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     /// Removes a call or monitor that has no result yet.
-    fn abandon(&mut self, ticket: &T) -> Option<Wait> {
-        let wait = self.remove_wait(ticket)?;
+    fn abandon(&mut self, tag: &T) -> Option<OpenCall> {
+        let wait = self.remove_wait(tag)?;
         let node = wait.process.node();
         let canceled = self.peers.get_mut(node).and_then(|peer| peer.cancel(wait.key));
         self.send_frames(node, canceled.and_then(|(_, frame)| frame));

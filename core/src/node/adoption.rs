@@ -146,11 +146,11 @@ impl Node {
     fn is_adopted_everywhere(&self, writer: &mut InactiveWriter) -> bool {
         // If a member that adopted entries goes down, its journal may not reach all members, so
         // check the current journals of the live members instead.
-        let lives = |(journal, _): &(MemberId, Version)| {
+        let is_up = |(journal, _): &(MemberId, Version)| {
             self.membership.is_visible(journal) && self.replication.journal(journal).is_some()
         };
-        if writer.adopted_at.is_empty() || !writer.adopted_at.iter().all(lives) {
-            let living = self.replication.replicas().filter(|of| self.membership.is_visible(of));
+        if writer.adopted_at.is_empty() || !writer.adopted_at.iter().all(is_up) {
+            let living = self.replication.writers().filter(|of| self.membership.is_visible(of));
             let heads = living.map(|of| (of.clone(), self.replication.closed_head(of)));
             writer.adopted_at = heads.collect();
         }
@@ -160,16 +160,16 @@ impl Node {
     /// Returns whether the shared entry `key` needs no adoption, because it is obsolete or in a
     /// live member's journal.
     fn is_held(&self, key: &Blob) -> bool {
-        let lives = |journal: &MemberId| self.membership.is_visible(journal);
+        let is_up = |journal: &MemberId| self.membership.is_visible(journal);
         let Some(key) = Key::decode(key) else { return true };
         if let Key::Spec(scope, child) = key {
             let child = self.supervisor.child(&(scope, child));
-            child.is_none_or(|child| child.end.is_some() || child.spec_journals.iter().any(lives))
+            child.is_none_or(|child| child.end.is_some() || child.spec_journals.iter().any(is_up))
         } else if let Key::Ended(scope, child) = key {
             let child = self.supervisor.child(&(scope, child));
-            child.is_none_or(|child| child.end_journals.iter().any(lives))
+            child.is_none_or(|child| child.end_journals.iter().any(is_up))
         } else if let Key::SharedEntry(shared_key, dot) = key {
-            self.view.shared_entries.is_held(&shared_key, dot, lives)
+            self.view.shared_entries.is_held(&shared_key, dot, is_up)
         } else {
             true
         }

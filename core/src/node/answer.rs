@@ -113,8 +113,8 @@ impl Node {
             Wait::Start { key, entry, retry_spec } => {
                 let has_spread = self.has_spread(entry.as_ref());
                 let reply = self.start_reply(*key, has_spread);
-                let is_beaten = |spec| self.is_beaten(*key, spec, reply.as_ref());
-                if retry_spec.as_deref().is_some_and(is_beaten) {
+                let has_lost = |spec| self.has_lost(*key, spec, reply.as_ref());
+                if retry_spec.as_deref().is_some_and(has_lost) {
                     self.requests.lookup_retries.insert(request_id);
                     return None;
                 }
@@ -158,8 +158,8 @@ impl Node {
             Wait::Evict { member_id } => {
                 // Requests to evict this node are answered in `exit`.
                 let has_stopped = self.retention.adoption.has_stopped(member_id);
-                let is_gone = self.me.as_ref() != Some(member_id) && has_stopped;
-                is_gone.then_some(Reply::Evict(Ok(())))
+                let is_evicted = self.me.as_ref() != Some(member_id) && has_stopped;
+                is_evicted.then_some(Reply::Evict(Ok(())))
             }
             Wait::Majority => {
                 let (up, of) = self.quorum();
@@ -179,7 +179,7 @@ impl Node {
     ///
     /// A child that cannot start can take the failure timeout to end. The request does not wait for
     /// that.
-    fn is_beaten(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
+    fn has_lost(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
         if let Some(result) = reply {
             return result.as_ref().is_err_and(is_name_conflict);
         }

@@ -50,15 +50,17 @@ impl Node {
             }
         }
         let Some(claim_key) = claim_index.difference(&self.view.claims) else { return Ok(()) };
-        let said = claim_index.claimants(claim_key);
+        let expected = claim_index.claimants(claim_key);
         let known = self.view.claims.claimants(claim_key);
-        Err(format!("the claim index has {known:?} for {claim_key:?}, the journals have {said:?}"))
+        Err(format!(
+            "the claim index has {known:?} for {claim_key:?}, the journals have {expected:?}"
+        ))
     }
 
     /// Checks the shared entries against all journals on this node.
     fn audit_shared_entries(&self) -> Result<(), String> {
         let mut shared_entries: Map<SharedKey, SharedEntry> = Map::new();
-        for member_id in self.replication.replicas() {
+        for member_id in self.replication.writers() {
             for (key, value) in self.decoded(member_id) {
                 if let Key::SharedEntry(key, dot) = key
                     && let Some(write) = Write::decode(value)
@@ -80,8 +82,8 @@ impl Node {
                 Err(format!("child {} is known before the node has joined", key.1))
             });
         }
-        let mut said = Set::new();
-        for member_id in self.replication.replicas() {
+        let mut expected = Set::new();
+        for member_id in self.replication.writers() {
             let counts = !self.retention.adoption.has_stopped(member_id);
             let is_visible = self.view.visible.contains(member_id);
             for (key, value) in self.decoded(member_id) {
@@ -101,7 +103,7 @@ impl Node {
                     | Key::Group(..)
                     | Key::SharedEntry(..) => None,
                 };
-                said.extend(state.map(|state| (key, member_id, state)));
+                expected.extend(state.map(|state| (key, member_id, state)));
             }
         }
         let mut known = Set::new();
@@ -124,7 +126,7 @@ impl Node {
                 return Err(format!("an entry of child {id} was not applied"));
             }
         }
-        let difference = said.first_difference(&known);
+        let difference = expected.first_difference(&known);
         difference.map_or(Ok(()), |(key, member_id, _)| {
             Err(format!("entries of children do not match the journal of {member_id}: {key:?}"))
         })

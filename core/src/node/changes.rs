@@ -143,7 +143,7 @@ impl Node {
 
     /// Applies the entries that arrived before this node joined, which the supervisor has ignored.
     pub(super) fn apply_early_entries(&mut self) {
-        let others = self.replication.replicas().filter(|&of| self.me.as_ref() != Some(of));
+        let others = self.replication.writers().filter(|&of| self.me.as_ref() != Some(of));
         let changes = others.flat_map(|of| {
             self.replication.entries(of).map(move |(key, _, value)| {
                 let (key, after) = (key.clone(), Written::Value(value.clone()));

@@ -5,8 +5,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::api::{
-    Candidate, ChildClaim, ChildError, Delay, Event, ExitReason, Explanation, Output, Quarantined,
-    RequestError, StartChildError,
+    CandidateView, ChildError, ClaimView, Delay, Event, ExitReason, Explanation, Output,
+    Quarantined, RequestError, StartChildError,
 };
 use crate::crdt::{CausalToken, Version};
 use crate::messages::shorten;
@@ -15,7 +15,7 @@ use crate::node::requests::Wait;
 use crate::placement::MovePlan;
 use crate::quorum::Domain;
 use crate::spec::PlacementStrategy as _;
-use crate::supervisor::{Child, hosts};
+use crate::supervisor::{Child, describe_candidates};
 use crate::types::{ChildId, ChildKey, MemberId, NodeId, ProcessId, Scope};
 use crate::wire::entry::{Entry, GivenUpEntry, Key, Presence, SharedKey};
 use crate::wire::message::{ClaimKey, Operation};
@@ -163,7 +163,7 @@ impl Node {
         let child = self.supervisor.child(&key).filter(|child| child.end.is_none())?;
         let strategy = child.spec.as_ref()?.spec.placement.name().to_owned();
         let owner = child.owner(key.1, &self.view.candidates).cloned();
-        let claims = child.claims.iter().map(|claim| ChildClaim {
+        let claims = child.claims.iter().map(|claim| ClaimView {
             rank: claim.rank(),
             running: claim.entry.running,
             visible: claim.visible,
@@ -185,14 +185,15 @@ impl Node {
         })
     }
 
-    fn candidates(&self, key: ChildKey, child: &Child) -> Vec<Candidate> {
+    fn candidates(&self, key: ChildKey, child: &Child) -> Vec<CandidateView> {
         let (candidates, loads) = (&self.view.candidates, &self.supervisor.children.loads);
         let checked_candidates = child.checked_candidates(key.1, candidates);
-        let hosts = hosts(key, child, candidates, loads, |_, exclusion| exclusion.is_none());
+        let described =
+            describe_candidates(key, child, candidates, loads, |_, exclusion| exclusion.is_none());
         // Both iterators return the members in the order of the ring.
-        let candidates = checked_candidates.zip(hosts).map(|((node, exclusion), host)| {
-            let (children, kin) = (host.children, host.kin);
-            Candidate { node: node.clone(), exclusion, children, kin }
+        let candidates = checked_candidates.zip(described).map(|((node, exclusion), candidate)| {
+            let (children, with_same_key) = (candidate.children, candidate.with_same_key);
+            CandidateView { node: node.clone(), exclusion, children, with_same_key }
         });
         candidates.collect()
     }

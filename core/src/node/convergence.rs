@@ -52,7 +52,7 @@ impl ConvergenceCheck {
 }
 
 /// The state of this node, and the members to probe.
-struct LocalState {
+struct ProbeState {
     /// A hash of the members that are not down, with the head and fingerprint of each journal.
     view: u64,
     /// The number of operations in progress on this node.
@@ -72,7 +72,7 @@ impl Node {
         let is_waiting = !self.converging(|_| true).is_empty();
         let local_state = self.local_state().filter(|_| is_waiting);
         let check = &mut self.requests.convergence;
-        let Some(LocalState { view, pending, peers }) = local_state else {
+        let Some(ProbeState { view, pending, peers }) = local_state else {
             check.next = None;
             return;
         };
@@ -124,7 +124,7 @@ impl Node {
     }
 
     pub(super) fn handle_probe(&mut self, from: &MemberId, probe: &Probe) {
-        if let Some(LocalState { view, pending, .. }) = self.local_state() {
+        if let Some(ProbeState { view, pending, .. }) = self.local_state() {
             let condition = Condition { id: probe.id, view, pending };
             self.send_to_incarnation(from, Message::Condition(condition));
         }
@@ -147,11 +147,11 @@ impl Node {
     /// Returns how much work is in progress on this node, and a hash of its view of the cluster.
     /// Returns `None` if this node has not joined. Takes O(n) time for n members and children
     /// without a process.
-    fn local_state(&self) -> Option<LocalState> {
+    fn local_state(&self) -> Option<ProbeState> {
         let me = self.me.as_ref()?;
         let mut rows = Vec::new();
         let mut peers = Vec::new();
-        let mut unsure = 0;
+        let mut unconfirmed = 0;
         for (node, member) in self.membership.members() {
             let Some(member_id) = self.membership.current(node) else { continue };
             if member.status == MemberStatus::Down {
@@ -162,21 +162,21 @@ impl Node {
             if member_id != me {
                 peers.push((node.clone(), self.membership.is_open(node)));
             }
-            let is_sure = member.status == MemberStatus::Alive
+            let is_confirmed = member.status == MemberStatus::Alive
                 && member.address.is_some()
                 && self.view.visible.contains(member_id);
-            unsure += usize::from(!is_sure);
+            unconfirmed += usize::from(!is_confirmed);
         }
         rows.sort_unstable();
         let pending = self.view.claims.contested.len()
             + self.conflicts.frozen.len()
             + self.retention.adoption.pending()
             + self.view.outdated.len()
-            + unsure;
+            + unconfirmed;
         let (candidates, claims) = (&self.view.candidates, &self.view.claims);
         let supervised = self.supervisor.pending(&self.config, candidates, claims, &self.quorums);
         let pending = supervised.saturating_add(pending as u64);
-        Some(LocalState { view: hash64(&codec::encode(&rows)), pending, peers })
+        Some(ProbeState { view: hash64(&codec::encode(&rows)), pending, peers })
     }
 }
 

@@ -10,7 +10,7 @@ use crate::membership::bootstrap::Bootstrap;
 use crate::node::requests::Wait;
 use crate::node::upkeep::Watermark;
 use crate::node::{Node, STEPS_MAX};
-use crate::replication::Output as ReplicationOutput;
+use crate::replication::ReplicationOutput;
 use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
 use crate::wire::entry::{DeletionReason, Key, Presence};
@@ -81,8 +81,8 @@ impl Node {
             self.carry_out_replication(output);
         } else if let Some(effect) = self.next_effect() {
             self.carry_out(effect);
-        } else if let Some(news) = self.leasing.holder.outputs.pop_front() {
-            self.carry_out_lease_output(news);
+        } else if let Some(output) = self.leasing.holder.outputs.pop_front() {
+            self.carry_out_lease_output(output);
         } else {
             return false;
         }

@@ -46,7 +46,7 @@ impl Node {
 
     /// Iterates over all journals on this node, including its own, each with its writer.
     pub fn journals(&self) -> impl Iterator<Item = (&MemberId, &Journal)> {
-        let replicas = self.replication.replicas();
+        let replicas = self.replication.writers();
         replicas.filter_map(|member_id| Some((member_id, self.replication.journal(member_id)?)))
     }
 

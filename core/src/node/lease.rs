@@ -64,7 +64,7 @@ impl Node {
 
     /// Passes all leased claims in the journals on this node to the new `voter`.
     pub(super) fn add_claims_to_voter(&self, voter: &mut Voter) {
-        let journals = self.replication.replicas();
+        let journals = self.replication.writers();
         for member_id in journals.filter(|of| !self.retention.adoption.has_stopped(of)) {
             for (key, value) in self.decoded(member_id) {
                 if let Some(lease_key) = self.lease_key(&key) {
@@ -132,8 +132,8 @@ impl Node {
         }
     }
 
-    pub(super) fn carry_out_lease_output(&mut self, news: LeaseOutput) {
-        match news {
+    pub(super) fn carry_out_lease_output(&mut self, output: LeaseOutput) {
+        match output {
             LeaseOutput::Granted { key: ClaimKey::Name(scope, name), number, until } => {
                 self.handle_grant(&(scope, name), number, until);
             }

@@ -33,8 +33,8 @@ impl Node {
         if self.own.presence == Presence::Leaving && self.supervisor.instances().len() == 0 {
             self.write_member(Presence::Left);
         }
-        let is_heard = || self.unaware().is_empty() && self.unshared().next().is_none();
-        if self.own.presence == Presence::Left && (self.me.is_none() || is_heard()) {
+        let is_acknowledged = || self.unaware().is_empty() && self.unshared().next().is_none();
+        if self.own.presence == Presence::Left && (self.me.is_none() || is_acknowledged()) {
             self.exit(self.own.exit_reason.clone().unwrap_or(ExitReason::Left));
         }
     }
@@ -45,10 +45,11 @@ impl Node {
     /// not acknowledge them.
     pub(super) fn unaware(&self) -> Vec<NodeId> {
         let me = self.me.as_ref().expect("only a node that has joined can leave");
-        let said = self.replication.journal(me).and_then(|own| own.version(&Key::Member.encode()));
-        let said = said.expect("a node that has joined has written its member entry");
+        let version =
+            self.replication.journal(me).and_then(|own| own.version(&Key::Member.encode()));
+        let version = version.expect("a node that has joined has written its member entry");
         let peers = self.connected_peers();
-        let unaware = peers.filter(|other| self.replication.acked(me, other) < said);
+        let unaware = peers.filter(|other| self.replication.acked(me, other) < version);
         unaware.map(|other| other.node().clone()).collect()
     }
 
@@ -67,7 +68,7 @@ impl Node {
             let is_open = self.retention.adoption.is_open(member_id);
             is_open.unwrap_or_else(|| !self.membership.is_visible(member_id) && is_fresh(member_id))
         };
-        self.replication.replicas().filter(move |member_id| {
+        self.replication.writers().filter(move |member_id| {
             let head = self.replication.closed_head(member_id);
             let has_it = |other: &&MemberId| head <= self.replication.acked(member_id, other);
             !staying.is_empty() && matters(member_id) && !staying.iter().any(has_it)
@@ -93,7 +94,7 @@ impl Node {
         }
         let remaining = self.supervisor.instances().len();
         let unaware = self.unaware();
-        let unshared: Vec<NodeId> = self.unshared().map(|gone| gone.node().clone()).collect();
+        let unshared: Vec<NodeId> = self.unshared().map(|writer| writer.node().clone()).collect();
         let has_left = self.own.presence == Presence::Left;
         let is_complete = has_left && remaining == 0 && unaware.is_empty() && unshared.is_empty();
         let error = LeaveError::TimedOut { remaining, unaware, unshared };

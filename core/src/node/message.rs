@@ -70,7 +70,7 @@ impl Node {
         self.replication.handle_peer(self.now, from);
         if let Message::Heartbeat(mut heartbeat) = message {
             self.answer_stopped_incarnation(from, &heartbeat);
-            heartbeat.heartbeat_rows.retain(|pulse| pulse.member_id != from.key());
+            heartbeat.heartbeat_rows.retain(|row| row.member_id != from.key());
             self.replication.handle_heartbeat(self.now, from, &heartbeat);
         } else if let Message::Digest(mut digest) = message {
             self.learn_own_incarnations(&digest);
@@ -96,8 +96,8 @@ impl Node {
         let node = sender.node();
         let Some(highest) = self.membership.current(node).cloned() else { return };
         if highest == *sender {
-            let own = heartbeat.heartbeat_rows.iter().find(|pulse| pulse.member_id == sender.key());
-            let heads = own.map(|pulse| (pulse.member_id, pulse.head)).into_iter().collect();
+            let own = heartbeat.heartbeat_rows.iter().find(|row| row.member_id == sender.key());
+            let heads = own.map(|row| (row.member_id, row.head)).into_iter().collect();
             self.send(node, Message::Ack(Ack { heads }));
             return;
         }
@@ -147,9 +147,9 @@ impl Node {
                 self.request_second_digest(from);
                 self.check_replicated_requests(from);
             }
-            Message::ConflictNotice(won) => {
+            Message::ConflictNotice(notice) => {
                 self.with_conflicts(|conflicts, own| {
-                    conflicts.handle_conflict_notice(own, from, won)
+                    conflicts.handle_conflict_notice(own, from, notice)
                 });
             }
             Message::LoserState(offer) => {

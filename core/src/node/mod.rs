@@ -290,8 +290,8 @@ impl Node {
     /// new entries to peers. The result can stay `true` after the flush.
     pub fn wants_flush(&self) -> bool {
         // A node that joins or leaves can need a second input to continue.
-        let is_settled = self.own.presence == Presence::Active && self.own.bootstrap.is_none();
-        !is_settled
+        let is_member = self.own.presence == Presence::Active && self.own.bootstrap.is_none();
+        !is_member
             || self.view.members_changed
             || self.replication.wants_flush()
             || self.leasing.holder.wants_flush(self.now)

@@ -15,14 +15,14 @@ impl Node {
     /// its names.
     pub(super) fn update_quorums(&mut self) {
         let (seen, voters) = (self.membership.seen(), self.config.voters.as_ref());
-        for (domain, tally, is_news) in self.quorums.update(self.now, &seen, voters) {
+        for (domain, tally, is_new) in self.quorums.update(self.now, &seen, voters) {
             let Tally { is_met: met, up, of, .. } = tally;
             match domain {
                 Domain::Supervisor(scope) => self.supervisor.handle_quorum(scope, tally),
                 Domain::Registry(_) if met => (),
                 Domain::Registry(scope) => self.give_up_names(scope),
             }
-            if is_news {
+            if is_new {
                 let event = Event::Quorum { domain: Some(domain), met, up, of };
                 self.outputs.push_back(Output::Event(event));
             }

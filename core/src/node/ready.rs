@@ -55,7 +55,7 @@ impl Node {
     /// Records which children ran on stopped incarnations, such as the previous one of this node.
     /// Otherwise, this node would start them again as if they had never run.
     fn recall_lost_children(&mut self) {
-        let journals = self.replication.replicas();
+        let journals = self.replication.writers();
         let stopped = journals.filter(|journal| self.retention.adoption.has_stopped(journal));
         let claims = stopped.flat_map(|journal| {
             self.decoded(journal).filter_map(move |(key, value)| {

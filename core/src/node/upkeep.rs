@@ -128,12 +128,12 @@ impl Node {
         let (registry, supervisor) = (&self.registry, &self.supervisor);
         self.conflicts.collect(|loser, number, merged_loser| {
             let is_loser = |of: &&MemberId| of.key() == loser && !adoption.has_stopped(of);
-            let Some(incarnation) = replication.replicas().find(is_loser) else { return false };
-            let is_gone = !registry.is_running(merged_loser.winner)
+            let Some(incarnation) = replication.writers().find(is_loser) else { return false };
+            let has_exited = !registry.is_running(merged_loser.winner)
                 && !supervisor.is_present(merged_loser.winner);
             let key = Key::Merged(loser, number).encode();
-            let said = replication.journal(me).and_then(|own| own.version(&key));
-            if is_gone && said.is_some_and(|said| said <= replication.acked(me, incarnation)) {
+            let version = replication.journal(me).and_then(|own| own.version(&key));
+            if has_exited && version.is_some_and(|at| at <= replication.acked(me, incarnation)) {
                 return false;
             }
             let value = replication.value(incarnation, &merged_loser.claim);
@@ -200,7 +200,7 @@ impl Node {
         let head = |journal: &MemberId| (journal.clone(), self.replication.closed_head(journal));
         let journals = JournalView {
             version: &|holder, key| self.replication.journal(holder)?.version(key),
-            heads: &|| self.replication.replicas().map(head).collect(),
+            heads: &|| self.replication.writers().map(head).collect(),
             is_everywhere: &|journal, version| self.is_everywhere(journal, version),
         };
         shared_entries.handle_heartbeat(&me, old, &journals);
@@ -220,7 +220,7 @@ impl Node {
                 let replication = &self.replication;
                 let head =
                     |of: &MemberId| replication.closed_head(of).max(replication.acked(of, of));
-                let heads = replication.replicas().map(|of| (of.clone(), head(of)));
+                let heads = replication.writers().map(|of| (of.clone(), head(of)));
                 Round::AwaitingOtherJournals { own, heads: heads.collect() }
             }
             Round::AwaitingOtherJournals { own, heads }

@@ -106,8 +106,8 @@ impl Node {
     /// [`Output::Persist`].
     pub(super) fn handle_persisted(&mut self, number: u64, is_stored: bool) {
         let acceptor = self.leasing.acceptor.as_mut();
-        let said = acceptor.and_then(|acceptor| acceptor.handle_stored(number, is_stored));
-        if let (Some((to, vote)), Some(_)) = (said, &self.me) {
+        let message = acceptor.and_then(|acceptor| acceptor.handle_stored(number, is_stored));
+        if let (Some((to, vote)), Some(_)) = (message, &self.me) {
             self.send(&to, Message::Vote(vote));
         }
     }

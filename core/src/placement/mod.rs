@@ -7,5 +7,5 @@ mod ring;
 pub use crate::placement::moves::{Move, MovePlan, Rebalance};
 pub use crate::placement::ring::Ring;
 pub use crate::spec::{
-    Choice, Exclusion, Host, Placement, PlacementStrategy, Requirement, UserStrategies, Weight,
+    Candidate, Choice, Exclusion, Placement, PlacementStrategy, Requirement, UserStrategies, Weight,
 };

@@ -72,11 +72,11 @@ impl SharedSettings {
     /// Returns whether leases are safe between two nodes with these settings. The voter sets must
     /// be equal, or one must descend from the other. All other settings must be equal.
     pub(crate) fn agree(&self, other: &Self) -> bool {
-        let are_kin = match (&self.voter_set, &other.voter_set) {
+        let are_related = match (&self.voter_set, &other.voter_set) {
             (None, None) => true,
             (Some(own), Some(other)) => other.is_sound() && own.is_related(other),
             (Some(_), None) | (None, Some(_)) => false,
         };
-        are_kin && self.digest == other.digest
+        are_related && self.digest == other.digest
     }
 }

@@ -127,8 +127,8 @@ impl Quorum {
     pub(crate) fn tally(self, seen: &[ObservedMember<'_>], voters: Option<&Voters>) -> Tally {
         debug_assert!(seen.is_sorted_by_key(|member| member.node), "members are sorted by name");
         let (is_met, up, of) = self.count(seen, voters, |member| member.is_reachable);
-        let is_sure = |member: &ObservedMember<'_>| member.is_reachable && !member.is_suspect;
-        let (is_met_without_suspects, ..) = self.count(seen, voters, is_sure);
+        let is_alive = |member: &ObservedMember<'_>| member.is_reachable && !member.is_suspect;
+        let (is_met_without_suspects, ..) = self.count(seen, voters, is_alive);
         Tally { is_met, is_met_without_suspects, up, of }
     }
 
@@ -366,13 +366,13 @@ mod tests {
     fn suspect_members_count_as_up() {
         let three = Quorum::Static { size: 3 };
         for quorum in [Quorum::Voters, Quorum::Uniform, Quorum::KeepMajority, three] {
-            let said = |are: &[MemberState]| {
+            let decision = |are: &[MemberState]| {
                 let Tally { is_met, is_met_without_suspects, .. } = tally(quorum, are);
                 (is_met, is_met_without_suspects)
             };
-            assert_eq!(said(&[Up, Up, Up, Suspect, Down]), (true, true), "{quorum:?}");
-            assert_eq!(said(&[Up, Up, Suspect, Suspect, Down]), (true, false), "{quorum:?}");
-            assert_eq!(said(&[Up, Suspect, Down, Down, Down]), (false, false), "{quorum:?}");
+            assert_eq!(decision(&[Up, Up, Up, Suspect, Down]), (true, true), "{quorum:?}");
+            assert_eq!(decision(&[Up, Up, Suspect, Suspect, Down]), (true, false), "{quorum:?}");
+            assert_eq!(decision(&[Up, Suspect, Down, Down, Down]), (false, false), "{quorum:?}");
         }
         let tie = tally(Quorum::KeepMajority, &[Suspect, Up, Down, Down]);
         assert!(tie.is_met && !tie.is_met_without_suspects, "{tie:?}");

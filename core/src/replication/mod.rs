@@ -72,7 +72,7 @@ pub struct ReplicationSettings {
 /// order.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[must_use]
-pub enum Output {
+pub enum ReplicationOutput {
     /// Send `message` to the peer `to`. The message may be lost, duplicated or delayed.
     Send { to: NodeId, message: Message },
     /// An empty copy was created for the journal of an unknown incarnation. `silence` is the time
@@ -106,7 +106,7 @@ pub struct Replication {
     own: Journal,
     held: Map<MemberId, CopyState>,
     keys: Map<MemberKey, MemberId>,
-    peers: Map<NodeId, Peer>,
+    peers: Map<NodeId, PeerState>,
     /// The version up to which each member has acknowledged each journal, by member and by journal.
     acks: Map<MemberId, Map<MemberId, Version>>,
     /// When the last digest of each member arrived, and which journals the digest listed.
@@ -123,7 +123,7 @@ pub struct Replication {
     acks_due: Map<NodeId, Set<MemberId>>,
     next_digest: Option<Time>,
     /// Actions that the node has not carried out yet, in order.
-    pub(crate) outputs: VecDeque<Output>,
+    pub(crate) outputs: VecDeque<ReplicationOutput>,
 }
 
 /// A copy of a journal, and its synchronisation state.
@@ -150,7 +150,7 @@ struct PendingRequest {
 
 /// A peer with an open session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Peer {
+struct PeerState {
     member_id: MemberId,
     /// The journals that this node sends to the peer. This node does not send its own journal until
     /// the peer has reported the head of its copy.
@@ -330,7 +330,7 @@ impl Replication {
     }
 
     /// Iterates over the incarnations with a journal on this node, including this node itself.
-    pub fn replicas(&self) -> impl Iterator<Item = &MemberId> {
+    pub fn writers(&self) -> impl Iterator<Item = &MemberId> {
         self.me.iter().chain(self.held.keys())
     }
 
@@ -415,12 +415,13 @@ impl Replication {
 
     fn changed(&mut self, member_id: MemberId, changes: Vec<Change>) {
         if !changes.is_empty() {
-            self.outputs.push_back(Output::Changed { member_id, changes });
+            self.outputs.push_back(ReplicationOutput::Changed { member_id, changes });
         }
     }
 
     fn refuse(&mut self, from: &MemberId, reason: impl Into<String>) {
-        self.outputs.push_back(Output::Refused { from: from.clone(), reason: reason.into() });
+        self.outputs
+            .push_back(ReplicationOutput::Refused { from: from.clone(), reason: reason.into() });
     }
 
     fn silence_ms(&self, member_id: &MemberId) -> u64 {
@@ -447,8 +448,8 @@ impl Replication {
     }
 
     fn check(&self) {
-        let lives = self.held.len() + usize::from(self.me.is_some());
-        assert_eq!(self.keys.len(), lives, "every incarnation has a key");
+        let journals = self.held.len() + usize::from(self.me.is_some());
+        assert_eq!(self.keys.len(), journals, "every incarnation has a key");
         assert!(self.held.len() <= INCARNATIONS_MAX, "the number of incarnations is bounded");
         debug_assert!(self.me.as_ref().is_none_or(|me| !self.held.contains_key(me)));
         debug_assert!(self.held.keys().all(|member_id| !self.forgotten.contains(member_id.key())));
@@ -457,7 +458,7 @@ impl Replication {
     }
 }
 
-impl Peer {
+impl PeerState {
     fn new(member_id: MemberId) -> Self {
         let (streams, waiting) = (Map::new(), Set::new());
         let (answers, repeats) = (TokenBucket::default(), TokenBucket::default());

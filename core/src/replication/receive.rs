@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use crate::crdt::{Applied, Change, Delta, Journal, Version};
 use crate::replication::send::Stream;
-use crate::replication::{CopyState, Output, Peer, PendingRequest, Replication};
+use crate::replication::{CopyState, PeerState, PendingRequest, Replication, ReplicationOutput};
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
@@ -46,7 +46,7 @@ impl Replication {
                 peer.streams.clear();
                 peer.member_id = member_id.clone();
             }
-            None => drop(self.peers.insert(node.clone(), Peer::new(member_id.clone()))),
+            None => drop(self.peers.insert(node.clone(), PeerState::new(member_id.clone()))),
         }
         if self.next_digest.is_none() {
             self.schedule_digest(now);
@@ -83,7 +83,7 @@ impl Replication {
         if let Some(me) = &me {
             let head = about_us.map_or(0, |row| row.head);
             if self.record_ack(now, from, me, head) {
-                self.pump(now, &peer, me);
+                self.send_more(now, &peer, me);
             }
         }
         // Digest requests above the limit are not reported as invalid, because a stalled link can
@@ -124,7 +124,8 @@ impl Replication {
             }
             return;
         }
-        let Peer { streams, repeats, .. } = self.peers.get_mut(&peer).expect("the session is up");
+        let PeerState { streams, repeats, .. } =
+            self.peers.get_mut(&peer).expect("the session is up");
         // If the peer lacks tombstones that this node has dropped, the peer rejects the delta and
         // requests the journal from version 0.
         let start = || Stream::new(now, need.from);
@@ -142,7 +143,7 @@ impl Replication {
             }
             *stream = start();
         }
-        self.pump(now, &peer, &need.member_id);
+        self.send_more(now, &peer, &need.member_id);
         self.send_waiting(now, &peer);
     }
 
@@ -321,7 +322,8 @@ impl Replication {
         self.keys.insert(member_id.key(), member_id.clone());
         let empty = Journal::with_secret(self.own.secret());
         self.held.insert(member_id.clone(), CopyState::new(now, silence, empty));
-        self.outputs.push_back(Output::Appeared { member_id: member_id.clone(), silence });
+        self.outputs
+            .push_back(ReplicationOutput::Appeared { member_id: member_id.clone(), silence });
         true
     }
 
@@ -416,7 +418,7 @@ impl Replication {
         }
         held.request = Some(PendingRequest { of: peer.clone(), from: need, at: now });
         let message = Message::Need(Need { member_id: member_id.clone(), from: need });
-        self.outputs.push_back(Output::Send { to: peer.clone(), message });
+        self.outputs.push_back(ReplicationOutput::Send { to: peer.clone(), message });
     }
 
     /// Reports the new content of a closed copy to readers. The next flush acknowledges the copy to
@@ -424,7 +426,7 @@ impl Replication {
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
         let head = self.closed_head(&member_id);
         self.changed(member_id.clone(), changes);
-        self.outputs.push_back(Output::Closed { member_id: member_id.clone(), head });
+        self.outputs.push_back(ReplicationOutput::Closed { member_id: member_id.clone(), head });
         self.mark_for_relay(&member_id);
         if let Some(owner) = self.peer_of(&member_id) {
             self.schedule_ack(owner, member_id.clone());

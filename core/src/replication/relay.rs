@@ -191,7 +191,7 @@ impl Replication {
                 let held = heads.and_then(|heads| heads.get(&member_id)).copied();
                 let Some(held) = held.filter(|held| *held < head) else { continue };
                 peer.streams.get_or_insert_with(member_id.clone(), || Stream::new(now, held));
-                self.pump(now, &to, &member_id);
+                self.send_more(now, &to, &member_id);
             }
         }
     }

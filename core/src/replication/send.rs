@@ -8,7 +8,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::crdt::{Delta, Version};
-use crate::replication::{Output, Peer, Replication};
+use crate::replication::{PeerState, Replication, ReplicationOutput};
 use crate::types::limits::DELTA_BYTES_MAX;
 use crate::types::{MemberId, NodeId, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Message};
@@ -118,13 +118,13 @@ impl Replication {
             } else {
                 self.peers.keys().cloned().collect()
             };
-            targets.iter().for_each(|peer| self.pump(now, peer, &me));
+            targets.iter().for_each(|peer| self.send_more(now, peer, &me));
         }
         self.relay(now);
         for (peer, closed) in mem::take(&mut self.acks_due) {
             let heads = closed.iter().map(|of| (of.key(), self.closed_head(of)));
             let message = Message::Ack(Ack { heads: heads.collect() });
-            self.outputs.push_back(Output::Send { to: peer, message });
+            self.outputs.push_back(ReplicationOutput::Send { to: peer, message });
         }
     }
 
@@ -170,14 +170,14 @@ impl Replication {
             let (fingerprint, silence_ms) = (journal.fingerprint(), self.silence_ms(member_id));
             DigestRow { member_id: member_id.clone(), head, fingerprint, floor, silence_ms }
         };
-        let rows = self.replicas().map(row).collect();
+        let rows = self.writers().map(row).collect();
         let message = Message::Digest(Digest { rows, answer });
-        self.outputs.push_back(Output::Send { to: to.clone(), message });
+        self.outputs.push_back(ReplicationOutput::Send { to: to.clone(), message });
     }
 
     /// Sends the next deltas of `member_id`'s journal to the peer `to`, until the send window is
     /// full. For journals of other members, [`CATCH_UP_BYTES_MAX`] is a further limit.
-    pub(super) fn pump(&mut self, now: Time, to: &NodeId, member_id: &MemberId) {
+    pub(super) fn send_more(&mut self, now: Time, to: &NodeId, member_id: &MemberId) {
         let is_ours = self.me.as_ref() == Some(member_id);
         let silence_ms = if is_ours { 0 } else { self.silence_ms(member_id) };
         let journal = if is_ours {
@@ -200,7 +200,7 @@ impl Replication {
             stream.send(now, &delta);
             room = room.saturating_sub(delta.bytes());
             let message = Message::Delta(Delta { silence_ms, ..delta });
-            self.outputs.push_back(Output::Send { to: to.clone(), message });
+            self.outputs.push_back(ReplicationOutput::Send { to: to.clone(), message });
         }
     }
 
@@ -213,12 +213,12 @@ impl Replication {
             && peer.room(now, me.as_ref()) > 0
         {
             let member_id = peer.waiting.pop_first().expect("a journal is waiting");
-            self.pump(now, to, &member_id);
+            self.send_more(now, to, &member_id);
         }
     }
 }
 
-impl Peer {
+impl PeerState {
     /// Returns how many bytes of other members' journals can be sent to the peer now.
     fn room(&self, now: Time, me: Option<&MemberId>) -> usize {
         let others = self.streams.iter().filter(|(member_id, _)| me != Some(*member_id));

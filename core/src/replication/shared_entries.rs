@@ -221,8 +221,11 @@ impl SharedEntries {
                 self.entries
             ));
         }
-        let told = self.changed.iter().all(|(key, known)| known.as_ref() == self.value(key));
-        told.then_some(()).ok_or_else(|| "readers have an outdated value of a shared entry".into())
+        let are_changes_real =
+            self.changed.iter().all(|(key, known)| known.as_ref() == self.value(key));
+        are_changes_real
+            .then_some(())
+            .ok_or_else(|| "readers have an outdated value of a shared entry".into())
     }
 }
 

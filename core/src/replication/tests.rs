@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::crdt::{Delta, DeltaEntry, DeltaLimits, Version, Written};
-use crate::replication::{Output, Replication, ReplicationSettings};
+use crate::replication::{Replication, ReplicationOutput, ReplicationSettings};
 use crate::types::{Blob, Incarnation, MemberId, NodeId, Random, TableSecret, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Message, Need};
 
@@ -156,7 +156,7 @@ impl World {
     /// flight.
     fn heartbeat(&mut self, index: usize) {
         let heads: Vec<(MemberId, Version)> = self.nodes[index]
-            .replicas()
+            .writers()
             .map(|of| (of.clone(), self.nodes[index].closed_head(of)))
             .collect();
         for to in 0..self.nodes.len() {
@@ -233,7 +233,7 @@ impl World {
         let me = member_id(index);
         while let Some(output) = self.nodes[index].outputs.pop_front() {
             match output {
-                Output::Send { to, message } => {
+                ReplicationOutput::Send { to, message } => {
                     let to: usize = to.as_str()[1..].parse().unwrap();
                     assert!(
                         self.links.contains(&(index.min(to), index.max(to))),
@@ -242,11 +242,11 @@ impl World {
                     self.deltas_sent += usize::from(matches!(message, Message::Delta(_)));
                     self.in_flight.push((index, to, message));
                 }
-                Output::Appeared { member_id, .. } => {
+                ReplicationOutput::Appeared { member_id, .. } => {
                     let before = self.seen[index].insert(member_id, BTreeMap::new());
                     assert_eq!(before, None, "a known journal does not appear again");
                 }
-                Output::Changed { member_id, changes } => {
+                ReplicationOutput::Changed { member_id, changes } => {
                     let seen = self.seen[index].entry(member_id).or_default();
                     for change in changes {
                         let before = match change.after {
@@ -259,8 +259,12 @@ impl World {
                         );
                     }
                 }
-                Output::Closed { member_id, head } => self.closed.push((index, member_id, head)),
-                Output::Refused { from, reason } => self.refused.push((index, from, reason)),
+                ReplicationOutput::Closed { member_id, head } => {
+                    self.closed.push((index, member_id, head))
+                }
+                ReplicationOutput::Refused { from, reason } => {
+                    self.refused.push((index, from, reason))
+                }
             }
         }
         self.history[index].insert(

@@ -1,6 +1,6 @@
 //! The built-in placement strategies.
 
-use crate::spec::strategy::{Choice, Host, Placement, PlacementStrategy};
+use crate::spec::strategy::{Candidate, Choice, Placement, PlacementStrategy};
 use crate::types::Map;
 
 impl PlacementStrategy for Placement {
@@ -16,34 +16,34 @@ impl PlacementStrategy for Placement {
 
     /// Returns `None` for a user-defined strategy, because [`Placement::strategy`] returns its
     /// code.
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Host<'a>> {
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
         match self {
             Self::Ring => choice.able().next(),
             Self::Random => choose_at_random(choice),
             Self::Bounded { percent } => {
                 let has_room = has_room(choice, *percent, 1);
-                choice.able().find(|host| has_room(host))
+                choice.able().find(|candidate| has_room(candidate))
             }
             Self::Spread { label } => choose_apart(choice, label.as_deref()),
             Self::User(_) => None,
         }
     }
 
-    fn keeps(&self, choice: &Choice<'_>, host: &Host<'_>) -> bool {
+    fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
-            Self::Ring => self.choose(choice).is_none_or(|first| first.node == host.node),
+            Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
             // A child stays until its member exceeds its share by twice the allowed excess. With a
             // stricter limit, children would move back and forth whenever a child starts or ends.
-            Self::Bounded { percent } => has_room(choice, *percent, 2)(host),
+            Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }
     }
 }
 
 /// Chooses a random member, with probabilities proportional to the weights.
-fn choose_at_random<'a>(choice: &Choice<'a>) -> Option<&'a Host<'a>> {
+fn choose_at_random<'a>(choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
     let mut place = choice.chance.checked_rem(choice.able().map(points).sum())?;
-    choice.able().find(|host| match place.checked_sub(points(host)) {
+    choice.able().find(|candidate| match place.checked_sub(points(candidate)) {
         Some(rest) => {
             place = rest;
             false
@@ -55,31 +55,31 @@ fn choose_at_random<'a>(choice: &Choice<'a>) -> Option<&'a Host<'a>> {
 /// Returns a function that tells whether a member has fewer children than its share plus `factor`
 /// times the excess that `percent` allows. A share is proportional to weight, and computed as if
 /// the child to place were running.
-fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Host<'_>) -> bool {
+fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidate<'_>) -> bool {
     let excess = u64::from(percent).saturating_sub(100).saturating_mul(factor);
     let percent = excess.saturating_add(100);
-    let children: u64 = choice.able().map(|host| host.children as u64).sum();
+    let children: u64 = choice.able().map(|candidate| candidate.children as u64).sum();
     let children = children.saturating_add(1);
     let all_points = choice.able().map(points).sum::<u64>().max(1);
-    move |host| {
-        let bound = children.saturating_mul(points(host)).saturating_mul(percent);
-        (host.children as u64) < bound.div_ceil(all_points.saturating_mul(100))
+    move |candidate| {
+        let bound = children.saturating_mul(points(candidate)).saturating_mul(percent);
+        (candidate.children as u64) < bound.div_ceil(all_points.saturating_mul(100))
     }
 }
 
 /// Chooses the zone with the fewest children of the same placement key, and the member with the
 /// fewest in that zone. Members with the same value of the label `key` form a zone.
-fn choose_apart<'a>(choice: &Choice<'a>, key: Option<&str>) -> Option<&'a Host<'a>> {
-    let zone = |host: &Host<'a>| key.and_then(|key| host.labels.value(key));
+fn choose_apart<'a>(choice: &Choice<'a>, key: Option<&str>) -> Option<&'a Candidate<'a>> {
+    let zone = |candidate: &Candidate<'a>| key.and_then(|key| candidate.labels.value(key));
     let mut by_zone = Map::new();
-    for host in choice.hosts {
-        *by_zone.get_or_insert_with(zone(host), || 0) += host.kin;
+    for candidate in choice.candidates {
+        *by_zone.get_or_insert_with(zone(candidate), || 0) += candidate.with_same_key;
     }
-    choice.able().min_by_key(|&host| (by_zone[&zone(host)], host.kin))
+    choice.able().min_by_key(|&candidate| (by_zone[&zone(candidate)], candidate.with_same_key))
 }
 
-fn points(host: &Host<'_>) -> u64 {
-    u64::from(host.weight.points())
+fn points(candidate: &Candidate<'_>) -> u64 {
+    u64::from(candidate.weight.points())
 }
 
 #[cfg(test)]
@@ -109,20 +109,21 @@ mod tests {
                 (NodeId::new(format!("n{number}")).unwrap(), labels)
             })
             .collect();
-        let hosts: Vec<Host<'_>> = (nodes.iter().zip(rows))
-            .map(|((node, labels), &(able, children, kin))| Host {
+        let candidates: Vec<Candidate<'_>> = (nodes.iter().zip(rows))
+            .map(|((node, labels), &(able, children, with_same_key))| Candidate {
                 children,
-                kin,
+                with_same_key,
                 able,
-                ..Host::new(node, labels)
+                ..Candidate::new(node, labels)
             })
             .collect();
         let spec = ChildSpec { placement: placement.clone(), ..ChildSpec::new("cart", "") };
         let (child, me) = (ChildId::from_bytes([1; 16]), &nodes[0].0);
-        let (spec, hosts) = (&spec, hosts.as_slice());
-        let choice = Choice { chance, ..Choice::new(child, spec, hosts, me) };
+        let (spec, candidates) = (&spec, candidates.as_slice());
+        let choice = Choice { chance, ..Choice::new(child, spec, candidates, me) };
         let chosen = placement.choose(&choice);
-        let chosen = chosen.map(|host| hosts.iter().position(|other| other == host).unwrap());
+        let chosen =
+            chosen.map(|candidate| candidates.iter().position(|other| other == candidate).unwrap());
         let able = (0..rows.len()).filter(|&number| rows[number].0).collect();
         (chosen, able)
     }
@@ -173,8 +174,8 @@ mod tests {
         fn spread_prefers_emptiest_zone_then_member(rows in rows(), chance: u64) {
             let (chosen, able) = choose(&Placement::spread_over("zone"), &rows, chance);
             let Some(chosen) = chosen else { return Ok(()) };
-            let kin = |zone: usize| rows.iter().skip(zone).step_by(2).map(|row| row.2);
-            let of = |zone: usize| kin(zone).sum::<usize>();
+            let with_same_key = |zone: usize| rows.iter().skip(zone).step_by(2).map(|row| row.2);
+            let of = |zone: usize| with_same_key(zone).sum::<usize>();
             let zone = chosen % 2;
             for other in able {
                 prop_assert!(of(zone) <= of(other % 2));

@@ -100,7 +100,7 @@ impl Placement {
 /// # Example
 ///
 /// ```
-/// use ordu_core::placement::{Choice, Host, PlacementStrategy};
+/// use ordu_core::placement::{Candidate, Choice, PlacementStrategy};
 ///
 /// /// Chooses the member with the fewest children.
 /// struct Idlest;
@@ -110,8 +110,8 @@ impl Placement {
 ///         "idlest/1"
 ///     }
 ///
-///     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Host<'a>> {
-///         choice.able().min_by_key(|host| host.children)
+///     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
+///         choice.able().min_by_key(|candidate| candidate.children)
 ///     }
 /// }
 /// ```
@@ -127,15 +127,15 @@ pub trait PlacementStrategy: Send + Sync {
     ///
     /// If the child needs a lease and is not claimed in time, each of the other members calls the
     /// strategy with itself as the only able member.
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Host<'a>>;
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>>;
 
-    /// Returns whether a child that runs on `host` may stay there after a membership change. The
-    /// node calls this method only if it [rebalances](crate::placement::Rebalance) children.
+    /// Returns whether a child that runs on `candidate` may stay there after a membership change.
+    /// The node calls this method only if it [rebalances](crate::placement::Rebalance) children.
     ///
     /// Default: `true`. Return `false` only if the member has clearly too many children. A stricter
     /// limit makes children move back and forth.
-    fn keeps(&self, choice: &Choice<'_>, host: &Host<'_>) -> bool {
-        let _ = (choice, host);
+    fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
+        let _ = (choice, candidate);
         true
     }
 }
@@ -149,7 +149,7 @@ pub struct Choice<'a> {
     /// The specification of the child to place.
     pub spec: &'a ChildSpec,
     /// All members that are up, in the order of the ring, starting at the child's placement key.
-    pub hosts: &'a [Host<'a>],
+    pub candidates: &'a [Candidate<'a>],
     /// The member that calls the strategy.
     pub me: &'a NodeId,
     /// A pseudo-random number.
@@ -161,22 +161,22 @@ impl<'a> Choice<'a> {
     pub const fn new(
         child: ChildId,
         spec: &'a ChildSpec,
-        hosts: &'a [Host<'a>],
+        candidates: &'a [Candidate<'a>],
         me: &'a NodeId,
     ) -> Self {
-        Self { child, spec, hosts, me, chance: 0 }
+        Self { child, spec, candidates, me, chance: 0 }
     }
 
     /// Iterates over the members that can run the child, in the order of the ring.
-    pub fn able(&self) -> impl Iterator<Item = &'a Host<'a>> + use<'a> {
-        self.hosts.iter().filter(|host| host.able)
+    pub fn able(&self) -> impl Iterator<Item = &'a Candidate<'a>> + use<'a> {
+        self.candidates.iter().filter(|candidate| candidate.able)
     }
 }
 
 /// The properties of a member that a [`PlacementStrategy`] sees.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub struct Host<'a> {
+pub struct Candidate<'a> {
     /// The node id of the member.
     pub node: &'a NodeId,
     /// The labels that an operator has given to the member.
@@ -189,17 +189,17 @@ pub struct Host<'a> {
     /// How many of `children` have the same supervisor and placement key as the child to place.
     /// Children with the placement `Ring` are not included. 0 if the child to place has no
     /// placement key.
-    pub kin: usize,
+    pub with_same_key: usize,
     /// Whether the member can run the child: it has the code, meets the requirements, has room, and
     /// has not given up the child. If the child needs a lease, the member must also be able to get
     /// one.
     pub able: bool,
 }
 
-impl<'a> Host<'a> {
+impl<'a> Candidate<'a> {
     /// Creates a member for a test. The member has no children, and can run the child to place.
     pub const fn new(node: &'a NodeId, labels: &'a Labels) -> Self {
-        Self { node, labels, weight: Weight::DEFAULT, children: 0, kin: 0, able: true }
+        Self { node, labels, weight: Weight::DEFAULT, children: 0, with_same_key: 0, able: true }
     }
 }
 

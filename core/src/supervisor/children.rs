@@ -134,12 +134,12 @@ impl Child {
         let claimed = self.visible_claims().next().map(|claim| claim.member_id.node());
         let chosen = || self.latest_choice(|_| self.active_spec().is_some());
         let node = claimed.or_else(chosen)?.clone();
-        Some(ChildLocation { node, kin: self.kin(scope) })
+        Some(ChildLocation { node, group: self.group(scope) })
     }
 
     /// Returns the placement group of the child. Returns `None` if the ring places the child, or if
     /// the child has no placement key.
-    pub(crate) fn kin(&self, scope: Scope) -> Option<PlacementGroup> {
+    pub(crate) fn group(&self, scope: Scope) -> Option<PlacementGroup> {
         let spec = &self.spec.as_ref().filter(|entry| !entry.spec.placement.is_ring())?.spec;
         Some((scope, spec.placement_key.clone()?))
     }
@@ -247,13 +247,13 @@ impl Child {
     /// Returns whether the child is in quarantine. A child is in quarantine if it was given up by
     /// as many nodes as its restart budget allows, or by all nodes that could run it.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
-        let is_hopeless = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
+        let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             !matches!(exclusion, None | Some(Exclusion::Full))
         };
         !self.given_up.is_empty()
             && self.active_spec().is_some()
             && (self.has_spent_node_budget()
-                || self.checked_candidates(id, candidate_set).all(is_hopeless))
+                || self.checked_candidates(id, candidate_set).all(is_impossible))
     }
 
     /// Returns whether the child makes its parent fail, because the child is in quarantine.
@@ -510,7 +510,7 @@ pub(crate) type PlacementGroup = (Scope, Blob);
 pub(crate) struct ChildLocation {
     /// The node that runs the child, or that the child's placement strategy has chosen.
     pub(crate) node: NodeId,
-    pub(crate) kin: Option<PlacementGroup>,
+    pub(crate) group: Option<PlacementGroup>,
 }
 
 /// The number of children on each node, in total and for each placement group.
@@ -520,16 +520,16 @@ pub(crate) struct ChildLocation {
 pub(crate) struct Loads(Map<(Option<PlacementGroup>, NodeId), usize>);
 
 impl Loads {
-    /// Returns the number of children on `node`. If `kin` is given, counts only the children in
+    /// Returns the number of children on `node`. If `group` is given, counts only the children in
     /// this placement group.
-    pub(crate) fn on(&self, node: &NodeId, kin: Option<&PlacementGroup>) -> usize {
-        self.0.get(&(kin.cloned(), node.clone())).copied().unwrap_or(0)
+    pub(crate) fn on(&self, node: &NodeId, group: Option<&PlacementGroup>) -> usize {
+        self.0.get(&(group.cloned(), node.clone())).copied().unwrap_or(0)
     }
 
     /// Adds `child` to the counts, or removes it if `is_in` is `false`.
     pub(crate) fn count(&mut self, child: ChildLocation, is_in: bool) {
-        let ChildLocation { node, kin } = child;
-        for group in [None].into_iter().chain(kin.map(Some)) {
+        let ChildLocation { node, group } = child;
+        for group in [None].into_iter().chain(group.map(Some)) {
             let key = (group, node.clone());
             let count = self.0.get_or_default(key.clone());
             let fewer = || count.checked_sub(1).expect("removed children were counted before");

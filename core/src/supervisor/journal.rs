@@ -183,13 +183,13 @@ impl Child {
             self.claims.reserve_exact(1);
             let claim = ChildClaim { member_id: member_id.clone(), entry, visible };
             self.claims.insert(place.unwrap_or(self.claims.len()), claim);
-        } else if let Some(gone) = before.map(|claim| claim.deleted(why))
+        } else if let Some(deleted) = before.map(|claim| claim.deleted(why))
             && why != DeletionReason::Ungranted
-            && self.deleted_claim.as_ref().is_none_or(|last| last.epoch <= gone.epoch)
+            && self.deleted_claim.as_ref().is_none_or(|last| last.epoch <= deleted.epoch)
         {
             // Ignore a deleted claim that was not granted a lease, because no process ran under the
             // claim.
-            self.deleted_claim = Some(gone);
+            self.deleted_claim = Some(deleted);
         }
     }
 

@@ -46,7 +46,7 @@ use crate::wire::message::ClaimKey;
 
 pub(crate) use crate::supervisor::children::Child;
 use crate::supervisor::children::Children;
-pub(crate) use crate::supervisor::place::hosts;
+pub(crate) use crate::supervisor::place::describe_candidates;
 use crate::supervisor::place::name_conflict_outcome;
 use crate::supervisor::runs::{AfterStop, Instance, InstanceIndex, RunPhase};
 pub(crate) use crate::types::ChildKey;
@@ -312,7 +312,7 @@ impl Supervisor {
     /// Returns how many processes on this node are not in the phase [`RunPhase::Running`], or will
     /// stop soon.
     pub(crate) fn not_running(&self) -> usize {
-        self.instance_index.unsettled.len()
+        self.instance_index.not_running.len()
     }
 
     /// Returns how many starts, stops and moves of children are not finished yet. Unclaimed
@@ -334,23 +334,23 @@ impl Supervisor {
     ) -> u64 {
         let is_complete = candidate_set.cluster_health().is_complete;
         let is_seen = |child: &Child| is_complete && child.claims.is_empty();
-        let homeless = self.children.unclaimed.iter().filter(|&&key| {
-            let is_in_vain =
+        let unplaced = self.children.unclaimed.iter().filter(|&&key| {
+            let lacks_majority =
                 config.is_exclusive(key.0) && !candidate_set.cluster_health().has_majority;
             let tally = quorums.tally(key.0);
-            if is_in_vain || tally.is_some_and(|tally| !tally.is_met_without_suspects) {
+            if lacks_majority || tally.is_some_and(|tally| !tally.is_met_without_suspects) {
                 return false;
             }
             let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
             let name = spec.name.as_ref();
-            let is_beaten = || name_conflict_outcome(claim_index, key, name, false).is_some();
-            child.owner(key.1, candidate_set).is_some() && (is_seen(child) || !is_beaten())
+            let has_lost = || name_conflict_outcome(claim_index, key, name, false).is_some();
+            child.owner(key.1, candidate_set).is_some() && (is_seen(child) || !has_lost())
         });
         let may_move = config.rebalance != Rebalance::Passive && self.misplaced_since.is_some();
         (self.not_running()
             + self.previous_processes.len()
             + self.blocked_by_name.len()
-            + homeless.count()
+            + unplaced.count()
             + usize::from(may_move)) as u64
     }
 
@@ -369,14 +369,14 @@ impl Supervisor {
         let mut halted = self.instances.values().filter(|own| is_halted(own));
         let index = &self.instance_index;
         let count = |phase| self.instances.values().filter(|own| own.phase == phase).count();
-        let is_unsettled =
+        let is_not_running =
             |own: &Instance| own.phase != RunPhase::Running || own.deferred_stop.is_some();
-        let unsettled = self.instances.values().filter(|own| is_unsettled(own)).count();
+        let not_running = self.instances.values().filter(|own| is_not_running(own)).count();
         let checks = [
             (instance_index == *index, "the index of processes is wrong"),
             (index.starting.len() == count(RunPhase::Starting), "a starting process is missing"),
             (index.awaiting_lease.len() == count(RunPhase::AwaitingLease), "a request is missing"),
-            (index.unsettled.len() == unsettled, "a process that does not run is missing"),
+            (index.not_running.len() == not_running, "a process that does not run is missing"),
             (halted.all(|own| may_be_halted(own.phase)), "a child runs without a quorum"),
             (self.blocked_by_name.keys().all(is_open), "a claimed child still waits for its name"),
         ];

@@ -7,7 +7,7 @@ use crate::placement::candidates::CandidateSet;
 use crate::placement::{Move, Rebalance};
 use crate::spec::{Choice, Exclusion};
 use crate::supervisor::children::{Child, ChildLocation, Children, Loads};
-use crate::supervisor::place::hosts;
+use crate::supervisor::place::describe_candidates;
 use crate::supervisor::runs::{AfterStop, Instance, RunPhase};
 use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, NodeId, Scope, hash64};
@@ -126,17 +126,17 @@ impl MovePlanner<'_> {
             let can_claim = !needs_lease || is_here || candidate_set.can_lease(node);
             without != Some(node) && can_run && can_claim
         };
-        let hosts = hosts(key, child, candidate_set, loads, is_able);
+        let candidates = describe_candidates(key, child, candidate_set, loads, is_able);
         // Derive the random number from the child id, so that repeated plans agree.
         let (me, chance) = (from, hash64(&key.1.to_bytes()));
-        let choice = Choice { child: key.1, spec, hosts: &hosts, me, chance };
-        let here = hosts.iter().find(|host| host.node == from);
+        let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
+        let here = candidates.iter().find(|candidate| candidate.node == from);
         if self.without != Some(from) && here.is_some_and(|here| strategy.keeps(&choice, here)) {
             return None;
         }
         let to = strategy.choose(&choice).filter(|to| to.able && to.node != from)?.node.clone();
         if let Some(place) = child.location(key.0) {
-            loads.count(ChildLocation { node: to.clone(), kin: place.kin.clone() }, true);
+            loads.count(ChildLocation { node: to.clone(), group: place.group.clone() }, true);
             loads.count(place, false);
         }
         Some(to)

@@ -21,8 +21,8 @@ impl Supervisor {
 
     /// Checks the nested children of `parent` again, because `parent` has ended.
     pub(super) fn reconcile_nested(&mut self, context: &mut Context<'_>, parent: ChildKey) {
-        let stands = |key: &ChildKey| self.children.child(key).is_some_and(|c| c.end.is_none());
-        let nested: Vec<ChildKey> = self.children.nested(&parent).filter(stands).collect();
+        let is_active = |key: &ChildKey| self.children.child(key).is_some_and(|c| c.end.is_none());
+        let nested: Vec<ChildKey> = self.children.nested(&parent).filter(is_active).collect();
         for key in nested {
             self.reconcile(context, key);
         }

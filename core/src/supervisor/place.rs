@@ -27,7 +27,7 @@ use crate::api::Event;
 use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateSet;
-use crate::spec::{Choice, Exclusion, Host, Outcome, Restart};
+use crate::spec::{Candidate, Choice, Exclusion, Outcome, Restart};
 use crate::supervisor::children::{Child, Loads};
 use crate::supervisor::contention::ClaimTurn;
 use crate::supervisor::{Context, Supervisor};
@@ -203,10 +203,10 @@ impl Supervisor {
     /// reports an event once, even if that member cannot run the child.
     fn mark_stranded(&mut self, context: &Context<'_>, key: ChildKey) {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
-        let is_news =
+        let is_new =
             !child.is_in_quarantine(key.1, context.candidate_set) && self.stranded.insert(key);
         let first = context.candidate_set.candidate(&child.placement_key(key.1), 0);
-        if is_news && first == Some(context.me.node()) {
+        if is_new && first == Some(context.me.node()) {
             let (child, kind) = (key.1, spec.kind.clone());
             let obstacle = context.candidate_set.obstacle(spec);
             self.effects.push_back(Effect::event(Event::ChildStranded { child, kind, obstacle }));
@@ -227,10 +227,11 @@ impl Supervisor {
                 && self.can_claim(context, key.0, node)
                 && (turn == ClaimTurn::Owns || node == me)
         };
-        let hosts = hosts(key, child, context.candidate_set, &self.children.loads, is_able);
+        let candidates =
+            describe_candidates(key, child, context.candidate_set, &self.children.loads, is_able);
         let chance = self.random.draw();
-        let choice = Choice { child: key.1, spec, hosts: &hosts, me, chance };
-        strategy.choose(&choice).filter(|host| host.able).map(|host| host.node.clone())
+        let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
+        strategy.choose(&choice).filter(|to| to.able).map(|to| to.node.clone())
     }
 
     /// Schedules new checks of the children for which the placement strategy chose no member.
@@ -242,22 +243,29 @@ impl Supervisor {
 /// Returns all members as the placement strategy of `child` sees them, in the order of the ring.
 /// `is_able` decides whether a member can run the child, and receives the reason that excludes the
 /// member, if any.
-pub(crate) fn hosts<'a>(
+pub(crate) fn describe_candidates<'a>(
     key: ChildKey,
     child: &'a Child,
     candidate_set: &'a CandidateSet,
     loads: &Loads,
     is_able: impl Fn(&NodeId, Option<Exclusion>) -> bool,
-) -> Vec<Host<'a>> {
-    let (kin, location) = (child.kin(key.0), child.location(key.0));
-    let hosts = child.checked_candidates(key.1, candidate_set).map(|(node, exclusion)| {
+) -> Vec<Candidate<'a>> {
+    let (group, location) = (child.group(key.0), child.location(key.0));
+    let candidates = child.checked_candidates(key.1, candidate_set).map(|(node, exclusion)| {
         let (labels, weight) = candidate_set.labels_and_weight(node);
         let itself = usize::from(location.as_ref().is_some_and(|place| place.node == *node));
-        let others = |kin| loads.on(node, kin).saturating_sub(itself);
-        let kin = kin.as_ref().map_or(0, |kin| others(Some(kin)));
-        Host { node, labels, weight, children: others(None), kin, able: is_able(node, exclusion) }
+        let others = |group| loads.on(node, group).saturating_sub(itself);
+        let with_same_key = group.as_ref().map_or(0, |group| others(Some(group)));
+        Candidate {
+            node,
+            labels,
+            weight,
+            children: others(None),
+            with_same_key,
+            able: is_able(node, exclusion),
+        }
     });
-    hosts.collect()
+    candidates.collect()
 }
 
 /// Returns whether a process on this node holds `name`.

@@ -35,11 +35,11 @@ impl Supervisor {
     pub(crate) fn quarantined(&self, scope: Scope, candidates: &CandidateSet) -> Vec<Quarantined> {
         let of_scope = self.children.given_up().filter(|(key, _)| key.0 == scope);
         let quarantined = of_scope.filter(|(key, child)| child.is_in_quarantine(key.1, candidates));
-        let told = quarantined.filter_map(|(key, child)| {
+        let views = quarantined.filter_map(|(key, child)| {
             let ChildView { id, kind, name, .. } = child.view(key.1, None)?;
             Some(Quarantined { child: id, kind, name, given_up: child.given_up.clone() })
         });
-        told.collect()
+        views.collect()
     }
 
     /// Returns the number of children that this incarnation has given up and that have recovered on

@@ -98,7 +98,7 @@ impl Instance {
 pub(super) struct InstanceIndex {
     pub(super) by_child: Map<ChildKey, u64>,
     /// The instances that do not run, or that wait for nested children before they stop.
-    pub(super) unsettled: Set<u64>,
+    pub(super) not_running: Set<u64>,
     pub(super) starting: Set<u64>,
     pub(super) awaiting_lease: Set<ChildKey>,
     /// The times at which back-offs, and waits for nested children, end.
@@ -122,7 +122,7 @@ impl InstanceIndex {
     pub(super) fn set_phase(&mut self, number: u64, instance: &Instance, is_present: bool) {
         let (key, phase) = (instance.key, instance.phase);
         if phase != RunPhase::Running || instance.deferred_stop.is_some() {
-            self.unsettled.set(number, is_present);
+            self.not_running.set(number, is_present);
         }
         if phase == RunPhase::Starting {
             self.starting.set(number, is_present);

@@ -333,14 +333,17 @@ mod tests {
 
     #[test]
     fn member_ids_order_by_node_then_incarnation() {
-        let lives = ["a", "b", "ab", "é", "n1", "n10", "\u{10ffff}"].into_iter().flat_map(|text| {
-            let node = NodeId::new(text).unwrap();
-            [(1, 1), (1, 2), (2, 1)].map(|(counter, nonce)| {
-                let incarnation = Incarnation { counter, nonce };
-                (node.to_string(), incarnation, MemberId::new(node.clone(), incarnation))
-            })
-        });
-        for (a, b) in lives.clone().flat_map(|a| lives.clone().map(move |b| (a.clone(), b))) {
+        let incarnations =
+            ["a", "b", "ab", "é", "n1", "n10", "\u{10ffff}"].into_iter().flat_map(|text| {
+                let node = NodeId::new(text).unwrap();
+                [(1, 1), (1, 2), (2, 1)].map(|(counter, nonce)| {
+                    let incarnation = Incarnation { counter, nonce };
+                    (node.to_string(), incarnation, MemberId::new(node.clone(), incarnation))
+                })
+            });
+        for (a, b) in
+            incarnations.clone().flat_map(|a| incarnations.clone().map(move |b| (a.clone(), b)))
+        {
             let order = (&a.0, a.1).cmp(&(&b.0, b.1));
             assert_eq!(a.2.cmp(&b.2), order, "{} and {}", a.2, b.2);
             assert_eq!(a.2 == b.2, order == Ordering::Equal, "{} and {}", a.2, b.2);

@@ -13,7 +13,7 @@ use cluster::{Cluster, SECRET, id};
 use ordu_core::flight::{
     Dump, DumpError, DumpReason, Payloads, Recorder, RecorderSettings, ReplayError,
 };
-use ordu_core::placement::{Choice, Host, Placement, PlacementStrategy, UserStrategies};
+use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy, UserStrategies};
 use ordu_core::{
     Address, ChildSpec, Command, Config, ConfigError, ConflictRule, Contender, DecodeError, Input,
     Name, Node, Output, ProcessEvent, Random, Replicas, Rule, Scope, Time, hash64, wire,
@@ -35,7 +35,7 @@ impl PlacementStrategy for First {
         self.0
     }
 
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Host<'a>> {
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
         choice.able().next()
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::*;
-use crate::phase::Phase;
+use crate::lifecycle::Phase;
 use crate::testing::{Mails, TestNode, test_node};
 
 /// A discovery that returns the given results in order. Further calls never complete.

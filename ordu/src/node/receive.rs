@@ -8,7 +8,7 @@ use ordu_core::wire::WireError;
 use ordu_core::{Blob, MemberKey, NodeId};
 
 use crate::current::Waiting;
-use crate::links::Ticket;
+use crate::links::Waiter;
 use crate::node::Node;
 use crate::node::instance::delivery::{Delivery, ReplyCell};
 use crate::node::instance::watchers::Watcher;
@@ -70,11 +70,11 @@ impl Node {
                 }
             }
             // The sends fail if the task no longer waits.
-            Arrival::Reply { ticket: Ticket::Call(caller), result } => {
+            Arrival::Reply { tag: Waiter::Call(caller), result } => {
                 drop(caller.send(result.map(Message::Shared)));
             }
-            Arrival::Ended { ticket: Ticket::Monitor(owner), reason } => drop(owner.send(reason)),
-            Arrival::Reply { ticket, .. } | Arrival::Ended { ticket, .. } => ticket.end(),
+            Arrival::Ended { tag: Waiter::Monitor(owner), reason } => drop(owner.send(reason)),
+            Arrival::Reply { tag, .. } | Arrival::Ended { tag, .. } => tag.end(),
             Arrival::Refuse(_) | Arrival::Nothing => (),
         }
         Ok(is_filling)

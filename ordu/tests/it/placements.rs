@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu::placement::{Choice, Exclusion, Host, Placement, PlacementStrategy, Weight};
+use ordu::placement::{Candidate, Choice, Exclusion, Placement, PlacementStrategy, Weight};
 use ordu::{
     Child, ChildSpec, Context, DeletionReason, Node, NodeBuilder, Process, StartError, StopReason,
 };
@@ -40,8 +40,8 @@ impl PlacementStrategy for Idlest {
         "idlest/1"
     }
 
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Host<'a>> {
-        choice.able().min_by_key(|host| host.children)
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
+        choice.able().min_by_key(|candidate| candidate.children)
     }
 }
 

@@ -51,8 +51,8 @@ const PROCESSES: u64 = 4;
 struct Scenario {
     nodes: [DataPlane; 2],
     now: Time,
-    /// The number of requests so far. The number of a request is its ticket.
-    tickets: u64,
+    /// The number of requests so far. The number of a request is its tag.
+    tags: u64,
     steps: usize,
     run: MessagesRun,
 }
@@ -78,7 +78,7 @@ impl Scenario {
             calls: Vec::new(),
         };
         let (nodes, run) = ([node(), node()], MessagesRun::default());
-        let mut scenario = Self { nodes, now: Time::ZERO, tickets: 0, steps: 0, run };
+        let mut scenario = Self { nodes, now: Time::ZERO, tags: 0, steps: 0, run };
         for at in 0..2 {
             scenario.handle(at, RouterInput::Joined(member_id(at, 1)));
             for of in 0..2 {
@@ -101,10 +101,10 @@ impl Scenario {
             0..=4 => self.request(at, step % 16, bytes),
             5 => {
                 let place = usize::from(bytes.byte()) % self.nodes[at].open.len().max(1);
-                if let Some(ticket) = self.nodes[at].open.iter().nth(place).copied() {
-                    self.handle(at, RouterInput::Cancel { ticket });
+                if let Some(tag) = self.nodes[at].open.iter().nth(place).copied() {
+                    self.handle(at, RouterInput::Cancel { tag });
                     // If its deadline has passed, the call was answered before it was canceled.
-                    self.nodes[at].open.remove(&ticket);
+                    self.nodes[at].open.remove(&tag);
                 }
             }
             6 => {
@@ -148,28 +148,28 @@ impl Scenario {
 
     /// Passes a request of a user to the node `at`.
     fn request(&mut self, at: usize, kind: u8, bytes: &mut Bytes<'_>) {
-        self.tickets += 1;
-        let (ticket, to) = (self.tickets, bytes.byte());
+        self.tags += 1;
+        let (tag, to) = (self.tags, bytes.byte());
         let process = process(
             usize::from(to & 1),
             u64::from((to >> 1) & 1) + 1,
             u64::from(to >> 2) % PROCESSES,
         );
-        let payload = Blob::from(ticket.to_le_bytes());
-        self.nodes[at].open.insert(ticket);
+        let payload = Blob::from(tag.to_le_bytes());
+        self.nodes[at].open.insert(tag);
         let to = Target::Process(process.clone());
         let input = match kind {
             0 | 1 => {
                 let remaining = bytes.duration(Duration::from_secs(5));
                 let info = CallInfo { remaining, ..CallInfo::default() };
-                RouterInput::Call { ticket, to, info, payload }
+                RouterInput::Call { tag, to, info, payload }
             }
-            2 => RouterInput::Send { ticket, to, payload },
+            2 => RouterInput::Send { tag, to, payload },
             3 => {
                 let (scope, group) = group();
-                RouterInput::Publish { ticket, scope, group, payload }
+                RouterInput::Publish { tag, scope, group, payload }
             }
-            _ => RouterInput::Monitor { ticket, process },
+            _ => RouterInput::Monitor { tag, process },
         };
         self.handle(at, input);
     }
@@ -240,16 +240,16 @@ impl Scenario {
                 self.run.delivered += 1;
                 node.calls.extend(call);
             }
-            RouterOutput::Reply { ticket, result } => {
-                assert!(node.open.remove(&ticket), "call {ticket} was answered twice");
+            RouterOutput::Reply { tag, result } => {
+                assert!(node.open.remove(&tag), "call {tag} was answered twice");
                 self.run.replied += u32::from(result.is_ok());
             }
-            RouterOutput::Ended { ticket, .. } => {
-                assert!(node.open.remove(&ticket), "monitor {ticket} was answered twice");
+            RouterOutput::Ended { tag, .. } => {
+                assert!(node.open.remove(&tag), "monitor {tag} was answered twice");
                 self.run.ended += 1;
             }
-            RouterOutput::Sent { ticket, .. } => {
-                assert!(node.open.remove(&ticket), "message {ticket} was answered twice");
+            RouterOutput::Sent { tag, .. } => {
+                assert!(node.open.remove(&tag), "message {tag} was answered twice");
             }
             RouterOutput::Disconnect { .. } | RouterOutput::Dropped { .. } => (),
         }

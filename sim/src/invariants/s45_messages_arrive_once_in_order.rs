@@ -146,7 +146,7 @@ mod tests {
         let to = Target::Process(ProcessId { member_id: member_id.clone(), number: 7 });
         for text in sent {
             let (to, payload) = (to.clone(), Blob::from(text));
-            invariant.record(N1, &view, &RouterInput::Send { ticket: 1, to, payload });
+            invariant.record(N1, &view, &RouterInput::Send { tag: 1, to, payload });
         }
         let frame = RouterInput::Frame { from: N1.id(), frame: Blob::default() };
         invariant.record(N2, &view, &frame);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ordu_core::placement::{
-    Choice, Exclusion, Host as Member, Placement, PlacementStrategy, Rebalance, Weight,
+    Candidate, Choice, Exclusion, Placement, PlacementStrategy, Rebalance, Weight,
 };
 use ordu_core::{ChildId, ChildSpec, Command, Delay, Reply, StartChildError, StopReason};
 use ordu_sim::{Host, N1, N2, N3, N4, N5, Network, World, WorldBuilder, scope, seeds, spec};
@@ -20,7 +20,7 @@ impl PlacementStrategy for AnotherMember {
         "elsewhere/1"
     }
 
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Member<'a>> {
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
         let others: Vec<_> = choice.able().filter(|member| member.node != choice.me).collect();
         let place = usize::try_from(choice.chance).ok()?.checked_rem(others.len())?;
         Some(others[place])
@@ -35,7 +35,7 @@ impl PlacementStrategy for SecondMachine {
         "second/1"
     }
 
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Member<'a>> {
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
         choice.able().find(|member| *member.node == N2.id())
     }
 }
@@ -241,13 +241,14 @@ fn children_of_one_key_spread_over_zones() {
             assert!(in_a.abs_diff(number + 1 - in_a) <= 1, "{homes:?}; seed {seed}");
         }
         let lone = world.explain(N1, children[0]).unwrap();
-        let kin = lone.candidates.iter().map(|by| (Host::of(&by.node).unwrap(), by.kin));
-        let mut kin: Vec<_> = kin.collect();
-        kin.sort_unstable();
+        let with_same_key =
+            lone.candidates.iter().map(|by| (Host::of(&by.node).unwrap(), by.with_same_key));
+        let mut with_same_key: Vec<_> = with_same_key.collect();
+        with_same_key.sort_unstable();
         let at = home(&world, children[0]);
         let expected = world.up().into_iter().map(|host| (host, usize::from(host != at)));
         assert_eq!(
-            kin,
+            with_same_key,
             expected.collect::<Vec<_>>(),
             "the child itself does not count; seed {seed}"
         );

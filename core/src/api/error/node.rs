@@ -177,15 +177,15 @@ mod tests {
     #[test]
     fn leave_timeout_lists_unfinished_steps() {
         let node = |name: &str| NodeId::new(name).unwrap();
-        let said = |remaining, unaware, unshared| {
+        let text = |remaining, unaware, unshared| {
             LeaveError::TimedOut { remaining, unaware, unshared }.to_string()
         };
         let head = "the node has stopped, and its children start on other nodes; unfinished: ";
-        let children = said(3, vec![], vec![]);
+        let children = text(3, vec![], vec![]);
         assert_eq!(children, format!("{head}3 children had not stopped"));
-        let others = said(0, vec![node("b"), node("c")], vec![node("d")]);
+        let others = text(0, vec![node("b"), node("c")], vec![node("d")]);
         let all = "b, c had not acknowledged its status, and no remaining member had all data of d";
         assert_eq!(others, format!("{head}{all}"));
-        assert_eq!(said(0, vec![], vec![]), format!("{head}the other members were not notified"));
+        assert_eq!(text(0, vec![], vec![]), format!("{head}the other members were not notified"));
     }
 }

@@ -110,13 +110,13 @@ impl Acceptor {
                 VoteAnswer::Accepted
             }
         };
-        let said = vote(answer);
+        let message = vote(answer);
         // A repeated proposal does not persist the record again, so that a slow disk can catch up.
-        if self.waiting.as_ref().is_some_and(|(_, to, waits)| (to, waits) == (from, &said)) {
+        if self.waiting.as_ref().is_some_and(|(_, to, waits)| (to, waits) == (from, &message)) {
             return Ok(None);
         }
         let persist = self.persist();
-        self.waiting = Some((self.stored, from.clone(), said));
+        self.waiting = Some((self.stored, from.clone(), message));
         Ok(Some(persist))
     }
 

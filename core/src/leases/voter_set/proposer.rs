@@ -260,11 +260,11 @@ impl Proposer {
     /// Refuses the first request if too many voters have no store, so that no majority is possible.
     fn give_up_without_stores(&mut self, now: Time) {
         let Some(attempt) = &self.attempt else { return };
-        let is_hopeless = [&attempt.before.nodes, &attempt.nodes].iter().any(|nodes| {
+        let is_impossible = [&attempt.before.nodes, &attempt.nodes].iter().any(|nodes| {
             let with = nodes.difference(&self.without_store).count();
             with <= nodes.len() / 2
         });
-        if is_hopeless {
+        if is_impossible {
             let nodes = self.without_store.iter().cloned().collect();
             if let Some((request_id, _)) = self.requests.pop_front() {
                 let error = ChangeVotersError::NoStore { nodes };

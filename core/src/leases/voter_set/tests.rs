@@ -123,11 +123,11 @@ impl Model {
     }
 
     fn deliver(&mut self, at: usize) {
-        let (from, to, said) = self.in_flight.swap_remove(at);
+        let (from, to, message) = self.in_flight.swap_remove(at);
         let now = self.now;
         let member = self.member(&to);
         let mut answers = Vec::new();
-        match said {
+        match message {
             Packet::Proposal(proposal) if proposal.epoch != member.acceptor.voter_set().epoch => {
                 answers.push(Packet::VoterSet(member.acceptor.voter_set().clone()));
             }
@@ -146,7 +146,8 @@ impl Model {
                 member.adopt(now, theirs);
             }
         }
-        self.in_flight.extend(answers.into_iter().map(|said| (to.clone(), from.clone(), said)));
+        self.in_flight
+            .extend(answers.into_iter().map(|message| (to.clone(), from.clone(), message)));
         self.drain();
     }
 
@@ -179,8 +180,8 @@ impl Model {
                         self.check_decided(&voter_set);
                         self.members[at].adopt(now, voter_set.clone());
                         for other in (0..self.members.len()).map(id).filter(|other| *other != me) {
-                            let said = Packet::VoterSet(voter_set.clone());
-                            self.in_flight.push((me.clone(), other, said));
+                            let message = Packet::VoterSet(voter_set.clone());
+                            self.in_flight.push((me.clone(), other, message));
                         }
                     }
                     ProposerOutput::Answer(_, result) => self.done += usize::from(result.is_ok()),
@@ -337,8 +338,8 @@ fn votes_are_sent_only_after_persisting() {
     let vote = |answer| Vote { epoch: 1, ballot, answer };
 
     let mut without = Acceptor::new(first(3), &VoterStore::Absent, PROMISE, Time::ZERO);
-    let said = without.handle_proposal(now, &id(9), proposal.clone());
-    assert_eq!(said, Err(vote(VoteAnswer::NoStore)));
+    let message = without.handle_proposal(now, &id(9), proposal.clone());
+    assert_eq!(message, Err(vote(VoteAnswer::NoStore)));
 
     let mut voter = Acceptor::new(first(3), &VoterStore::Empty, PROMISE, Time::ZERO);
     let early = voter.handle_proposal(Time::from_millis(4_000), &id(9), proposal.clone());
@@ -375,8 +376,8 @@ fn repeated_proposal_is_persisted_once() {
         let proposal = Proposal { epoch: 1, ballot, nodes };
         let persist = voter.handle_proposal(now, &id(9), proposal.clone()).unwrap().unwrap();
         assert_eq!(voter.handle_proposal(now, &id(9), proposal.clone()), Ok(None));
-        let said = voter.handle_stored(written(persist).0, true);
-        assert_eq!(said, Some((id(9), vote(answer))));
+        let message = voter.handle_stored(written(persist).0, true);
+        assert_eq!(message, Some((id(9), vote(answer))));
 
         // If the vote was lost, a repeated proposal makes the voter send it again.
         let again = voter.handle_proposal(now, &id(9), proposal).unwrap().unwrap();

@@ -241,7 +241,7 @@ fn delayed_heartbeat_does_not_keep_a_member_up() {
         let link = crate::wire::message::Link::Closed;
         let member_id = three.key();
         let (counter, age_ms, silent_ms) = (count + 1, 2_200, 2_200);
-        let pulse = crate::wire::message::HeartbeatRow {
+        let row = crate::wire::message::HeartbeatRow {
             member_id,
             counter,
             age_ms,
@@ -250,7 +250,7 @@ fn delayed_heartbeat_does_not_keep_a_member_up() {
             silent_ms,
         };
         let heartbeat = cluster.of(2).heartbeat;
-        let message = crate::wire::message::Heartbeat { heartbeat_rows: Vec::from([pulse]) };
+        let message = crate::wire::message::Heartbeat { heartbeat_rows: Vec::from([row]) };
         cluster.replay(
             1,
             2,

@@ -43,13 +43,13 @@ fn node_exceeds_its_forged_counter() {
     for seed in 0..20 {
         let mut cluster = TestCluster::converged(seed, 3);
         let (one, three) = (cluster.member_id(1), cluster.member_id(3));
-        let lie = (1 << 32) - 1_000;
+        let forged = (1 << 32) - 1_000;
         let heartbeat = cluster.of(1).heartbeat;
-        cluster.replay(2, 1, one.incarnation(), heartbeat, forged_heartbeat(three.key(), lie));
+        cluster.replay(2, 1, one.incarnation(), heartbeat, forged_heartbeat(three.key(), forged));
 
         // n3 learns the false counter from n2's next heartbeat, and raises its own above it.
         cluster.run_for(ms(1_100));
-        assert!(lie < cluster.of(3).heartbeat, "seed {seed}");
+        assert!(forged < cluster.of(3).heartbeat, "seed {seed}");
         cluster.run_for(ms(10_000));
         assert_eq!(cluster.all_downs(), [], "seed {seed}");
     }
@@ -58,18 +58,18 @@ fn node_exceeds_its_forged_counter() {
 #[test]
 fn impossible_incarnation_is_refused() {
     let mut cluster = TestCluster::converged(1, 3);
-    let mad = Incarnation { counter: u64::MAX, nonce: 1 };
+    let forged = Incarnation { counter: u64::MAX, nonce: 1 };
     let (now, three) = (cluster.now, cluster.member_id(3));
     let membership = &mut cluster.machines.get_mut(&1).unwrap().membership;
 
     assert!(
-        !membership.at(now).handle_known_incarnation(&MemberId::new(id(3), mad), Duration::ZERO)
+        !membership.at(now).handle_known_incarnation(&MemberId::new(id(3), forged), Duration::ZERO)
     );
-    assert_eq!(membership.at(now).handle_sender(&id(3), mad, 1), SenderStatus::Stale);
-    assert_eq!(membership.at(now).handle_sender(&id(3), mad, 2), SenderStatus::Stale);
+    assert_eq!(membership.at(now).handle_sender(&id(3), forged, 1), SenderStatus::Stale);
+    assert_eq!(membership.at(now).handle_sender(&id(3), forged, 2), SenderStatus::Stale);
     assert!(membership.is_visible(&three));
     assert!(
-        !membership.at(now).handle_known_incarnation(&MemberId::new(id(1), mad), Duration::ZERO)
+        !membership.at(now).handle_known_incarnation(&MemberId::new(id(1), forged), Duration::ZERO)
     );
     cluster.drain(1);
     assert_eq!(cluster.events(|event| matches!(event, Event::Refused { .. })), 1, "reported once");

@@ -169,7 +169,7 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
 
     // n3 ignores the first heartbeat, because the rival sent it before n3 knew of the rival.
     let incarnation = cluster.of(1).incarnation();
-    let pulse = |counter, age_ms| {
+    let row = |counter, age_ms| {
         let (member_id, link) = (higher.key(), Link::Open);
         let heartbeat_rows = Vec::from([HeartbeatRow {
             member_id,
@@ -181,18 +181,18 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
         }]);
         Message::Heartbeat(Heartbeat { heartbeat_rows })
     };
-    cluster.replay(3, 1, incarnation, 50, pulse(7, 1_100));
+    cluster.replay(3, 1, incarnation, 50, row(7, 1_100));
     assert!(cluster.of(3).is_joined());
 
     // A single heartbeat does not prove that the rival is alive, because it may be delayed.
-    cluster.replay(3, 1, incarnation, 51, pulse(8, 40));
+    cluster.replay(3, 1, incarnation, 51, row(8, 40));
     assert!(cluster.of(3).is_joined());
 
     // A rival that keeps sending heartbeats is alive.
     for heartbeat in 1..6 {
         cluster.run_for(ms(500));
         assert!(cluster.of(3).is_joined(), "heartbeat {heartbeat}");
-        cluster.replay(3, 1, incarnation, 51 + heartbeat, pulse(8 + heartbeat, 40));
+        cluster.replay(3, 1, incarnation, 51 + heartbeat, row(8 + heartbeat, 40));
     }
     assert!(!cluster.of(3).is_joined());
     let superseded = MembershipOutput::Exit(ExitReason::Superseded { by: higher.incarnation() });
@@ -203,7 +203,7 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
 fn late_report_does_not_prove_a_rival_alive() {
     let mut cluster = TestCluster::converged(1, 3);
     let higher = MemberId::new(id(3), Incarnation { counter: 9, nonce: 1 });
-    let pulse = |counter, age_ms| {
+    let row = |counter, age_ms| {
         let (member_id, link) = (higher.key(), Link::Open);
         let heartbeat_rows = Vec::from([HeartbeatRow {
             member_id,
@@ -223,17 +223,17 @@ fn late_report_does_not_prove_a_rival_alive() {
 
     // n1 also knows the rival, but has received no heartbeat from it.
     cluster.run_for(ms(2_040));
-    cluster.replay(3, 1, incarnation, 50, pulse(0, 2_039));
+    cluster.replay(3, 1, incarnation, 50, row(0, 2_039));
     // n1 then reports the last heartbeat of the rival. The rival sent it before n3 knew of the
     // rival, but it seems newer, because `age_ms` does not include the delay of the report.
     cluster.run_for(ms(900));
-    cluster.replay(3, 1, incarnation, 51, pulse(8, 2_930));
+    cluster.replay(3, 1, incarnation, 51, row(8, 2_930));
     cluster.run_for(ms(100));
-    cluster.replay(3, 1, incarnation, 52, pulse(9, 3_030));
+    cluster.replay(3, 1, incarnation, 52, row(9, 3_030));
     assert!(cluster.of(3).is_joined(), "one delayed report proves nothing");
 
     // A single delayed report does not prove a rival alive, even if its counter is much higher.
-    cluster.replay(3, 1, incarnation, 53, pulse(30, 200));
+    cluster.replay(3, 1, incarnation, 53, row(30, 200));
     assert!(cluster.of(3).is_joined());
     cluster.run_for(ms(3_500));
     assert_eq!(
@@ -254,7 +254,7 @@ fn late_report_does_not_prove_a_rival_alive() {
 fn delayed_heartbeats_do_not_prove_a_rival_alive() {
     let mut cluster = TestCluster::converged(1, 3);
     let higher = MemberId::new(id(3), Incarnation { counter: 9, nonce: 1 });
-    let pulse = |counter| {
+    let row = |counter| {
         let (member_id, link) = (higher.key(), Link::Open);
         let heartbeat_rows = Vec::from([HeartbeatRow {
             member_id,
@@ -275,7 +275,7 @@ fn delayed_heartbeats_do_not_prove_a_rival_alive() {
     // Delayed heartbeats arrive out of order.
     for (number, counter) in [40, 31, 60, 7, 59, 80, 100, 22, 99].into_iter().enumerate() {
         cluster.run_for(ms(1_000));
-        cluster.replay(3, 1, incarnation, 50 + number as u64, pulse(counter));
+        cluster.replay(3, 1, incarnation, 50 + number as u64, row(counter));
         assert!(cluster.of(3).is_joined(), "after {counter}");
     }
     cluster.run_for(ms(3_500));

@@ -294,14 +294,14 @@ fn impossible_counter_in_a_welcome_is_ignored() {
     while cluster.of(3).peers().count() == 0 {
         cluster.run_for(ms(1));
     }
-    let mad = crate::wire::message::Welcome {
+    let forged = crate::wire::message::Welcome {
         counter: u64::MAX,
         stamp: Stamp::default(),
         members: Vec::from([(id(9), address(9))]),
         replaces: false,
     };
     let incarnation = cluster.of(1).incarnation();
-    cluster.replay(3, 1, incarnation, 1, Message::Welcome(mad));
+    cluster.replay(3, 1, incarnation, 1, Message::Welcome(forged));
     cluster.run_for(ms(3_000));
     assert_eq!(cluster.member_id(3).incarnation().counter, 1);
     assert_eq!(cluster.live(1), [id(1), id(2), id(3)]);

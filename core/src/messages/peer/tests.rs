@@ -28,9 +28,9 @@ fn connected() -> [Peer<u32>; 2] {
     peers
 }
 
-fn call(peer: &mut Peer<u32>, to: usize, ticket: u32) -> Blob {
+fn call(peer: &mut Peer<u32>, to: usize, tag: u32) -> Blob {
     let (info, when) = (CallInfo::default(), AnswerWhen::Handled);
-    peer.call(&process(to), &info, when, &ticket.to_le_bytes(), ticket).1
+    peer.call(&process(to), &info, when, &tag.to_le_bytes(), tag).1
 }
 
 /// Handles a call or monitor on the node `at`.
@@ -59,10 +59,10 @@ fn messages_for_other_incarnations_are_refused() {
     let other = MemberKey(1);
     let frame = call(&mut peers[0], 1, 3);
     let result = Err(CallFailure::NoProcess);
-    assert_eq!(refused(&mut peers, other, &frame), Arrival::Reply { ticket: 3, result });
+    assert_eq!(refused(&mut peers, other, &frame), Arrival::Reply { tag: 3, result });
     let (_, frame) = peers[0].monitor(&process(1), 4);
     let reason = EndReason::NodeDown;
-    assert_eq!(refused(&mut peers, other, &frame), Arrival::Ended { ticket: 4, reason });
+    assert_eq!(refused(&mut peers, other, &frame), Arrival::Ended { tag: 4, reason });
 
     let group = (Scope::named("rooms"), Name::new("lobby").unwrap());
     let [a, b] = &mut peers;
@@ -77,16 +77,16 @@ fn open_calls_of_a_peer_are_limited() {
     let mut peers = connected();
     let first = call(&mut peers[0], 1, 0);
     let first = accept(&mut peers[1], 1, &first);
-    for ticket in 1..SERVED_MAX as u32 {
-        let frame = call(&mut peers[0], 1, ticket);
+    for tag in 1..SERVED_MAX as u32 {
+        let frame = call(&mut peers[0], 1, tag);
         accept(&mut peers[1], 1, &frame);
     }
     let frame = call(&mut peers[0], 1, 7);
     let result = Err(CallFailure::Overloaded);
-    assert_eq!(refused(&mut peers, key(1), &frame), Arrival::Reply { ticket: 7, result });
+    assert_eq!(refused(&mut peers, key(1), &frame), Arrival::Reply { tag: 7, result });
     let (_, frame) = peers[0].monitor(&process(1), 8);
     let reason = EndReason::Unknown;
-    assert_eq!(refused(&mut peers, key(1), &frame), Arrival::Ended { ticket: 8, reason });
+    assert_eq!(refused(&mut peers, key(1), &frame), Arrival::Ended { tag: 8, reason });
 
     assert!(peers[1].reply(first, Ok(b"done")).is_some());
     let frame = call(&mut peers[0], 1, 9);
@@ -130,7 +130,7 @@ fn monitor_can_be_sent_before_the_session_is_reported() {
         assert_eq!(b.handle_frame(key(1), &frame), Ok(Arrival::Nothing));
     }
     let frame = b.ended(monitor, &EndReason::Finished).unwrap();
-    let ended = Arrival::Ended { ticket: 1, reason: EndReason::Finished };
+    let ended = Arrival::Ended { tag: 1, reason: EndReason::Finished };
     assert_eq!(a.handle_frame(key(0), &frame), Ok(ended));
 }
 
@@ -170,14 +170,14 @@ fn details_of_a_call_are_limited() {
     let bytes = PAYLOAD_BYTES_MAX + 1;
     let frame = b.reply(id, Ok(&vec![0_u8; bytes])).unwrap();
     let result = Err(CallFailure::ReplyTooLarge { bytes });
-    assert_eq!(a.handle_frame(key(0), &frame), Ok(Arrival::Reply { ticket: 1, result }));
+    assert_eq!(a.handle_frame(key(0), &frame), Ok(Arrival::Reply { tag: 1, result }));
     let frame = call(&mut a, 1, 2);
     let id = accept(&mut b, 1, &frame);
     let text = |length| "x".repeat(length);
     let other_kind = |length| CallFailure::OtherKind { kind: text(length), expected: text(length) };
     let frame = b.reply(id, Err(other_kind(5_000))).unwrap();
     let result = Err(other_kind(1_024));
-    assert_eq!(a.handle_frame(key(0), &frame), Ok(Arrival::Reply { ticket: 2, result }));
+    assert_eq!(a.handle_frame(key(0), &frame), Ok(Arrival::Reply { tag: 2, result }));
 }
 
 #[test]
@@ -189,14 +189,14 @@ fn long_reasons_are_cut() {
     assert!(b.is_open(monitor));
     let frame = b.ended(monitor, &reason(5_000)).unwrap();
     assert!(!b.is_open(monitor));
-    let ended = Arrival::Ended { ticket: 1, reason: reason(1_024) };
+    let ended = Arrival::Ended { tag: 1, reason: reason(1_024) };
     assert_eq!(a.handle_frame(key(0), &frame), Ok(ended));
     assert_eq!(b.ended(monitor, &reason(1)), None);
 }
 
 type Index = prop::sample::Index;
 
-/// A step of one of the two nodes. The index selects a ticket, a call or a frame.
+/// A step of one of the two nodes. The index selects a tag, a call or a frame.
 #[derive(Clone, Debug)]
 enum Step {
     Call,
@@ -240,7 +240,7 @@ struct Side {
     peer: Peer<u32>,
     /// The frames from this node that have not arrived.
     in_flight: Vec<Blob>,
-    /// The open tickets.
+    /// The open tags.
     open: BTreeMap<u32, CallKey>,
     /// The unanswered calls of the other node, each with its message, including those of ended
     /// sessions.
@@ -273,22 +273,22 @@ impl Side {
                 let is_known = call.is_some() || self.monitors.remove(&dropped);
                 assert!(is_known, "an unknown call or monitor was dropped");
             }
-            Arrival::Reply { ticket, result } => {
+            Arrival::Reply { tag, result } => {
                 let reply = result.unwrap();
-                assert!(*reply == ticket.to_le_bytes(), "call {ticket} got another reply");
-                self.close(ticket);
+                assert!(*reply == tag.to_le_bytes(), "call {tag} got another reply");
+                self.close(tag);
             }
-            Arrival::Ended { ticket, reason } => {
+            Arrival::Ended { tag, reason } => {
                 assert_eq!(reason, EndReason::Finished);
-                self.close(ticket);
+                self.close(tag);
             }
             Arrival::Nothing => (),
             Arrival::Refuse(_) | Arrival::Group { .. } => panic!("unexpected {arrival:?}"),
         }
     }
 
-    fn close(&mut self, ticket: u32) {
-        assert!(self.open.remove(&ticket).is_some(), "ticket {ticket} was returned twice");
+    fn close(&mut self, tag: u32) {
+        assert!(self.open.remove(&tag).is_some(), "tag {tag} was returned twice");
     }
 
     fn answer(&mut self, which: usize) {
@@ -306,36 +306,35 @@ impl Side {
 #[derive(Default)]
 struct World {
     sides: [Side; 2],
-    /// The number of tickets and messages so far.
-    tickets: u32,
+    /// The number of tags and messages so far.
+    tags: u32,
 }
 
 impl World {
     fn step(&mut self, at: usize, step: &Step) {
-        self.tickets += 1;
-        let (ticket, to, side) = (self.tickets, process(1 - at), &mut self.sides[at]);
+        self.tags += 1;
+        let (tag, to, side) = (self.tags, process(1 - at), &mut self.sides[at]);
         let in_flight = side.in_flight.len();
         match step {
             Step::Call => {
-                let (info, message) = (CallInfo::default(), ticket.to_le_bytes());
-                let (key, frame) =
-                    side.peer.call(&to, &info, AnswerWhen::Handled, &message, ticket);
-                side.open.insert(ticket, key);
+                let (info, message) = (CallInfo::default(), tag.to_le_bytes());
+                let (key, frame) = side.peer.call(&to, &info, AnswerWhen::Handled, &message, tag);
+                side.open.insert(tag, key);
                 side.in_flight.push(frame);
             }
-            Step::Send => side.in_flight.push(side.peer.send(&to, &ticket.to_le_bytes())),
+            Step::Send => side.in_flight.push(side.peer.send(&to, &tag.to_le_bytes())),
             Step::Monitor => {
-                let (key, frame) = side.peer.monitor(&to, ticket);
-                side.open.insert(ticket, key);
+                let (key, frame) = side.peer.monitor(&to, tag);
+                side.open.insert(tag, key);
                 side.in_flight.push(frame);
             }
             Step::Cancel(which) if !side.open.is_empty() => {
-                let (&ticket, &key) = side.open.iter().nth(which.index(side.open.len())).unwrap();
+                let (&tag, &key) = side.open.iter().nth(which.index(side.open.len())).unwrap();
                 let (returned, frame) = side.peer.cancel(key).unwrap();
-                assert_eq!(returned, ticket);
+                assert_eq!(returned, tag);
                 assert_eq!(side.peer.cancel(key), None);
                 side.in_flight.extend(frame);
-                side.close(ticket);
+                side.close(tag);
             }
             Step::Answer(which) if !side.calls.is_empty() => {
                 side.answer(which.index(side.calls.len()));
@@ -370,8 +369,8 @@ impl World {
 
     fn reconnect(&mut self) {
         for side in &mut self.sides {
-            for ticket in side.peer.handle_disconnected() {
-                side.close(ticket);
+            for tag in side.peer.handle_disconnected() {
+                side.close(tag);
             }
             side.in_flight = side.peer.handle_connected();
         }
@@ -398,7 +397,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
-    /// A process receives some of the messages, in their order. Each ticket comes back once.
+    /// A process receives some of the messages, in their order. Each tag comes back once.
     #[test]
     fn calls_end_once_after_any_network_faults(steps in vec(steps(), 0..200)) {
         let mut world = World::default();
@@ -408,7 +407,7 @@ proptest! {
         }
         world.heal();
         for side in &mut world.sides {
-            prop_assert!(side.open.is_empty(), "open tickets: {:?}", side.open);
+            prop_assert!(side.open.is_empty(), "open tags: {:?}", side.open);
             prop_assert!(side.peer.served.is_empty());
             prop_assert_eq!(side.peer.handle_disconnected(), Vec::<u32>::new());
             prop_assert!(side.peer.is_idle());

@@ -27,17 +27,17 @@ fn member(at: usize, counter: u64, status: MemberStatus) -> RouterInput<u32> {
     RouterInput::View(ViewChange::Member { node: node(at), view })
 }
 
-fn call_to(ticket: u32, to: Target) -> RouterInput<u32> {
+fn call_to(tag: u32, to: Target) -> RouterInput<u32> {
     let info = CallInfo { remaining: TIMEOUT, ..CallInfo::default() };
-    RouterInput::Call { ticket, to, info, payload: Blob::from("?") }
+    RouterInput::Call { tag, to, info, payload: Blob::from("?") }
 }
 
-fn call(ticket: u32, at: usize) -> RouterInput<u32> {
-    call_to(ticket, Target::Process(process(at)))
+fn call(tag: u32, at: usize) -> RouterInput<u32> {
+    call_to(tag, Target::Process(process(at)))
 }
 
-fn monitor(ticket: u32, at: usize) -> RouterInput<u32> {
-    RouterInput::Monitor { ticket, process: process(at) }
+fn monitor(tag: u32, at: usize) -> RouterInput<u32> {
+    RouterInput::Monitor { tag, process: process(at) }
 }
 
 fn ended(reason: EndReason) -> RouterInput<u32> {
@@ -126,13 +126,13 @@ fn delivered(outputs: &[(usize, RouterOutput<u32>)], at: usize) -> CallId {
     *call
 }
 
-fn reply(ticket: u32, result: Result<&str, CallError>) -> (usize, RouterOutput<u32>) {
+fn reply(tag: u32, result: Result<&str, CallError>) -> (usize, RouterOutput<u32>) {
     let result = result.map(|reply| Payload::from(Blob::from(reply)));
-    (0, RouterOutput::Reply { ticket, result })
+    (0, RouterOutput::Reply { tag, result })
 }
 
-fn failed(ticket: u32, failure: CallFailure, at: usize) -> (usize, RouterOutput<u32>) {
-    reply(ticket, Err(failure.at(process(at))))
+fn failed(tag: u32, failure: CallFailure, at: usize) -> (usize, RouterOutput<u32>) {
+    reply(tag, Err(failure.at(process(at))))
 }
 
 #[test]
@@ -222,19 +222,19 @@ fn invalid_requests_are_refused() {
     let payload = Blob::from(vec![0_u8; bytes]);
     let (to, what) = (Target::Process(process(0)), "message".into());
     let result = Err(RequestError::TooLarge { what, bytes, max }.into());
-    let sent = (0, RouterOutput::Sent { ticket: 1, result });
-    assert_eq!(outputs(&mut router, RouterInput::Send { ticket: 1, to, payload }), [sent]);
+    let sent = (0, RouterOutput::Sent { tag: 1, result });
+    assert_eq!(outputs(&mut router, RouterInput::Send { tag: 1, to, payload }), [sent]);
 }
 
 #[test]
 fn monitors_report_one_end() {
     let mut net = Net::new();
-    let end = |ticket, reason| (0, RouterOutput::Ended { ticket, reason });
+    let end = |tag, reason| (0, RouterOutput::Ended { tag, reason });
     for at in [0, 1] {
-        for ticket in [1, 2] {
-            assert_eq!(net.handle(0, monitor(ticket, at)), []);
+        for tag in [1, 2] {
+            assert_eq!(net.handle(0, monitor(tag, at)), []);
         }
-        assert_eq!(net.handle(0, RouterInput::Cancel { ticket: 2 }), []);
+        assert_eq!(net.handle(0, RouterInput::Cancel { tag: 2 }), []);
         let reason = EndReason::Failed("it panicked".into());
         assert_eq!(net.handle(at, ended(reason.clone())), [end(1, reason)]);
         assert_eq!(net.handle(0, monitor(3, at)), [end(3, EndReason::Unknown)]);
@@ -246,7 +246,7 @@ fn monitors_report_one_end() {
     assert_eq!(net.disconnect(), []);
     assert_eq!(net.handle(0, monitor(5, 1)), []);
     assert_eq!(net.connect(), []);
-    let finished = [4, 5].map(|ticket| end(ticket, EndReason::Finished));
+    let finished = [4, 5].map(|tag| end(tag, EndReason::Finished));
     assert_eq!(net.handle(1, ended(EndReason::Finished)), finished);
 
     assert_eq!(net.handle(1, RouterInput::Started { number: NUMBER }), []);
@@ -267,17 +267,17 @@ fn messages_reach_all_members_of_a_group() {
         let change = ViewChange::Group { scope, group, process, metadata };
         assert_eq!(net.handle(at, RouterInput::View(change)), []);
     }
-    let publish = |ticket| {
+    let publish = |tag| {
         let (group, payload) = (group.clone(), Blob::from("hi"));
-        RouterInput::Publish { ticket, scope, group, payload }
+        RouterInput::Publish { tag, scope, group, payload }
     };
     let deliver = |at| {
         let payload = Payload::from(Blob::from("hi"));
         (at, RouterOutput::Deliver { number: NUMBER, payload, call: None })
     };
-    let sent = |ticket, nodes, unreachable| {
+    let sent = |tag, nodes, unreachable| {
         let result = Ok(Published { nodes, members: nodes, unreachable });
-        (0, RouterOutput::Sent { ticket, result })
+        (0, RouterOutput::Sent { tag, result })
     };
     assert_eq!(net.handle(0, publish(1)), [deliver(0), sent(1, 2, 0), deliver(1)]);
     assert_eq!(net.disconnect(), []);
@@ -287,13 +287,10 @@ fn messages_reach_all_members_of_a_group() {
 #[test]
 fn undelivered_messages_are_reported() {
     let mut net = Net::new();
-    let send = || RouterInput::Send {
-        ticket: 1,
-        to: Target::Process(process(1)),
-        payload: Blob::from("hi"),
-    };
+    let send =
+        || RouterInput::Send { tag: 1, to: Target::Process(process(1)), payload: Blob::from("hi") };
     let result = Ok(Published { nodes: 1, members: 1, unreachable: 0 });
-    let sent = (0, RouterOutput::Sent { ticket: 1, result });
+    let sent = (0, RouterOutput::Sent { tag: 1, result });
     let payload = Payload::from(Blob::from("hi"));
     let deliver = (1, RouterOutput::Deliver { number: NUMBER, payload, call: None });
     assert_eq!(net.handle(0, send()), [sent.clone(), deliver]);

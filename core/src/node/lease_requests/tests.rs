@@ -105,8 +105,8 @@ impl SingleNode {
         let (after, loss) = (Some(winner.clone()), DeletionReason::Ended);
         let _ = node.view.claims.replace(&node.config, &claim_key, None, after, loss);
         assert!(node.view.claims.beats(&claim_key, &winner, &loser));
-        let won = ConflictNotice { claim_key, winner: 1, loser: number };
-        node.with_conflicts(|conflicts, own| conflicts.handle_conflict_notice(own, &other, won));
+        let notice = ConflictNotice { claim_key, winner: 1, loser: number };
+        node.with_conflicts(|conflicts, own| conflicts.handle_conflict_notice(own, &other, notice));
         self.feed(Input::Flush);
     }
 }

@@ -186,8 +186,8 @@ impl Simulation {
     /// Returns the latest value that no write superseded.
     fn expected(&self, key: &SharedKey) -> Option<&Blob> {
         let of_key = || self.written.iter().filter(|((of, _), _)| of == key);
-        let is_standing = |write| !of_key().any(|(_, (_, superseded))| superseded.contains(write));
-        let rank_inputs = of_key().filter(|(write, _)| is_standing(*write));
+        let is_current = |write| !of_key().any(|(_, (_, superseded))| superseded.contains(write));
+        let rank_inputs = of_key().filter(|(write, _)| is_current(*write));
         let values = rank_inputs.filter_map(|((_, dot), (value, _))| Some((dot, value.as_ref()?)));
         values.max().map(|(_, value)| value)
     }

@@ -138,12 +138,12 @@ fn number_of_invented_journals_is_bounded() {
         world.inject(1, 0, Message::Digest(Digest { rows, answer: false }));
     }
     let most = crate::types::limits::INCARNATIONS_MAX;
-    assert_eq!(world.nodes[0].replicas().count(), most);
+    assert_eq!(world.nodes[0].writers().count(), most);
 
     // The journal of an earlier incarnation replaces an invented one.
     for of in 100_000..100_003 {
         world.nodes[0].begin_again(world.now, member_id(of));
-        assert_eq!(world.nodes[0].replicas().count(), most);
+        assert_eq!(world.nodes[0].writers().count(), most);
     }
 }
 

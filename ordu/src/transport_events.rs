@@ -17,7 +17,7 @@ use crate::node::mail::Mail;
 ///
 /// If the queue of the state machine is full, this task waits, which slows down the transport and
 /// the peers.
-pub(crate) async fn pump(transport: Arc<dyn Transport>, node: Node) {
+pub(crate) async fn forward_events(transport: Arc<dyn Transport>, node: Node) {
     let mut distrusted = BTreeSet::new();
     let mut stopped = pin!(node.stopped());
     loop {
@@ -137,7 +137,7 @@ mod tests {
     use ordu_core::wire::encode_frame;
 
     use super::*;
-    use crate::phase::Phase;
+    use crate::lifecycle::Phase;
     use crate::testing::{Mails, TestNode, TestTransport, TransportCall, test_node};
 
     async fn next(mails: &mut Mails) -> Input {
@@ -151,7 +151,7 @@ mod tests {
     async fn invalid_frame_blocks_peer_until_next_session() {
         let (transport, speak) = TestTransport::new();
         let TestNode { node, mut mails } = test_node(1);
-        tokio::spawn(pump(transport.clone(), node.clone()));
+        tokio::spawn(forward_events(transport.clone(), node.clone()));
         let peer = NodeId::new("b").unwrap();
         let envelope = Envelope {
             incarnation: Incarnation::NONE,
@@ -184,8 +184,8 @@ mod tests {
     async fn pump_ends_with_its_node() {
         let (transport, _speak) = TestTransport::new();
         let TestNode { node, mails: _mails } = test_node(1);
-        let pump = tokio::spawn(pump(transport, node.clone()));
+        let forward_events = tokio::spawn(forward_events(transport, node.clone()));
         node.shared.lifecycle.set(Phase::Stopped(None));
-        pump.await.unwrap();
+        forward_events.await.unwrap();
     }
 }
