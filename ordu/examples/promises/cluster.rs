@@ -106,8 +106,8 @@ pub(crate) fn format_counts(children_per_node: &BTreeMap<NodeId, usize>) -> Stri
 pub(crate) async fn count_answering(children: &[Child]) -> usize {
     let mut count_answering = 0;
     for child in children {
-        let who = child.call(&WorkerRequest::GetProcessId).await;
-        count_answering += usize::from(who.is_ok_and(|process| process == child.process()));
+        let answer = child.call(&WorkerRequest::GetProcessId).await;
+        count_answering += usize::from(answer.is_ok_and(|process| process == child.process()));
     }
     count_answering
 }

@@ -448,8 +448,8 @@ async fn reply_is_sent_to_its_caller() {
         panic!("expected a request")
     };
     let request_id = harness.effects.expect_reply(None, answer);
-    let (nobody, _) = oneshot::channel();
-    let forgotten = harness.effects.expect_reply(None, nobody);
+    let (dropped, _) = oneshot::channel();
+    let forgotten = harness.effects.expect_reply(None, dropped);
     assert_ne!(request_id, forgotten);
 
     harness.handle_output(Output::Reply { request_id: forgotten, reply: Reply::Converged(Ok(())) });

@@ -96,8 +96,8 @@ async fn invalid_voters_and_lease_settings_are_refused() {
         .unwrap_err();
     assert_eq!(error.to_string(), "invalid supervisor name \"\"");
 
-    let nobody = RegistryConfig::stopping("tills", Quorum::Static { size: 0 });
-    let error = isolated_node().registry(nobody).start().await.unwrap_err();
+    let empty = RegistryConfig::stopping("tills", Quorum::Static { size: 0 });
+    let error = isolated_node().registry(empty).start().await.unwrap_err();
     let StartNodeError::Config { source } = error else { panic!("{error:?}") };
     assert_eq!(source.to_string(), "Quorum::Static.size must not be zero");
     let most = RegistryConfig::stopping("tills", Quorum::Voters);

@@ -64,11 +64,11 @@ impl ForwardedOperation {
         seen: Option<&Blob>,
     ) -> bool {
         match &self.operation {
-            Operation::JoinGroup { scope: of, group: asked, number: who, metadata } => {
-                (of, asked, who) == (&scope, group, &number) && seen == Some(metadata)
+            Operation::JoinGroup { scope: of, group: asked, number: member, metadata } => {
+                (of, asked, member) == (&scope, group, &number) && seen == Some(metadata)
             }
-            Operation::LeaveGroup { scope: of, group: asked, number: who } => {
-                (of, asked, who) == (&scope, group, &number) && seen.is_none()
+            Operation::LeaveGroup { scope: of, group: asked, number: member } => {
+                (of, asked, member) == (&scope, group, &number) && seen.is_none()
             }
             Operation::Register { .. }
             | Operation::Unregister { .. }

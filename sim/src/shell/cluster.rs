@@ -407,11 +407,11 @@ impl NodeSetup {
             node.registry("default").subscribe().expect("every node has the default registry"),
         );
         locked(nodes).insert(*host, node.clone());
-        let (who, noted, heard) = (*host, log.clone(), Arc::clone(listener));
+        let (host_id, noted, report_to) = (*host, log.clone(), Arc::clone(listener));
         runtime.spawn(Box::pin(async move {
             while let Some(change) = names.next().await {
-                noted.note(format_args!("{who} names: {change:?}"));
-                heard(who, &NodeReport::Name(change));
+                noted.note(format_args!("{host_id} names: {change:?}"));
+                report_to(host_id, &NodeReport::Name(change));
             }
         }));
         while let Some(event) = events.next().await {

@@ -103,8 +103,8 @@ fn failing_starts_break_eventual_expectations() {
 fn none_or_two_processes_break_eventually_one() {
     // No process has this name, which also breaks the expectation.
     let found =
-        find_counterexample(quiet(), eventually_one("nobody").within(Duration::from_secs(5)));
-    assert!(found.violation.reason.contains("[] run \"nobody\""), "{found}");
+        find_counterexample(quiet(), eventually_one("unknown").within(Duration::from_secs(5)));
+    assert!(found.violation.reason.contains("[] run \"unknown\""), "{found}");
     let split = split();
     let no_time = eventually_one("quiet").within(Duration::ZERO);
     let found = find_counterexample(split, no_time);
@@ -156,7 +156,7 @@ fn child_lost_with_all_nodes_is_not_expected() {
     );
 
     // A child that never existed does not count as gone.
-    find_counterexample(quiet(), eventually_running("nobody").within(Duration::from_secs(1)));
+    find_counterexample(quiet(), eventually_running("unknown").within(Duration::from_secs(1)));
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn member_list_determines_membership() {
         let process = spawn_idle(&c).await;
         c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
         for node in [&a, &a, &b] {
-            let all = ["n1", "n2", "n3", "nobody"].map(id);
+            let all = ["n1", "n2", "n3", "unknown"].map(id);
             let set = node.set_members(all.clone()).timeout(Duration::from_millis(500)).await;
             let token = set.unwrap();
             for other in [&a, &b, &c] {

@@ -24,15 +24,15 @@ async fn restarted_peer_replaces_its_old_session() {
         drop(dies);
         expect_no_event(&stays).await;
 
-        let reborn = start(config(dying)).await;
-        reborn.dial(&stays.local_address());
-        assert_eq!(event(&reborn).await, connected(staying));
+        let restarted = start(config(dying)).await;
+        restarted.dial(&stays.local_address());
+        assert_eq!(event(&restarted).await, connected(staying));
         assert_eq!(event(&stays).await, disconnected(dying));
         assert_eq!(event(&stays).await, connected(dying));
 
         stays.send(&node(dying), Lane::Control, Blob::from("welcome")).unwrap();
         let frame = TransportEvent::Frame { peer: node(staying), frame: Blob::from("welcome") };
-        assert_eq!(event(&reborn).await, frame);
+        assert_eq!(event(&restarted).await, frame);
         expect_no_event(&stays).await;
     }
 }

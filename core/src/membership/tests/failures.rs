@@ -19,7 +19,7 @@ const fn ms_const(ms: u64) -> Duration {
 fn silent_node_is_suspect_then_down() {
     for seed in 0..50 {
         let mut cluster = TestCluster::converged(seed, 4);
-        let gone = cluster.member_id(4);
+        let stopped = cluster.member_id(4);
 
         // n4 loses power, so it falls silent and does not refuse connections.
         let at = cluster.now;
@@ -29,18 +29,18 @@ fn silent_node_is_suspect_then_down() {
             let view = cluster.of(number).member(&id(4)).unwrap();
             assert_eq!(view.status, MemberStatus::Suspect, "seed {seed}");
             assert!(
-                cluster.of(number).is_visible(&gone),
+                cluster.of(number).is_visible(&stopped),
                 "suspect members are visible, seed {seed}"
             );
         }
         cluster.run_for(TIMEOUT);
-        let downs = cluster.downs(&gone);
+        let downs = cluster.downs(&stopped);
         assert_eq!(downs.len(), 3, "once on each node, seed {seed}: {downs:?}");
-        for (down_at, who) in downs {
+        for (down_at, node) in downs {
             let took = down_at.since(at);
             let fits = TIMEOUT - HEARTBEAT <= took && took <= TIMEOUT + HEARTBEAT;
-            assert!(fits, "n{who} took {took:?}, seed {seed}");
-            assert!(!cluster.of(who).is_visible(&gone), "seed {seed}");
+            assert!(fits, "n{node} took {took:?}, seed {seed}");
+            assert!(!cluster.of(node).is_visible(&stopped), "seed {seed}");
         }
     }
 }
@@ -86,8 +86,8 @@ fn dead_nodes_cannot_keep_each_other_up() {
         cluster.unplug(3);
         cluster.unplug(4);
         cluster.run_for(TIMEOUT + HEARTBEAT);
-        assert_eq!(cluster.downs(&three).iter().filter(|(_, who)| *who <= 2).count(), 2);
-        assert_eq!(cluster.downs(&four).iter().filter(|(_, who)| *who <= 2).count(), 2);
+        assert_eq!(cluster.downs(&three).iter().filter(|(_, node)| *node <= 2).count(), 2);
+        assert_eq!(cluster.downs(&four).iter().filter(|(_, node)| *node <= 2).count(), 2);
         cluster.run_for(ms(60_000));
         assert!(!cluster.of(1).is_visible(&three), "seed {seed}");
         let silence = cluster.of(1).silence(&three, cluster.now).unwrap();
@@ -100,12 +100,12 @@ fn dead_nodes_cannot_keep_each_other_up() {
 fn killed_node_goes_down_quickly() {
     for (seed, count) in (0..60).zip([2, 3, 5, 8].into_iter().cycle()) {
         let mut cluster = TestCluster::converged(seed, count);
-        let gone = cluster.member_id(count);
+        let stopped = cluster.member_id(count);
         let at = cluster.now;
         cluster.kill(count);
         cluster.run_for(ms(150));
 
-        let downs = cluster.downs(&gone);
+        let downs = cluster.downs(&stopped);
         assert_eq!(downs.len(), count - 1, "of {count}, seed {seed}: {downs:?}");
         let took = |(down_at, _): &(Time, usize)| down_at.since(at);
         assert!(downs.iter().all(|down| took(down) >= ms(50)), "not before 50 ms; seed {seed}");
@@ -118,11 +118,11 @@ fn killed_node_goes_down_quickly() {
 fn nodes_killed_together_go_down_quickly() {
     for seed in 0..30 {
         let mut cluster = TestCluster::converged(seed, 5);
-        let gone = [cluster.member_id(4), cluster.member_id(5)];
+        let stopped = [cluster.member_id(4), cluster.member_id(5)];
         cluster.kill(4);
         cluster.kill(5);
         cluster.run_for(ms(150));
-        for member_id in &gone {
+        for member_id in &stopped {
             assert_eq!(cluster.downs(member_id).len(), 3, "seed {seed}");
         }
     }
@@ -163,7 +163,7 @@ fn resumed_node_takes_no_member_down() {
         cluster.resume(4);
         cluster.run_for(ms(5_000));
 
-        let accused = cluster.all_downs().into_iter().filter(|(_, who, _)| *who == 4).count();
+        let accused = cluster.all_downs().into_iter().filter(|(_, node, _)| *node == 4).count();
         assert_eq!(accused, 0, "after {frozen_ms} ms, seed {seed}");
         // The other nodes may have considered n4 down in the meantime, but now it is visible again.
         for number in 1..=3 {
@@ -261,7 +261,7 @@ fn delayed_heartbeat_does_not_keep_a_member_up() {
         assert!(cluster.of(1).is_visible(&two));
 
         cluster.run_for(ms(1_100));
-        let (down_at, _) = *cluster.downs(&three).iter().find(|(_, who)| *who == 1).unwrap();
+        let (down_at, _) = *cluster.downs(&three).iter().find(|(_, node)| *node == 1).unwrap();
         assert!(down_at.since(at) <= TIMEOUT + HEARTBEAT, "seed {seed}");
     }
 }
@@ -300,8 +300,8 @@ fn returning_member_is_hidden_until_its_journal_arrives() {
         cluster.heal();
         cluster.run_for(ms(4_000));
         assert_eq!(cluster.of(1).member(&id(3)).unwrap().status, MemberStatus::Down, "seed {seed}");
-        let up = |who: usize, output: &MembershipOutput| {
-            who < 3 && matches!(output, MembershipOutput::Up { member_id } if *member_id == back)
+        let up = |node: usize, output: &MembershipOutput| {
+            node < 3 && matches!(output, MembershipOutput::Up { member_id } if *member_id == back)
         };
         assert_eq!(cluster.count(up), 0, "seed {seed}");
 
@@ -387,13 +387,13 @@ fn slow_node_extends_its_own_timeouts() {
     assert_eq!(cluster.all_downs(), [], "late heartbeats count");
 
     // n3 detects a failure later than the other nodes, but at most after three times the timeout.
-    let gone = cluster.member_id(2);
+    let stopped = cluster.member_id(2);
     let at = cluster.now;
     cluster.unplug(2);
     cluster.run_for(ms(12_000));
     let took = |number: usize| {
-        let downs = cluster.downs(&gone);
-        downs.iter().find(|(_, who)| *who == number).unwrap().0.since(at)
+        let downs = cluster.downs(&stopped);
+        downs.iter().find(|(_, node)| *node == number).unwrap().0.since(at)
     };
     assert!(took(1) <= TIMEOUT + HEARTBEAT);
     assert!(took(3) > TIMEOUT * 2 && took(3) <= TIMEOUT * 3 + HEARTBEAT * 2, "{:?}", took(3));
@@ -401,11 +401,11 @@ fn slow_node_extends_its_own_timeouts() {
     // When n3 is on time again, its timeouts return to normal.
     cluster.machines.get_mut(&3).unwrap().timer_delay = Duration::ZERO;
     cluster.run_for(ms(6_000));
-    let gone = cluster.member_id(1);
+    let stopped = cluster.member_id(1);
     let at = cluster.now;
     cluster.unplug(1);
     cluster.run_for(TIMEOUT + HEARTBEAT);
-    let (down_at, _) = *cluster.downs(&gone).iter().find(|(_, who)| *who == 3).unwrap();
+    let (down_at, _) = *cluster.downs(&stopped).iter().find(|(_, node)| *node == 3).unwrap();
     assert!(down_at.since(at) <= TIMEOUT + HEARTBEAT);
 }
 

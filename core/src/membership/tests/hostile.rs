@@ -99,7 +99,7 @@ fn shared_address_takes_no_member_down() {
     for seed in 0..20 {
         let mut cluster = TestCluster::converged(seed, 3);
         // The new node n4 announces the address of n3, which is dead.
-        let gone = cluster.member_id(3);
+        let stopped = cluster.member_id(3);
         cluster.kill(3);
         cluster.run_for(ms(200));
         cluster.boot(4, &[1], 0);
@@ -125,7 +125,7 @@ fn shared_address_takes_no_member_down() {
         }
         cluster.run_for(ms(10_000));
         assert_eq!(cluster.downs(&four), [], "its session is up; seed {seed}");
-        assert!(!cluster.of(1).is_visible(&gone), "seed {seed}");
+        assert!(!cluster.of(1).is_visible(&stopped), "seed {seed}");
     }
 }
 
@@ -180,12 +180,12 @@ fn departed_nodes_do_not_displace_members() {
     let (now, other) = (cluster.now, cluster.member_id(2));
     let membership = &mut cluster.machines.get_mut(&1).unwrap().membership;
     for number in 0..MEMBERS_MAX + 200 {
-        let (now, gone) = (now + ms(number as u64), invented_member(number));
-        membership.at(now).handle_connected(gone.node());
-        assert!(membership.at(now).handle_known_incarnation(&gone, Duration::ZERO), "{number}");
-        membership.at(now).handle_disconnected(gone.node());
+        let (now, stopped) = (now + ms(number as u64), invented_member(number));
+        membership.at(now).handle_connected(stopped.node());
+        assert!(membership.at(now).handle_known_incarnation(&stopped, Duration::ZERO), "{number}");
+        membership.at(now).handle_disconnected(stopped.node());
         if number % 2 == 0 {
-            membership.retire(gone.key());
+            membership.retire(stopped.key());
         }
     }
     assert!(membership.is_visible(&other));

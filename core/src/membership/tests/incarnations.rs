@@ -16,7 +16,7 @@ fn restart_retires_the_old_incarnation_at_once() {
     for seed in 0..50 {
         let mut cluster = TestCluster::converged(seed, 3);
         let old = cluster.member_id(3);
-        let last_words = Message::Heartbeat(cluster.of(3).heartbeat_rows());
+        let last_heartbeat = Message::Heartbeat(cluster.of(3).heartbeat_rows());
         cluster.kill(3);
         cluster.boot(3, &[1], 0);
         cluster.run_for(ms(2_500));
@@ -24,8 +24,8 @@ fn restart_retires_the_old_incarnation_at_once() {
         assert!(old.incarnation().counter < new.incarnation().counter, "seed {seed}");
 
         for number in 1..=2 {
-            let retired = |who: usize, output: &MembershipOutput| {
-                who == number && *output == (MembershipOutput::Retired { member_id: old.clone() })
+            let retired = |node: usize, output: &MembershipOutput| {
+                node == number && *output == (MembershipOutput::Retired { member_id: old.clone() })
             };
             assert_eq!(cluster.count(retired), 1, "n{number}, seed {seed}");
             assert!(cluster.of(number).is_visible(&new), "seed {seed}");
@@ -40,7 +40,7 @@ fn restart_retires_the_old_incarnation_at_once() {
         };
         let silence = silences(&cluster);
         let members: Vec<_> = cluster.of(1).members().map(|(n, view)| (n.clone(), view)).collect();
-        cluster.replay(1, 3, old.incarnation(), 1_000_000, last_words);
+        cluster.replay(1, 3, old.incarnation(), 1_000_000, last_heartbeat);
         assert_eq!(silences(&cluster), silence, "seed {seed}");
         let after: Vec<_> = cluster.of(1).members().map(|(n, view)| (n.clone(), view)).collect();
         assert_eq!(members, after, "seed {seed}");
@@ -67,7 +67,7 @@ fn restarted_node_may_place_children_at_once() {
 fn departed_member_does_not_return() {
     for seed in 0..30 {
         let mut cluster = TestCluster::converged(seed, 3);
-        let gone = cluster.member_id(3);
+        let stopped = cluster.member_id(3);
         cluster.publish_entry(3, Presence::Leaving);
         assert_eq!(cluster.live(3), [id(1), id(2)], "it gets no more children; seed {seed}");
         cluster.run_for(ms(1_500));
@@ -75,7 +75,10 @@ fn departed_member_does_not_return() {
             let view = cluster.of(number).member(&id(3)).unwrap();
             assert_eq!(view.status, MemberStatus::Leaving, "seed {seed}");
             assert_eq!(cluster.live(number), [id(1), id(2)], "seed {seed}");
-            assert!(cluster.of(number).is_visible(&gone), "its processes still run; seed {seed}");
+            assert!(
+                cluster.of(number).is_visible(&stopped),
+                "its processes still run; seed {seed}"
+            );
         }
 
         // The node leaves, and its last heartbeat arrives late.
@@ -84,18 +87,18 @@ fn departed_member_does_not_return() {
         let late = Message::Heartbeat(cluster.of(3).heartbeat_rows());
         cluster.kill(3);
         cluster.run_for(ms(100));
-        cluster.replay(1, 3, gone.incarnation(), u64::MAX / 4, late);
+        cluster.replay(1, 3, stopped.incarnation(), u64::MAX / 4, late);
         cluster.run_for(ms(5_000));
         for number in 1..=2 {
             assert_eq!(cluster.of(number).member(&id(3)), None, "seed {seed}");
-            assert!(!cluster.of(number).is_visible(&gone), "seed {seed}");
-            let hung_up = |who: usize, output: &MembershipOutput| {
-                who == number
+            assert!(!cluster.of(number).is_visible(&stopped), "seed {seed}");
+            let hung_up = |node: usize, output: &MembershipOutput| {
+                node == number
                     && *output == (MembershipOutput::Emit(Output::HangUp { address: address(3) }))
             };
             assert_eq!(cluster.count(hung_up), 1, "seed {seed}");
         }
-        assert_eq!(cluster.downs(&gone), [], "a member that left is not down; seed {seed}");
+        assert_eq!(cluster.downs(&stopped), [], "a member that left is not down; seed {seed}");
 
         // A new node can use the id of the departed one.
         cluster.boot(3, &[1], 0);
@@ -120,8 +123,8 @@ fn node_exceeds_a_higher_incarnation_that_has_stopped() {
     let is = cluster.member_id(3);
     assert_eq!(is.incarnation().counter, 10);
     let (member_id, stamp_floor) = (is.clone(), Stamp::default());
-    let reborn = MembershipOutput::Joined { member_id, stamp_floor };
-    assert_eq!(cluster.count(|who, output| who == 3 && *output == reborn), 1);
+    let joined = MembershipOutput::Joined { member_id, stamp_floor };
+    assert_eq!(cluster.count(|node, output| node == 3 && *output == joined), 1);
     for number in 1..=2 {
         assert!(cluster.of(number).is_visible(&is) && !cluster.of(number).is_visible(&was));
     }
@@ -196,7 +199,7 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
     }
     assert!(!cluster.of(3).is_joined());
     let superseded = MembershipOutput::Exit(ExitReason::Superseded { by: higher.incarnation() });
-    assert_eq!(cluster.count(|who, output| who == 3 && *output == superseded), 1);
+    assert_eq!(cluster.count(|node, output| node == 3 && *output == superseded), 1);
 }
 
 #[test]
@@ -296,7 +299,7 @@ fn delayed_heartbeats_do_not_prove_a_rival_alive() {
 #[test]
 fn forgotten_member_is_not_learned_again() {
     let mut cluster = TestCluster::converged(1, 3);
-    let gone = cluster.member_id(3);
+    let stopped = cluster.member_id(3);
     cluster.unplug(3);
     cluster.run_for(ms(4_500));
     // A member is forgotten after a day. After that, a node accepts reports of the member only if
@@ -312,16 +315,16 @@ fn forgotten_member_is_not_learned_again() {
             machine.membership.at(at).handle_tick();
         }
         let forgotten = core::iter::from_fn(|| machine.membership.poll_output())
-            .filter(|output| *output == MembershipOutput::Retired { member_id: gone.clone() })
+            .filter(|output| *output == MembershipOutput::Retired { member_id: stopped.clone() })
             .count();
         assert_eq!(forgotten, 1);
         assert_eq!(machine.membership.member(&id(3)), None);
         assert!(
-            !machine.membership.at(at).handle_known_incarnation(&gone, day / 2),
+            !machine.membership.at(at).handle_known_incarnation(&stopped, day / 2),
             "silent for too long"
         );
         assert!(
-            machine.membership.at(at).handle_known_incarnation(&gone, day / 2 - ms(1)),
+            machine.membership.at(at).handle_known_incarnation(&stopped, day / 2 - ms(1)),
             "silent for less than half a day"
         );
     }

@@ -62,19 +62,19 @@ impl TestCluster {
             down == member_id
         };
         let downs = self.log.iter().filter(|(_, _, output)| is_down(output));
-        downs.map(|(at, who, _)| (*at, *who)).collect()
+        downs.map(|(at, node, _)| (*at, *node)).collect()
     }
 
     /// Returns the time, the node and the incarnation of each `Down` output.
     pub(super) fn all_downs(&self) -> Vec<(Time, usize, MemberId)> {
-        let down = |(at, who, output): &(Time, usize, MembershipOutput)| {
+        let down = |(at, node, output): &(Time, usize, MembershipOutput)| {
             let MembershipOutput::Down { member_id, .. } = output else { return None };
-            Some((*at, *who, member_id.clone()))
+            Some((*at, *node, member_id.clone()))
         };
         self.log.iter().filter_map(down).collect()
     }
 
     pub(super) fn count(&self, wanted: impl Fn(usize, &MembershipOutput) -> bool) -> usize {
-        self.log.iter().filter(|(_, who, output)| wanted(*who, output)).count()
+        self.log.iter().filter(|(_, node, output)| wanted(*node, output)).count()
     }
 }

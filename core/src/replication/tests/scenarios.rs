@@ -535,16 +535,16 @@ fn acks_of_previous_incarnation_are_ignored() {
     world.run_until_idle();
     assert_eq!(world.nodes[0].acked(&member_id(0), &member_id(1)), 1);
 
-    let reborn = MemberId::new(node(1), Incarnation { counter: 2, nonce: 1 });
+    let restarted = MemberId::new(node(1), Incarnation { counter: 2, nonce: 1 });
     let now = world.now;
     let here = &mut world.nodes[0];
-    here.handle_peer(now, &reborn);
+    here.handle_peer(now, &restarted);
     assert_eq!(here.acked(&member_id(0), &member_id(1)), 0);
     let ack = Ack { heads: Vec::from([(member_id(0).key(), 1)]) };
     here.handle_ack(now, &member_id(1), &ack);
     assert_eq!(here.acked(&member_id(0), &member_id(1)), 0, "late acks do not count either");
-    here.handle_ack(now, &reborn, &ack);
-    assert_eq!(here.acked(&member_id(0), &reborn), 1);
+    here.handle_ack(now, &restarted, &ack);
+    assert_eq!(here.acked(&member_id(0), &restarted), 1);
 }
 
 #[test]
