@@ -240,7 +240,7 @@ impl Membership {
                 Liveness::Retired => 0,
                 Liveness::Down => 1,
                 Liveness::Alive | Liveness::Suspect | Liveness::Returning { .. } => {
-                    if record.has_sent_frame { 3 } else { 2 }
+                    if record.session_since.is_some() { 3 } else { 2 }
                 }
             });
             let may_go = if is_connected { order < 3 } else { order < 2 && last < heard };

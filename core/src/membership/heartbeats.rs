@@ -25,7 +25,7 @@ impl IncarnationRecord {
             member_id,
             counter: 0,
             heard,
-            has_sent_frame: false,
+            session_since: None,
             since: if state == Liveness::Down { heard } else { now },
             silent_since: heard,
             closed: 0,
@@ -54,6 +54,7 @@ impl Membership {
     ) -> SenderStatus {
         let Some(known) = self.nodes.get_mut(peer) else { return SenderStatus::Unverified };
         let Some(session) = &mut known.session else { return SenderStatus::Unverified };
+        let session_since = session.since;
         session.heard = self.now;
         known.heard = Some(self.now);
         if !session.verified {
@@ -88,7 +89,7 @@ impl Membership {
         };
         self.raise_counter(key, heartbeat, Duration::ZERO);
         let record = self.incarnations.get_mut(&key).expect("it was found or admitted");
-        record.has_sent_frame = true;
+        record.session_since = Some(session_since);
         if record.state == Liveness::Retired {
             // A node that has left still sends messages until its peers have copied its journal.
             let has_left = record.entry.as_ref().is_some_and(|e| e.presence == Presence::Left);
@@ -321,7 +322,7 @@ impl Membership {
                 // Both incarnations of the node may still run. The next greeting tells the older
                 // incarnation to stop.
                 let known = self.nodes.get_mut(node).expect("the node was just inserted");
-                known.superseded = Some(older.member_id.incarnation());
+                known.superseded = Some((older.member_id.incarnation(), older.since));
                 let until = self.now + self.succession_grace();
                 self.takeover_after = self.takeover_after.max(until);
             }

@@ -222,8 +222,9 @@ struct NodeRecord {
     since: Time,
     /// When this node last took a new incarnation because the peer refused the previous one.
     denied: Option<Time>,
-    /// The last incarnation of the node that was still up when a later incarnation joined.
-    superseded: Option<Incarnation>,
+    /// The last incarnation of the node that was still up when a later incarnation joined, and a
+    /// time at which it had already started.
+    superseded: Option<(Incarnation, Time)>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -258,8 +259,8 @@ struct IncarnationRecord {
     /// When the heartbeat counter last rose. For a relayed counter, this is the arrival time minus
     /// the reported age.
     heard: Time,
-    /// Whether the incarnation has sent a frame on a direct session with this node.
-    has_sent_frame: bool,
+    /// The start of the last direct session on which the incarnation has sent a frame, if any.
+    session_since: Option<Time>,
     /// When the incarnation was admitted, went down or started to return, whichever was last. For
     /// an incarnation that was admitted as down, this is the time of its last heartbeat.
     since: Time,

@@ -304,13 +304,16 @@ impl Membership {
     }
 
     /// If an incarnation of `node` was still up when a later one joined, returns the earlier and
-    /// the later incarnation. Returns `None` if the later incarnation never had a session with this
-    /// node, because reports of other members are not enough to stop a node.
+    /// the later incarnation.
+    ///
+    /// Returns `None` unless the later incarnation has opened a session with this node after the
+    /// earlier one had started. Reports of other members, and delayed frames of an older session,
+    /// do not prove that the later incarnation still runs.
     fn succession(&self, node: &NodeId) -> Option<(Incarnation, Incarnation)> {
         let known = self.nodes.get(node)?;
         let later = &self.incarnations[&known.current?];
-        let superseded = known.superseded.filter(|_| later.has_sent_frame)?;
-        Some((superseded, later.member_id.incarnation()))
+        let (earlier, since) = known.superseded?;
+        (since <= later.session_since?).then(|| (earlier, later.member_id.incarnation()))
     }
 
     /// Returns the wall clock at `time`, computed from the last reading.

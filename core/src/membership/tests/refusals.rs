@@ -7,7 +7,7 @@ use std::vec::Vec;
 use crate::api::{Config, ExitReason, Output};
 use crate::membership::tests::cluster::{RULE, TestCluster, address, answer_greeting, id, ms};
 use crate::membership::{Membership, MembershipOutput, SenderStatus};
-use crate::types::{Incarnation, Random, Stamp, Time, WallTime};
+use crate::types::{Incarnation, MemberId, Random, Stamp, Time, WallTime};
 use crate::wire::message::{Hello, Message, Welcome};
 
 const START: Time = Time::from_millis(5);
@@ -83,6 +83,35 @@ fn node_that_cannot_start_a_cluster_waits() {
     assert!(!membership.is_joined());
 }
 
+/// Replaces the session of `peer` with n2, and returns the greeting in the new session.
+fn next_greeting(peer: &mut Membership, now: Time) -> Hello {
+    peer.at(now).handle_disconnected(&id(2));
+    outputs(peer);
+    peer.at(now).handle_connected(&id(2));
+    let greeting = outputs(peer).into_iter().find_map(|output| {
+        let MembershipOutput::Send { message: Message::Hello(hello), .. } = output else {
+            return None;
+        };
+        Some(hello)
+    });
+    greeting.unwrap()
+}
+
+/// n2 joins through n1 and stops at once. Its successor joins through another member, which does
+/// not know of the stopped incarnation and assigns the same counter.
+#[test]
+fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
+    let mut cluster = TestCluster::converged(1, 1);
+    let (opened, now) = (cluster.now, cluster.now + ms(100));
+    let peer = &mut cluster.machines.get_mut(&1).unwrap().membership;
+    answer_greeting(peer, opened, 2, RULE);
+    let [successor, stopped] = [1, 3].map(|nonce| Incarnation { counter: 1, nonce });
+    assert!(peer.at(now).handle_known_incarnation(&MemberId::new(id(2), successor), ms(0)));
+
+    assert!(matches!(peer.at(now).handle_sender(&id(2), stopped, 1), SenderStatus::Member(_)));
+    assert_eq!(next_greeting(peer, now).superseded, None);
+}
+
 /// A peer has a session first with the older node, then with the later one, then again with the
 /// older one.
 #[test]
@@ -96,16 +125,7 @@ fn older_of_two_nodes_with_one_id_stops() {
     answer_greeting(peer, now, 2, RULE);
     assert!(matches!(peer.at(now).handle_sender(&id(2), later, 1), SenderStatus::Member(_)));
     assert!(!peer.may_take_over(now), "the older one still runs its children");
-    peer.at(now).handle_disconnected(&id(2));
-    outputs(peer);
-    peer.at(now).handle_connected(&id(2));
-    let greeting = outputs(peer).into_iter().find_map(|output| {
-        let MembershipOutput::Send { message: Message::Hello(hello), .. } = output else {
-            return None;
-        };
-        Some(hello)
-    });
-    let greeting = greeting.unwrap();
+    let greeting = next_greeting(peer, now);
     assert_eq!(greeting.superseded, Some((older, later)));
 
     let older_node = &mut cluster.machines.get_mut(&2).unwrap().membership;
