@@ -238,6 +238,9 @@ impl Node {
             MembershipOutput::Leave(reason) => self.leave_with_reason(reason),
             MembershipOutput::Exit(reason) => self.exit(reason),
             MembershipOutput::Up { member_id } => {
+                // Digests list only journals. Without a copy, other members would not learn of a
+                // member that fails before its first entry arrives, and would count fewer members.
+                self.replication.admit(self.now, &member_id, Duration::ZERO);
                 self.retention.adoption.handle_recovered(&member_id);
                 self.set_visible(&member_id, true);
                 // Readers must find the member before its names.

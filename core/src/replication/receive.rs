@@ -307,7 +307,7 @@ impl Replication {
 
     /// Creates a copy of `member_id`'s journal if this node has none. Returns `false` if the member
     /// is forgotten or has sent no heartbeat for too long, or if this node has too many copies.
-    fn admit(&mut self, now: Time, member_id: &MemberId, silence: Duration) -> bool {
+    pub fn admit(&mut self, now: Time, member_id: &MemberId, silence: Duration) -> bool {
         if self.held.contains_key(member_id) {
             return true;
         }

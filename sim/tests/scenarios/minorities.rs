@@ -481,3 +481,22 @@ fn starts_without_voter_majority_are_refused() {
         }
     }
 }
+
+/// n3 fails after n1 has received its first frame. No other member has heard from n3.
+#[test]
+fn members_agree_on_quorum_after_a_joining_node_fails() {
+    for seed in seeds(10) {
+        let mut world = builder(seed, 3, Quorum::KeepMajority).absent(N3).joined();
+        world.cut_link(N2, N3);
+        world.start(N3);
+        assert!(world.run_until(LONG, |world| world.status(N1, N3).is_some()), "seed {seed}");
+        world.cut_link(N1, N3);
+        world.crash_machine(N3);
+        world.run_for(LONG);
+
+        for host in [N1, N2] {
+            let quorum = world.node(host).unwrap().quorum_of(Domain::Supervisor(scope()));
+            assert_eq!((quorum.up, quorum.of), (2, 3), "{host}; seed {seed}");
+        }
+    }
+}
