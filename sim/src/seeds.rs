@@ -1,6 +1,7 @@
 //! The seeds of a test, and the command that replays one of them.
 
 use std::ops::Range;
+use std::str::FromStr;
 
 /// The environment variable that selects a single seed for every test.
 pub const SEED_VARIABLE: &str = "ORDU_SEED";
@@ -8,24 +9,27 @@ pub const SEED_VARIABLE: &str = "ORDU_SEED";
 /// The environment variable for the first seed of a test; 0 by default. Each soak sets another one.
 pub const SEED_BASE_VARIABLE: &str = "ORDU_SEED_BASE";
 
-/// The environment variable that multiplies the number of seeds of a test.
+/// The environment variable that multiplies the number of seeds of a test. The factor can be a
+/// fraction, such as `0.2`.
 pub const SEED_FACTOR_VARIABLE: &str = "ORDU_SEED_FACTOR";
 
 /// Returns the seeds that a test runs. `ORDU_SEED` selects a single seed. Otherwise there are
-/// `count` times `ORDU_SEED_FACTOR` seeds, from `ORDU_SEED_BASE` on.
+/// `count` times `ORDU_SEED_FACTOR` seeds, rounded up, from `ORDU_SEED_BASE` on.
 ///
 /// # Panics
 ///
-/// Panics if a variable is not a number.
+/// Panics if a variable is not a number, or if the factor is not positive.
 pub fn seeds(count: u64) -> Range<u64> {
-    if let Some(seed) = number_in(SEED_VARIABLE) {
+    if let Some(seed) = number_in::<u64>(SEED_VARIABLE) {
         return seed..seed + 1;
     }
     let base = number_in(SEED_BASE_VARIABLE).unwrap_or(0);
-    base..base + count * number_in(SEED_FACTOR_VARIABLE).unwrap_or(1)
+    let factor: f64 = number_in(SEED_FACTOR_VARIABLE).unwrap_or(1.0);
+    assert!(0.0 < factor, "{SEED_FACTOR_VARIABLE} is {factor}, so no seed would run");
+    base..base + (count as f64 * factor).ceil() as u64
 }
 
-fn number_in(variable: &str) -> Option<u64> {
+fn number_in<T: FromStr>(variable: &str) -> Option<T> {
     let number = std::env::var(variable).ok()?;
     Some(number.parse().unwrap_or_else(|_| panic!("{variable} is {number:?}, not a number")))
 }

@@ -104,7 +104,7 @@ fn no_order_is_lost_during_splits_and_freezes() {
         .run();
 
     // Without merges the test would prove nothing.
-    assert!(summary.marks.count(Mark::Merged) > 5, "{summary:?}");
+    assert!(4 * summary.marks.count(Mark::Merged) > summary.tally.runs, "{summary:?}");
 }
 
 #[test]
@@ -146,5 +146,5 @@ fn cart_survives_repeated_crashes() {
         .expect(at_most_one(NAME).once_converged())
         .expect(eventually_one(NAME).within(Duration::from_secs(30)))
         .run();
-    assert!(summary.marks.count(Mark::FailedOver) > 5, "{summary:?}");
+    assert!(4 * summary.marks.count(Mark::FailedOver) > summary.tally.runs, "{summary:?}");
 }

@@ -229,5 +229,5 @@ fn panicked_process_restarts() {
         .calls::<Quiet>("quiet", Duration::from_secs(10), |_| true)
         .expect(eventually_one("quiet"))
         .run();
-    assert!(summary.tally.processes > 2, "{summary:?}");
+    assert!(summary.tally.processes > summary.tally.runs, "{summary:?}");
 }

@@ -20,7 +20,7 @@ use ordu_sim::{
 use crate::drift::{
     ABSTENTION, LEASE, TAKEOVER, all_run, run_until_voters_grant, with_clock_drift,
 };
-use crate::{home, others, start_at_once};
+use crate::{all_seeds, home, others, start_at_once};
 
 /// Returns a cluster in which all machines are voters.
 fn builder(seed: u64, hosts: u16) -> WorldBuilder {
@@ -427,7 +427,7 @@ fn leases_of_evicted_node_must_expire() {
 #[test]
 fn child_waiting_for_name_starts_on_ring_owner() {
     let (mut waited, mut elsewhere) = (0, Vec::new());
-    for seed in seeds(20) {
+    for seed in all_seeds(20) {
         let mut world = world(seed, 5);
         let far = Network { delay: Duration::from_millis(70), ..Network::lan() };
         for host in others(&world, N2) {

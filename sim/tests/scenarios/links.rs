@@ -6,6 +6,7 @@ use ordu_core::message::Message;
 use ordu_core::{Input, MemberStatus};
 use ordu_sim::{N1, N2, N3, N4, N5, Network, Topology, World, seeds};
 
+use crate::all_seeds;
 use crate::simulator::{disconnects, heartbeats_from, take_inputs, toy_builder, toy_world};
 use crate::toy::{HEARTBEAT_INTERVAL, InputLog, ToyFault};
 
@@ -262,7 +263,7 @@ fn half_open_session_loses_frames_until_reconnect() {
 #[test]
 fn slow_handshakes_are_retried() {
     let mut tries = 0;
-    for seed in seeds(20) {
+    for seed in all_seeds(20) {
         for (slow_per_mille, meet) in [(500, true), (1_000, false)] {
             let (builder, input_log) = toy_builder(seed, 2, ToyFault::None);
             let delay = Duration::from_millis(if meet { 1 } else { 2_600 });

@@ -51,10 +51,11 @@ mod versions;
 mod violations;
 mod voter_changes;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use ordu_core::{Blob, ChildId, ChildSpec, Command, Reply, StartedChild};
-use ordu_sim::{Host, World, scope, spec};
+use ordu_sim::{Host, SEED_VARIABLE, World, scope, seeds, spec};
 
 /// How long a cluster on a good network may take to converge after the last fault.
 const CONVERGENCE: Duration = Duration::from_secs(10);
@@ -64,6 +65,13 @@ const LONG: Duration = Duration::from_secs(12);
 
 /// Shorter than any failure timeout.
 const SHORT: Duration = Duration::from_millis(1_200);
+
+/// Like [`seeds`], but never returns a sample. For tests that count outcomes over all their seeds.
+fn all_seeds(count: u64) -> Range<u64> {
+    let seeds = seeds(count);
+    let is_single = std::env::var_os(SEED_VARIABLE).is_some();
+    if is_single { seeds } else { seeds.start..seeds.end.max(seeds.start + count) }
+}
 
 /// Starts `count` children of `kind`, through each node in turn.
 fn start_children(world: &mut World, kind: &str, count: usize) -> Vec<ChildId> {

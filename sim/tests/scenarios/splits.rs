@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::{ChildSpec, Command, Config, MemberStatus, Replicas, Reply, Restart};
 use ordu_sim::{Host, N1, N2, N3, N4, Network, World, name, named, scope, seeds};
 
-use crate::{CONVERGENCE, LONG, SHORT, home, others, start_children};
+use crate::{CONVERGENCE, LONG, SHORT, all_seeds, home, others, start_children};
 
 /// B100, B101. Both sides of a partition start a worker of the same name. After the heal one is
 /// left, and it survives the end of either node.
@@ -365,7 +365,7 @@ fn cluster_survives_a_wild_network() {
 #[test]
 fn remote_child_survives_local_one_of_its_name() {
     let mut met = 0;
-    for seed in seeds(60) {
+    for seed in all_seeds(60) {
         let mut world = World::new(seed, 4);
         // The other side receives the claims of n2 through n1 alone, and so a moment later.
         world.cut_link(N2, N3);

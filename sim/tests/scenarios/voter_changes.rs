@@ -12,7 +12,7 @@ use ordu_core::{
 use ordu_sim::{Host, N1, N2, N3, N4, N5, World, WorldBuilder, seeds, spec};
 
 use crate::drift::{ABSTENTION, TAKEOVER, all_run, run_until_voters_grant, with_clock_drift};
-use crate::{home, start_at_once};
+use crate::{all_seeds, home, start_at_once};
 
 /// Returns a cluster of `hosts` machines, of which the first `voters` grant leases.
 fn builder(seed: u64, hosts: u16, voters: u16) -> WorldBuilder {
@@ -228,7 +228,7 @@ fn concurrent_voter_changes_both_succeed() {
 #[test]
 fn voter_decision_survives_crash_of_all_nodes() {
     let mut decided = 0;
-    for seed in seeds(20) {
+    for seed in all_seeds(20) {
         let (mut world, _) = world(seed, 4, 3);
         let command = Command::ChangeVoters { change: add(N4) };
         let request_id = world.request_within(N1, command, Duration::from_secs(10));

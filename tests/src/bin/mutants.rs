@@ -181,7 +181,8 @@ impl Workspace {
         let (executable, directory) =
             self.programs.get(program).ok_or_else(|| format!("cargo has not built {program}"))?;
         let mut command = Command::new(executable);
-        command.current_dir(directory).env(SWITCHED_ON, switched_on);
+        // A sample of the seeds can miss a mutant.
+        command.current_dir(directory).env(SWITCHED_ON, switched_on).env("ORDU_SEED_FACTOR", "1");
         Ok(command)
     }
 
