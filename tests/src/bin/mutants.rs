@@ -15,12 +15,12 @@ use ordu_tests::root;
 use serde_json::Value;
 
 const USAGE: &str = "\
-sim/mutants/run [--base-seed SEED] [--jobs N] [NAME...]
+sim/mutants/run [--build] [--base-seed SEED] [--jobs N] [NAME...]
 
 Builds a copy of the repository with all mutants, and switches on each mutant of sim/mutants/bugs,
 or only those named. Then soaks until a seed fails that passes without the mutant, or runs the tests
 that must fail. Without names, also switches on each mutant of sim/mutants/checker: the mutant that
-it hides must then stay undetected.
+it hides must then stay undetected. With --build, only builds the copy.
 
 Exits with 1 if a mutant is not detected, or if a checker mutant hides nothing; with 2 on any other
 error.";
@@ -36,6 +36,7 @@ struct Options {
     names: Vec<String>,
     base: u64,
     jobs: usize,
+    only_builds: bool,
 }
 
 /// A copy of the repository with all mutants, as built.
@@ -80,11 +81,12 @@ fn main() -> ExitCode {
 }
 
 fn options() -> Result<Option<Options>, String> {
-    let mut options = Options { names: Vec::new(), base: 0, jobs: 2 };
+    let mut options = Options { names: Vec::new(), base: 0, jobs: 2, only_builds: false };
     let mut words = env::args().skip(1);
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or(format!("{word} needs a value"));
         match word.as_str() {
+            "--build" => options.only_builds = true,
             "--base-seed" => options.base = parse_number(&value()?)?,
             "--jobs" => options.jobs = parse_number(&value()?)?,
             "-h" | "--help" => return Ok(None),
@@ -114,6 +116,9 @@ fn run(options: &Options) -> Result<bool, String> {
         options.names.iter().map(named).collect::<Result<_, _>>()?
     };
     let workspace = Workspace::build(&[mutants.as_slice(), &checker_mutants].concat())?;
+    if options.only_builds {
+        return Ok(true);
+    }
     workspace.test_without_mutants(&chosen)?;
 
     let names = mutants.iter().chain(&checker_mutants).map(|mutant| mutant.name.len());
@@ -143,7 +148,12 @@ impl Workspace {
         let target = env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
         let ours = root().join(target).join("mutants");
         let tree = ours.join("tree");
-        copy_files(Path::new(""), &tree, &with_switches(&root(), mutants)?)?;
+        let mut files = with_switches(&root(), mutants)?;
+        // No mutant needs the unit tests of the simulator, but `--lib` below would compile them.
+        if let Some(library) = files.get_mut(Path::new("sim/src/lib.rs")) {
+            library.insert_str(0, "#![cfg(not(test))]\n");
+        }
+        copy_files(Path::new(""), &tree, &files)?;
         let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .current_dir(&tree)
             .env("CARGO_TARGET_DIR", ours.join("build"))
