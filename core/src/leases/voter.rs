@@ -1,4 +1,4 @@
-//! The voter: records which leases it has promised to which incarnation.
+//! Records which leases this node has promised to which incarnation, as a voter.
 
 use alloc::vec::Vec;
 use core::time::Duration;

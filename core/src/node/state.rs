@@ -55,8 +55,8 @@ pub(super) struct ClusterView {
     /// The incarnations that are up. The claim index contains only claims of these incarnations,
     /// except for those in `outdated`.
     pub(super) visible: Set<MemberId>,
-    /// The incarnations that went up, went down or stopped, while the view still has to follow. The
-    /// value is the version up to which it has followed.
+    /// The incarnations that went up, went down or stopped, and that still have entries to show or
+    /// hide. The value is the version of the last entry that is already updated.
     pub(super) outdated: Map<MemberId, Version>,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
