@@ -49,13 +49,9 @@ fn imports(package: &str) -> BTreeMap<String, BTreeSet<String>> {
 /// `ARCHITECTURE.md` lists the modules of the core from the bottom up.
 #[test]
 fn core_modules_import_only_from_lower_modules() {
-    let document = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
-    let section = document.split("## Modules of `core/src`").nth(1).expect("the section exists");
-    let rows = section.split("\n## ").next().unwrap().lines();
-    let order: Vec<&str> =
-        rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+    let order = first_column("Modules of `core/src`");
     let place = |module: &str| {
-        let place = order.iter().position(|listed| *listed == module);
+        let place = order.iter().position(|listed| listed == module);
         place.unwrap_or_else(|| panic!("ARCHITECTURE.md does not list the core module {module}"))
     };
     let imports = imports("core");
@@ -65,7 +61,7 @@ fn core_modules_import_only_from_lower_modules() {
             assert!(place(other) < own, "{module} is below {other}, but imports from it");
         }
     }
-    for module in order {
+    for module in &order {
         assert!(imports.contains_key(module), "ARCHITECTURE.md lists the core module {module}");
     }
 }
@@ -83,6 +79,27 @@ fn ordu_modules_have_no_import_cycle() {
         }
     }
     assert!(rest.is_empty(), "these modules import from each other: {:?}", rest.keys());
+}
+
+/// The top level has four documents, and the folders that `ARCHITECTURE.md` lists.
+#[test]
+fn files_are_in_documented_places() {
+    let documents = ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "README.md"];
+    let folders = first_column("Folders");
+    for path in sources(&root(), &["rs", "md"]) {
+        let file = path.strip_prefix(root()).unwrap();
+        let is_known = documents.iter().any(|document| file == Path::new(document))
+            || folders.iter().any(|folder| file.starts_with(folder));
+        assert!(is_known, "move {} into a folder that ARCHITECTURE.md lists", file.display());
+    }
+}
+
+/// Returns the names in the first column of the table in a section of `ARCHITECTURE.md`.
+fn first_column(heading: &str) -> Vec<String> {
+    let document = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let section = document.split(&format!("## {heading}")).nth(1).expect("the section exists");
+    let rows = section.split("\n## ").next().unwrap().lines();
+    rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next()).map(String::from).collect()
 }
 
 #[test]
