@@ -29,21 +29,21 @@ pub(crate) struct Claimant {
     /// Whether the process has ever run, even if it now waits for a restart.
     pub(crate) has_run: bool,
     pub(crate) value: Blob,
-    /// The fencing token of the lease on a name, which was granted or only requested. `None` if the
-    /// claim needs no lease, or is a claim on a child.
+    /// The fencing token of the granted or requested lease on a name. `None` if the claim needs no
+    /// lease, or is a claim on a child.
     pub(crate) token: Option<FencingToken>,
 }
 
 impl Claimant {
-    /// Returns the claimant of a name without a value, a lease and a precedence. `stamp` tells when
-    /// the unsupervised `process` was spawned.
+    /// Returns a claimant of a name. The claimant has no value, no lease and no precedence. `stamp`
+    /// tells when the unsupervised `process` was spawned.
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
         let inputs = RankInputs::unsupervised(process.number, stamp, Precedence::default());
         let (rank, value) = (inputs.rank(&process.member_id), Blob::default());
         Self { rank, child: None, running: true, has_run: true, value, token: None }
     }
 
-    /// Returns the outcome of a child that loses its name to this claimant.
+    /// Returns how a child ends if this claimant wins the conflict over the child's name.
     pub(crate) fn outcome_of_loser(&self) -> Outcome {
         match self.child {
             Some((_, winner)) => Outcome::MergedInto { winner },
@@ -60,11 +60,12 @@ impl Claimant {
 
 /// The stored claimants of one key, best first.
 ///
-/// Most names have a single claimant without special properties. It takes 24 bytes instead of 200.
+/// Most names have a single claimant without special properties. Such a claimant takes 24 bytes
+/// instead of 200.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Vec<Claimant>", into = "Vec<Claimant>")]
 enum Claimants {
-    /// Only [`Claimant::plain`] with these arguments.
+    /// A single claimant, which [`Claimant::plain`] creates from these arguments.
     Plain(ProcessId, Stamp),
     Any(Box<[Claimant]>),
 }
@@ -114,9 +115,10 @@ impl ClaimIndex {
         Self { claim_keys: Table::new(secret), contested: Set::new() }
     }
 
-    /// Replaces the claim of the process `before` on `claim_key` with the claim `after`. If this
-    /// changes the holder of a name, returns the new holder, and the reason why the previous holder
-    /// lost the name. The reason is `loss` if the previous holder no longer claims the name.
+    /// Replaces a claim on `claim_key`. `before` is the process of the old claim, and `after` is
+    /// the new claim. If the holder of a name changes, returns the new holder, and the reason why
+    /// the previous holder lost the name. The reason is `loss` if the previous holder no longer
+    /// claims the name.
     pub(crate) fn replace(
         &mut self,
         config: &Config,
@@ -208,7 +210,8 @@ impl ClaimIndex {
     }
 }
 
-/// Removes the claim of the process `before`, and inserts the claim `after` in the order of `rule`.
+/// Replaces a claim, and keeps `claimants` sorted by the conflict rule. `before` is the process of
+/// the old claim, and `after` is the new claim.
 fn replace(
     rule: &Rule,
     claimants: &mut Vec<Claimant>,
@@ -231,8 +234,8 @@ fn replace(
     }
 }
 
-/// Returns the current holder if it differs from the previous holder `was`, and the reason why the
-/// previous holder lost the key.
+/// If the holder has changed, returns the new holder and the reason why the previous holder lost
+/// the key. `was` is the previous holder.
 fn holder_change(
     was: Option<Holder>,
     claimants: &[Claimant],
@@ -284,8 +287,8 @@ pub(crate) fn is_leased(config: &Config, claim_key: &ClaimKey) -> bool {
 
 /// Returns whether only one of `a` and `b` can keep `claim_key`.
 ///
-/// Two processes of one child do not conflict over the *name* of the child, because they already
-/// conflict over the child itself.
+/// Two processes that run the same child may both claim a *name*. These claims do not count as a
+/// conflict, because the conflict between their claims on the child already stops one process.
 pub(crate) fn are_rivals(claim_key: &ClaimKey, a: &Claimant, b: &Claimant) -> bool {
     let is_name = matches!(claim_key, ClaimKey::Name(..));
     let is_of_one_child = is_name && a.child.is_some() && a.child == b.child;

@@ -11,9 +11,9 @@
 //! ```
 //!
 //! The loser stops only when it receives a notice from the winner. A better claim alone is not
-//! enough, because the winner may not be running. If one of the two claims disappears before the
-//! winner has merged the state, for example because the winner has stopped, a supervised loser
-//! resumes. A process that has lost a conflict sends no notices and merges no state, so two
+//! enough, because the winner may not be running. A supervised loser resumes if one of the two
+//! claims disappears before the winner has merged the state. This happens, for example, when the
+//! winner stops. A process that has lost a conflict sends no notices and merges no state, so two
 //! processes never stop each other.
 
 use alloc::collections::VecDeque;
@@ -34,11 +34,11 @@ use crate::wire::message::{ClaimKey, ConflictNotice, LoserState, Message};
 pub(crate) struct Conflicts {
     /// The losers on this node, by process number. Each loser is stopping or has stopped.
     pub(crate) frozen: Map<u64, FrozenLoser>,
-    /// Conflict notices that arrived before the claim of the winner, by the loser's process number
-    /// and the winner's incarnation.
+    /// Conflict notices that arrived before the claim of the winner. The keys are the loser's
+    /// process number and the winner's incarnation.
     notices: Map<u64, Map<MemberId, ConflictNotice>>,
-    /// The losers that processes on this node have merged, by the loser's incarnation and process
-    /// number.
+    /// The losers that have had their state merged into a winner on this node. The key is the
+    /// loser's incarnation and process number.
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
     rounds: u64,
     /// Effects that the node has not carried out yet, in order.
@@ -52,9 +52,9 @@ pub(crate) struct FrozenLoser {
     winner: ProcessId,
     /// The outcome of the loser's child; `None` if the child continues.
     ///
-    /// A child ends only if it loses the name in its specification. If its process loses a name
-    /// that the process registered later, the child restarts without that name. If two processes
-    /// run one child, the child continues with the winner.
+    /// A child ends only if it loses the name in its specification. If the child's process loses a
+    /// name that it registered at run time, the child restarts without that name. If two processes
+    /// run the same child, the winner continues to run the child.
     outcome: Option<Outcome>,
     round: u64,
     /// The state that the loser left when it stopped. The outer `None` means that the loser has not
@@ -62,7 +62,7 @@ pub(crate) struct FrozenLoser {
     state: Option<Option<Blob>>,
 }
 
-/// A loser that a process on this node has merged.
+/// The record that a winner on this node has merged the state of a loser.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MergedLoser {
     /// The number of the conflict in which the loser was merged. A loser that resumes can lose
@@ -113,7 +113,8 @@ impl Conflicts {
         self.notices.values().map(Map::len).sum()
     }
 
-    /// Repeats the notices to losers, and the offers of state to winners, that were not answered.
+    /// Resends unanswered messages: conflict notices to losers, and the states of losers to
+    /// winners.
     pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>) {
         // Drop the stored notices, because winners that are still running repeat them.
         self.notices.clear();
@@ -142,7 +143,8 @@ impl Conflicts {
         }
     }
 
-    /// Handles a notice from a winner on the member `from`, and stops the loser on this node.
+    /// Handles a conflict notice, and stops the loser on this node. `from` is the member that runs
+    /// the winner.
     pub(crate) fn handle_conflict_notice(
         &mut self,
         own: &LocalState<'_>,
@@ -191,8 +193,8 @@ impl Conflicts {
         self.offer(own, number);
     }
 
-    /// Merges the state of a loser that has stopped on the member `from` into the winner on this
-    /// node.
+    /// Merges the state of a stopped loser into the winner on this node. `from` is the member that
+    /// ran the loser.
     pub(crate) fn handle_loser_state(
         &mut self,
         own: &LocalState<'_>,
@@ -226,8 +228,8 @@ impl Conflicts {
         self.effects.push_back(Effect::Merged { number });
     }
 
-    /// Removes the loser `number` from this node, because the winner on `member_id` has merged its
-    /// state.
+    /// Removes the loser `number` from this node, because the winner on `member_id` has merged the
+    /// loser's state.
     pub(crate) fn handle_merged(&mut self, member_id: &MemberId, number: u64, entry: MergedEntry) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let winner = ProcessId { member_id: member_id.clone(), number: entry.winner };

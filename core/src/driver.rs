@@ -70,7 +70,8 @@ impl<T: Clone + Ord> Driver<T> {
         &self.router
     }
 
-    /// Handles an input of the node. Also tells the router about sessions and processes.
+    /// Handles an input of the node. Also tells the router when a session or a process starts or
+    /// ends.
     ///
     /// # Panics
     ///
@@ -108,8 +109,8 @@ impl<T: Clone + Ord> Driver<T> {
         self.router.handle(now, input);
     }
 
-    /// Handles a frame of a peer, as authenticated by the transport. If the frame is invalid, an
-    /// [`Output::Disconnect`] follows.
+    /// Handles a frame from a peer. The transport must have authenticated the peer. If the frame is
+    /// invalid, an [`Output::Disconnect`] follows.
     pub fn handle_frame(&mut self, now: Time, from: NodeId, frame: Blob) {
         if plane_of(&frame) == Plane::Data {
             return self.route(now, RouterInput::Frame { from, frame });
@@ -122,8 +123,8 @@ impl<T: Clone + Ord> Driver<T> {
         }
     }
 
-    /// Returns the next output, or `None` if there is none. Before that, passes [`Input::Flush`] to
-    /// the node if necessary.
+    /// Returns the next output, or `None` if there is none. First passes [`Input::Flush`] to the
+    /// node if necessary.
     pub fn poll_output(&mut self) -> Option<DriverOutput<T>> {
         if let Some(output) = self.router.poll_output() {
             return Some(output_of_router(output));
@@ -136,7 +137,7 @@ impl<T: Clone + Ord> Driver<T> {
         output.map(|output| self.output_of_node(output))
     }
 
-    /// Returns the latest time for the next input, or `None` if no timer is set.
+    /// Returns the time by which the caller must pass the next input, or `None` if no timer is set.
     pub fn poll_timeout(&self) -> Option<Time> {
         let node = self.node.poll_timeout().map(|(at, _)| at);
         node.into_iter().chain(self.router.poll_timeout()).min()

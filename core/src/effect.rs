@@ -23,13 +23,14 @@ pub(crate) enum Effect {
     Delete { key: Blob, reason: DeletionReason },
     /// Send a message to one incarnation of a node. Later incarnations ignore the message.
     SendToIncarnation { to: MemberId, message: Message },
-    /// Pass an output of the node to its caller, unchanged.
+    /// Pass an output to the caller of the node, unchanged.
     Emit(Output),
     /// The process of a child is starting, and can now join groups.
     Starting { number: u64, rank_inputs: RankInputs },
     /// The process of a child is running.
     Running { number: u64 },
-    /// A process has stopped. The node releases its names, group memberships and pending requests.
+    /// A process has stopped. The node releases the process's names, group memberships and pending
+    /// requests.
     Removed { number: u64 },
     /// A process has lost a conflict and must stop. The process receives `conflict` as its stop
     /// reason.
@@ -41,8 +42,8 @@ pub(crate) enum Effect {
     Release { number: u64, outcome: Option<Outcome> },
     /// The winner of a conflict has stopped before the merge, so the loser restarts from `state`.
     Resume { number: u64, state: Option<Blob> },
-    /// A process has merged the state of a loser, so the epoch of its claim must exceed all other
-    /// epochs of the child.
+    /// A process has merged the state of a loser. The claim of the process now needs a higher epoch
+    /// than all other claims on the same child.
     Merged { number: u64 },
     /// Delete the journal of a stopped incarnation, because it is no longer needed.
     DeleteJournal { member_id: MemberId },

@@ -49,22 +49,22 @@ pub struct Config {
     /// The exported state of an earlier cluster. Once the node is ready, it adds the children,
     /// metadata and member list that are missing in the new cluster.
     ///
-    /// Set `restore` on one or more members of a new cluster. Do not set `restore` in a running
+    /// Set this field on one or more members of a new cluster. Do not set this field in a running
     /// cluster, because children that ended more than ten minutes ago could start again.
     pub restore: Export,
     /// The nodes that may be members, including this one. Default: all nodes. Set the same list on
     /// all nodes.
     ///
-    /// Once the node is ready, it sets this list for the cluster ([`Command::SetMembers`]), unless
-    /// the cluster has a list, or an operator removed the list in the last ten minutes. Concurrent
-    /// changes by operators take precedence over `members`, as does the list in
-    /// [`restore`](Self::restore).
+    /// Once the node is ready, it sets this list for the cluster ([`Command::SetMembers`]). The
+    /// node skips this step if the cluster has a list, or if an operator removed the list in the
+    /// last ten minutes. Concurrent changes by operators take precedence over this setting. The
+    /// list in [`restore`](Self::restore) also takes precedence.
     ///
     /// [`Command::SetMembers`]: crate::Command::SetMembers
     pub members: Option<BTreeSet<NodeId>>,
     /// How long a member may be silent before it is considered down. Default: 3 s. A shorter
-    /// timeout detects failures sooner, but takes slow members down more often. All other timeouts
-    /// of failure detection derive from `failure_timeout` and `heartbeat_interval`.
+    /// timeout detects failures sooner, but marks slow members as down more often. All other
+    /// timeouts of failure detection derive from `failure_timeout` and `heartbeat_interval`.
     pub failure_timeout: Duration,
     /// The heartbeat interval. Default: 500 ms; maximum: a third of `failure_timeout`. Less
     /// frequent heartbeats save bandwidth, but delay failure detection.
@@ -76,8 +76,8 @@ pub struct Config {
     /// node can only join again as a new incarnation.
     ///
     /// While a member is silent, the other members keep a record of a few hundred bytes for each
-    /// child that ends. Above two million records of ended children, the cluster forgets the member
-    /// that has been down for longest.
+    /// child that ends. If there are more than two million such records, the cluster forgets the
+    /// member that has been down for longest.
     pub forget_after: Duration,
     /// How far the wall clocks of two nodes may differ before both nodes report
     /// [`Event::ClockDiffers`](crate::Event::ClockDiffers). Default: 500 ms.
@@ -103,18 +103,19 @@ pub struct Config {
     /// [count](Role::counts). Default: 1.
     ///
     /// In a new cluster, a higher value prevents the first members from starting all children. Once
-    /// `min_members` members have been ready, the node also starts children with fewer members.
+    /// this number has been reached, the node keeps starting children even if the number of members
+    /// drops.
     pub min_members: usize,
-    /// How long the node waits for `min_members` after its start. Default: 30 s.
+    /// How long a newly started node waits for `min_members` members to be ready. Default: 30 s.
     pub min_members_wait: Duration,
-    /// Whether misplaced children move after a membership change. Default: children stay where they
-    /// run.
+    /// Whether children move to their preferred members after a membership change. Default:
+    /// children stay where they run.
     pub rebalance: Rebalance,
-    /// If this many children fail on this node but run on other nodes, this node leaves the
-    /// cluster, because it is probably unhealthy. Default: no limit; 0 is treated as 1.
+    /// If this many children fail on this node but run on other nodes, this node is probably
+    /// unhealthy and leaves the cluster. Default: no limit; 0 is treated as 1.
     ///
-    /// A child counts if this node gave it up, and another node has run it for
-    /// [`Budget::within`](crate::Budget::within) without a failure.
+    /// A child counts if it exceeded its restart budget on this node, and has then run on another
+    /// node for [`Budget::within`](crate::Budget::within) without a failure.
     pub unfit_after: Option<usize>,
     /// The weight of the node. With ring, random and bounded placement, the node's share of the
     /// children is proportional to its weight. Default: [`Weight::DEFAULT`].
@@ -132,8 +133,8 @@ pub struct Config {
     /// In larger clusters, members relay the writes. Set the same value on all nodes, or some
     /// writes may be delayed until the next heartbeat.
     ///
-    /// In a cluster of n members, a node sends a relayed write to only 2 log₂ n members, but the
-    /// write reaches the last member after log₂ n network delays instead of one.
+    /// In a cluster of n members, a node sends a relayed write to only 2 log₂ n members. However,
+    /// the write reaches the last member after log₂ n network delays instead of one.
     pub push_to_all_max: usize,
     /// The rule that chooses the winner when two processes claim the same child or name. Default:
     /// the oldest process wins. Nodes with different rules reject each other.
@@ -149,8 +150,9 @@ pub struct Config {
     /// Nodes with different modes reject each other.
     ///
     /// In a registry with [`Mode::Exclusive`], a process holds a name only under a lease. In a
-    /// registry with [`Mode::Stopping`], a node without a quorum gives up the names of its
-    /// processes. Supervised children can hold names only in registries with [`Mode::Eventual`].
+    /// registry with [`Mode::Stopping`], a node without a quorum releases the names that its
+    /// processes hold. Supervised children can hold names only in registries with
+    /// [`Mode::Eventual`].
     pub modes: BTreeMap<Domain, Mode>,
 }
 
@@ -306,8 +308,8 @@ impl Config {
         self.mode(Domain::Registry(scope)).is_exclusive()
     }
 
-    /// Returns whether supervised children cannot hold names of the registry `scope`, because
-    /// running processes can lose names there.
+    /// Returns whether the registry `scope` denies names to supervised children. A registry does so
+    /// if its mode can revoke the names of running processes.
     pub(crate) fn excludes_children(&self, scope: Scope) -> bool {
         self.mode(Domain::Registry(scope)) != Mode::default()
     }
@@ -334,7 +336,7 @@ impl Config {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// A setting is zero, or a duration below one millisecond.
+    /// A setting is zero, or a duration is below one millisecond.
     #[error("{what} must not be zero")]
     Zero {
         /// The setting.
@@ -351,8 +353,9 @@ pub enum ConfigError {
         max: usize,
     },
     /// `failure_timeout` is below three heartbeat intervals, or `forget_after` is below four
-    /// failure timeouts. A shorter `failure_timeout` could take members down after one lost
-    /// heartbeat. A shorter `forget_after` could forget members that other members still wait for.
+    /// failure timeouts. A shorter `failure_timeout` could mark members as down after one lost
+    /// heartbeat. With a shorter `forget_after`, a node could forget a member that other nodes
+    /// still wait for.
     #[error("{what} of {value:?} is below the minimum of {min:?}")]
     TooShort {
         /// The setting.
@@ -375,11 +378,11 @@ pub enum ConfigError {
         /// The supervisor or the registry.
         domain: Domain,
     },
-    /// The stored voter set does not descend from the configured one. Configure the stored voter
-    /// set.
+    /// The stored voter set is not a successor of the configured voter set. Configure the stored
+    /// voter set.
     ///
-    /// To replace the stored voter set, stop all nodes, wait for [`Voters::promise`], and use a
-    /// higher epoch.
+    /// To replace the stored voter set, stop all nodes, wait for the duration that
+    /// [`Voters::promise`] returns, and use a higher epoch.
     #[error("the stored voters ({stored}) do not follow from the configured ones ({named})")]
     VoterSetMismatch {
         /// The stored voter set.
@@ -387,7 +390,8 @@ pub enum ConfigError {
         /// The configured voter set.
         named: String,
     },
-    /// A restored child has a name in a registry with a mode that excludes supervised children.
+    /// A restored child has a name in a registry, but the mode of that registry excludes supervised
+    /// children.
     #[error(
         "a restored child has a name in {registry:?}, but the mode of that registry excludes children"
     )]

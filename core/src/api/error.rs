@@ -67,8 +67,8 @@ impl RequestError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// Another process holds the name, or a child that is not running reserves it. Retry when the
-    /// name is free.
+    /// Another process holds the name, or the name is reserved for a child that is not running.
+    /// Retry when the name is free.
     #[error("name {name} is taken by {holder}")]
     NameTaken {
         /// The requested name.
@@ -76,7 +76,7 @@ pub enum WriteError {
         /// The process or child that has the name.
         holder: NameHolder,
     },
-    /// The process that was to hold the name, or to join the group, has stopped.
+    /// The process has stopped, so it cannot hold the name or join the group.
     #[error("process {process} has stopped")]
     NoProcess {
         /// The process.
@@ -91,7 +91,7 @@ pub enum WriteError {
         /// The process that was given as the holder or member.
         process: ProcessId,
     },
-    /// The name has another value than expected. Retry with the current value.
+    /// The value of the name differs from the expected value. Retry with the current value.
     #[error("the value of the name has changed")]
     Changed {
         /// The current value.
@@ -108,29 +108,30 @@ pub enum WriteError {
         of: usize,
     },
     /// No majority of the voters granted the lease on the name in time, so the request is
-    /// withdrawn. A voter refuses the lease while it has promised the name to another process, even
-    /// if that process has stopped. A voter that has just started refuses all leases. Retry after
-    /// the duration of a lease, or with a longer deadline.
+    /// withdrawn. A voter refuses the lease while its promise of the name to another process is
+    /// valid, even if that process has stopped. A voter that has just started refuses all leases.
+    /// Retry after the duration of a lease, or with a longer deadline.
     #[error("no majority of the voters granted the lease on name {name} in time")]
     NotGranted {
         /// The requested name.
         name: Name,
     },
-    /// Children cannot hold names of this registry, because its mode can take names from running
-    /// processes. Register an unsupervised process, or set the mode on the supervisor instead.
+    /// Children cannot hold names of this registry, because the mode of the registry can revoke the
+    /// names of running processes. Register an unsupervised process, or set the mode on the
+    /// supervisor instead.
     #[error("process {process} runs a child, which cannot hold names of this registry")]
     RunsChild {
         /// The process.
         process: ProcessId,
     },
-    /// The name belongs to the specification of a child, so it cannot be unregistered. Terminate
-    /// the child instead.
+    /// The name belongs to the specification of a child, so the name cannot be unregistered.
+    /// Terminate the child instead.
     #[error("name {name} belongs to a child; terminate the child instead")]
     NameOfChild {
         /// The name.
         name: Name,
     },
-    /// The mode of this registry requires that a name is registered on the node of its process.
+    /// The mode of this registry requires that the node that runs the process registers the name.
     /// Send the request to that node.
     #[error("register the name on the node of process {process}, as this registry requires")]
     OtherNode {
@@ -203,9 +204,9 @@ pub enum CallError {
         /// How long the caller waited.
         timeout: Duration,
     },
-    /// The process waits for this call itself, directly or through other processes, so it could
-    /// never reply. Nothing was delivered. Make the call in another task, and do not wait for this
-    /// task while the process handles its message.
+    /// The called process is waiting for the result of this call, directly or through other
+    /// processes. The process could therefore never reply. Nothing was delivered. Make the call in
+    /// another task, and do not wait for this task while the process handles its message.
     #[error("process {process} waits for this call, and cannot reply to it")]
     WouldDeadlock {
         /// The process.

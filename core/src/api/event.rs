@@ -51,9 +51,9 @@ pub enum Event {
         member_id: MemberId,
     },
     /// Two processes claim the same child or name. The loser's node reports this event when it
-    /// stops the loser, and the winner's node when it merges the loser's state.
+    /// stops the loser. The winner's node reports the event when it merges the loser's state.
     Conflict(Conflict),
-    /// A process of this node lost a conflict and was merged into the winner.
+    /// A process of this node lost a conflict, and its state was merged into the winning process.
     Merged {
         /// The process that continues.
         winner: ProcessId,
@@ -70,19 +70,19 @@ pub enum Event {
         /// The delay before the next start.
         backoff: Duration,
     },
-    /// This node gives a child up, because the child exceeded its restart budget here.
+    /// This node no longer restarts a child, because the child exceeded its restart budget here.
     ChildGivenUp {
         /// The child.
         child: ChildId,
         /// The last failure.
         reason: String,
-        /// How many nodes have given the child up, including this one.
+        /// Number of nodes on which the child exceeded its restart budget, including this node.
         given_up_by: usize,
         /// Whether the child is now in quarantine.
         quarantined: bool,
     },
-    /// No member can run a child. Only one node reports this event, and does not repeat it until
-    /// the child has run again.
+    /// No member can run a child. Only one node reports this event. That node does not repeat the
+    /// event until the child has run again.
     ChildStranded {
         /// The child.
         child: ChildId,
@@ -126,11 +126,11 @@ pub enum Event {
         /// The new voter set.
         voter_set: VoterSet,
     },
-    /// The lease of this node on a child, or on a name of a process, has expired, because no
-    /// majority of the voters renewed it.
+    /// This node's lease on a child or a name has expired, because no majority of the voters
+    /// renewed the lease.
     LeaseExpired(ClaimKey),
-    /// This node has gained or lost the majority of the voters, or the quorum of a supervisor or
-    /// registry in the mode [`Stopping`](crate::Mode::Stopping).
+    /// This node has gained or lost a quorum. The quorum is either a majority of the voters, or the
+    /// quorum of a supervisor or registry in the mode [`Stopping`](crate::Mode::Stopping).
     Quorum {
         /// The supervisor, or the registry; `None` for the majority of the voters.
         domain: Option<Domain>,

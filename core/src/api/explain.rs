@@ -1,4 +1,4 @@
-//! Explains to operators why a child runs on its node, or on none.
+//! Explains to operators why a child runs on a particular node, or why it does not run.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,8 +9,8 @@ use crate::spec::{Exclusion, Rank};
 use crate::types::{Blob, ChildId, Name, NodeId, WallTime};
 use crate::wire::entry::DeletionReason;
 
-/// A node that has given up a child, because the child failed there more often than its
-/// [`Budget`](crate::Budget) allows.
+/// A node that no longer restarts a child, because the child failed there more often than the
+/// child's [`Budget`](crate::Budget) allows.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GivenUp {
@@ -22,11 +22,12 @@ pub struct GivenUp {
     pub reason: String,
 }
 
-/// A child in quarantine. No node starts the child, because too many nodes have given it up.
+/// A child in quarantine. No node starts the child, because the child exceeded its restart budget
+/// on too many nodes.
 ///
-/// [`Command::Release`](crate::Command::Release) ends the quarantine. The quarantine also ends if a
-/// member joins that can run the child, unless [`Budget::nodes`](crate::Budget::nodes) nodes have
-/// already given the child up.
+/// [`Command::Release`](crate::Command::Release) ends the quarantine. The quarantine also ends when
+/// a new member can run the child, unless the child has already exceeded its budget on
+/// [`Budget::nodes`](crate::Budget::nodes) nodes.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Quarantined {
@@ -36,7 +37,7 @@ pub struct Quarantined {
     pub kind: String,
     /// The name in the child's specification. The name stays reserved for the child.
     pub name: Option<Name>,
-    /// The nodes that have given the child up, in the order of their ids.
+    /// The nodes on which the child exceeded its restart budget, sorted by node id.
     pub given_up: Vec<GivenUp>,
 }
 
@@ -69,7 +70,7 @@ pub struct ChildMove {
     pub cause: DeletionReason,
 }
 
-/// Why a child runs on its node, or on none, as seen by one node.
+/// One node's explanation of why a child runs on a particular node, or does not run.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Explanation {
@@ -78,11 +79,11 @@ pub struct Explanation {
     /// The key that determines the child's position on the ring.
     pub placement_key: Blob,
     /// The claims on the child, including those of nodes that are down. A child normally has one
-    /// claim, and none while it moves to another node.
+    /// claim. A child that is moving to another node has no claim.
     pub claims: Vec<ClaimView>,
-    /// The member that starts the child if no member runs it. The placement strategy chooses the
-    /// owner. Until the strategy has chosen, the owner is the first of `candidates` without an
-    /// exclusion, which calls the strategy.
+    /// The owner: the member that starts the child if the child is not running. The placement
+    /// strategy chooses the owner. Until the strategy has chosen, the owner is the first member in
+    /// `candidates` that can run the child. That member calls the strategy.
     pub owner: Option<NodeId>,
     /// The member on which a misplaced child should run. [`Rebalance`](crate::placement::Rebalance)
     /// determines whether misplaced children move.
@@ -91,11 +92,11 @@ pub struct Explanation {
     pub history: Vec<ChildMove>,
     /// All live members, in ring order.
     pub candidates: Vec<CandidateView>,
-    /// The nodes that have given the child up, in the order of their ids.
+    /// The nodes on which the child exceeded its restart budget, sorted by node id.
     pub given_up: Vec<GivenUp>,
     /// Whether the child is in quarantine, so that no node starts it.
     pub quarantined: bool,
-    /// Why the owner does not start the child yet; `None` if nothing prevents it.
+    /// Why the owner does not start the child yet; `None` if nothing prevents the start.
     pub delay: Option<Delay>,
 }
 
@@ -105,7 +106,8 @@ pub struct Explanation {
 pub struct ClaimView {
     /// The rank of the process, which conflict rules compare.
     pub rank: Rank,
-    /// Whether the process runs, and is not starting, stopping, or waiting for a restart.
+    /// Whether the process is running; `false` while it is starting, stopping, or waiting for a
+    /// restart.
     pub running: bool,
     /// Whether the node of the process is up.
     pub visible: bool,
@@ -120,7 +122,7 @@ pub enum Delay {
     /// This node does not know enough about the members yet, or too few members are up
     /// ([`Config::min_members`](crate::Config::min_members)).
     TooFewMembers,
-    /// Takeovers are paused, for example because more than half of the members went silent at once.
+    /// Failovers are paused, for example because more than half of the members went silent at once.
     /// This node may be cut off from members that still run the child.
     MaybePartitioned,
     /// Another process holds the child's name.

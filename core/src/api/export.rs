@@ -15,8 +15,8 @@ use crate::wire::entry::{Entry as _, Key, SpecEntry};
 ///
 /// [`Node::export`](crate::Node::export) returns an export, and
 /// [`Config::restore`](crate::Config::restore) passes it to the nodes of a new cluster. Each child
-/// keeps its id, name and age, but starts from its arguments, because the export does not contain
-/// the state of processes.
+/// keeps its id, name and age. The export does not contain the state of processes, so each child
+/// starts again from its start arguments.
 ///
 /// # Example
 ///

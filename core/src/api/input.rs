@@ -46,7 +46,8 @@ pub enum Input {
         envelope: Envelope,
     },
     /// A request of a user. The node answers each request with exactly one
-    /// [`Output::Reply`](crate::Output::Reply) with the same id, at the latest after `timeout`.
+    /// [`Output::Reply`](crate::Output::Reply), at the latest after `timeout`. The reply has the id
+    /// of the request.
     Request {
         /// A new id, chosen by the caller.
         request_id: u64,
@@ -90,8 +91,8 @@ pub enum Command {
         /// The specification.
         spec: ChildSpec,
     },
-    /// Start a child unless a child of the same name exists, and wait until the child runs. Of
-    /// several children that nodes start under one name at the same moment, only one runs.
+    /// Start a child unless a child of the same name exists, and wait until the child runs. If
+    /// several nodes concurrently start children with the same name, only one of the children runs.
     Ensure {
         /// The supervisor.
         scope: Scope,
@@ -116,7 +117,7 @@ pub enum Command {
         /// The child.
         child: ChildId,
     },
-    /// Let a child start again on the nodes that have given it up.
+    /// Let a child start again on the nodes on which it exceeded its restart budget.
     Release {
         /// The supervisor.
         scope: Scope,
@@ -144,7 +145,8 @@ pub enum Command {
     },
     /// Assign an id to an unsupervised process on this node.
     Spawn {
-        /// Bytes for custom conflict rules, fixed while the process runs.
+        /// Bytes that custom conflict rules can compare. The bytes do not change while the process
+        /// runs.
         precedence: Precedence,
     },
     /// Register a name for a process.
@@ -169,7 +171,7 @@ pub enum Command {
         /// The process, which must hold the name.
         process: ProcessId,
     },
-    /// Replace the value stored with a name, if the value is still `expected`.
+    /// Replace the value stored with a name, if the current value equals `expected`.
     Update {
         /// The registry.
         scope: Scope,
@@ -209,9 +211,9 @@ pub enum Command {
     },
     /// Leave the cluster. Other members take over the children of this node.
     Leave,
-    /// Wait until more than half of the members are up and ready. The total includes all nodes on
-    /// the member list. Without a member list, the total includes the members that
-    /// [count](crate::Role::counts) and are not forgotten.
+    /// Wait until more than half of the members are up and ready. The majority is computed over all
+    /// nodes on the member list. Without a member list, the majority is computed over the members
+    /// that [count](crate::Role::counts) and are not forgotten.
     AwaitMajority,
     /// Wait until all live members have the same state, and no work is in progress.
     Converged,
@@ -284,7 +286,7 @@ pub enum Target {
 pub enum ProcessEvent {
     /// The process runs.
     Started,
-    /// The process did not start, and none of its code runs any more.
+    /// The process failed to start. None of its code is still running.
     StartFailed {
         /// The error, panic or timeout of the start function.
         reason: String,

@@ -23,11 +23,11 @@ pub struct LinkView {
     /// The state of the observer's session with the subject.
     pub session: Link,
     /// How long the observer has received no frame from the subject on a direct session. Relayed
-    /// heartbeats do not count. If no frame has ever arrived, this is the time since the observer
-    /// learned of the subject.
+    /// heartbeats do not count. If no frame has ever arrived, the value is the time since the
+    /// observer learned of the subject.
     pub silence: Duration,
-    /// The time since the observer's last heartbeat, which reported the link, arrived at the
-    /// queried node. The age is zero if the observer is the queried node.
+    /// The age of this report: the time since the queried node received the observer's last
+    /// heartbeat. The age is zero if the observer is the queried node.
     pub age: Duration,
     /// Whether the link looks broken: the observer has received no frame directly for half of the
     /// failure timeout, but heartbeats of the subject arrive through other members.

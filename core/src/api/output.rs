@@ -77,11 +77,11 @@ pub enum Output {
         /// The record to store.
         record: VoterRecord,
     },
-    /// A process now holds a name under a lease, or has unregistered the name. [`Output::Renew`]
-    /// extends the lease.
+    /// A process has acquired a lease on a name, or has unregistered a leased name.
+    /// [`Output::Renew`] extends the lease.
     ///
     /// When the lease on the name has expired on the monotonic clock of this node, pass
-    /// [`StopReason::NameLeaseExpired`] to the process before you poll it again.
+    /// [`StopReason::NameLeaseExpired`] to the process before you poll the process again.
     Hold {
         /// Local id of the process.
         number: u64,
@@ -92,7 +92,7 @@ pub enum Output {
         /// The lease; `None` if the name was unregistered.
         lease: Option<Lease>,
     },
-    /// Pass the state of a process that lost a conflict to the process that won.
+    /// Give the winner of a conflict the state of the losing process.
     Merge {
         /// Local id of the winner.
         number: u64,
@@ -126,26 +126,26 @@ pub enum StopReason {
     Restarting,
     /// A rebalance moves the child to another node.
     Moving,
-    /// A nested child of this process is in quarantine, which [counts](crate::ChildSpec::escalates)
-    /// as a failure of this process.
+    /// A nested child of this process is in quarantine. The quarantine
+    /// [counts](crate::ChildSpec::escalates) as a failure of this process.
     Escalated,
-    /// The process lost a conflict over its child or a name. The winner receives the state of this
-    /// process.
+    /// The process lost a conflict with another process that runs the same child or claims the same
+    /// name. The winner receives the state of this process.
     Conflict(NameConflict),
-    /// The node has stopped, or has taken a new incarnation.
+    /// The node has stopped, or has restarted as a new incarnation.
     NodeDown,
     /// The lease that the process ran under has expired. The process is not polled again.
     LeaseExpired,
     /// The lease on a name of the process has expired. Another process may hold the name now.
     NameLeaseExpired,
-    /// The node has no quorum ([`Mode`](crate::Mode)) to run the child, or to let the process hold
-    /// a name. Another node may take over the child or the name.
+    /// The node lacks the quorum that the child or a name of the process requires
+    /// ([`Mode`](crate::Mode)). Another node may take over the child or the name.
     NoQuorum,
 }
 
 impl StopReason {
-    /// Returns whether another process may have taken over the child or a name. The stopping
-    /// process then receives no further messages.
+    /// Returns whether another process may have taken over the child or a name. If so, the stopping
+    /// process receives no further messages.
     pub const fn rejects_messages(&self) -> bool {
         matches!(self, Self::Conflict(_) | Self::NameLeaseExpired | Self::NoQuorum)
     }
@@ -203,13 +203,14 @@ pub enum Reply {
 /// How many nodes and group members a message was sent to.
 ///
 /// Sending does not guarantee delivery. A group member misses the message if the session with its
-/// node breaks, its mailbox is full, its process has another kind, or it has just stopped or left
-/// the group. A node that drops the message reports [`Event::MessageDropped`]. A group member that
-/// this node does not know yet receives the message only if a known member runs on the same node.
+/// node breaks, or if its mailbox is full. A member also misses the message if the member is a
+/// process of the wrong kind, has just stopped, or has just left the group. A node that drops the
+/// message reports [`Event::MessageDropped`]. If this node does not know a group member yet, that
+/// member receives the message only if it shares a node with a known member.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Published {
-    /// Number of nodes that the message was sent to, including this node if members run on it.
+    /// Number of nodes that the message was sent to, including this node if it runs group members.
     pub nodes: usize,
     /// Number of known group members on the nodes that the message was sent to.
     pub members: usize,
@@ -230,8 +231,8 @@ pub struct StartedChild {
     pub replicated: bool,
     /// Whether the child existed before the request.
     pub found: bool,
-    /// The causal token of the start. A node that has caught up with the token knows that the child
-    /// runs.
+    /// The causal token of the start. A node that has received all writes covered by the token
+    /// knows that the child runs.
     pub token: CausalToken,
 }
 
@@ -245,7 +246,7 @@ pub enum ViewChange {
         /// The new state of the member; `None` if it was removed.
         view: Option<MemberView>,
     },
-    /// The holder of a name has changed, or the value stored with the name.
+    /// The holder or the value of a name has changed.
     Name {
         /// The registry.
         scope: Scope,
@@ -276,7 +277,8 @@ pub enum ViewChange {
         child: ChildId,
         /// The new state of the child; `None` if it has ended.
         view: Option<ChildView>,
-        /// The child that remains, if this child was merged because it lost a conflict over a name.
+        /// The winning child, if this child lost a conflict over a name and was merged into the
+        /// winner.
         merged_into: Option<ChildId>,
     },
     /// Metadata of a registry was added, changed or deleted.
@@ -320,13 +322,13 @@ pub struct MemberView {
     /// ([`Config::weight`](crate::Config)).
     pub weight: Weight,
     /// When the current incarnation joined, by the member's hybrid clock; `None` until known. The
-    /// join time is later than the clocks of the members that admitted the member. The oldest
-    /// member has the lowest join time ([`Quorum::KeepOldest`](crate::Quorum::KeepOldest)).
+    /// join time is later than the clock readings of the peers that admitted this member. The
+    /// oldest member has the lowest join time ([`Quorum::KeepOldest`](crate::Quorum::KeepOldest)).
     pub joined: Option<Stamp>,
 }
 
 impl MemberView {
-    /// Returns the view of a worker without an address, kinds and labels.
+    /// Returns the view of a worker with no address, no kinds and no labels.
     pub fn new(node: NodeId, incarnation: Incarnation, status: MemberStatus) -> Self {
         Self {
             node,
@@ -351,13 +353,13 @@ pub enum MemberStatus {
     Alive,
     /// The member has been silent for half of the failure timeout.
     Suspect,
-    /// The member has been silent for the whole failure timeout. The names of the member are
-    /// hidden, and its children start on other members.
+    /// The member has been silent for the whole failure timeout. The names that its processes hold
+    /// are hidden from lookups. Its children start on other members.
     Down,
     /// The member stops its children, and will leave.
     Leaving,
-    /// The member has joined, but is still copying the state of the cluster, and runs no children
-    /// yet.
+    /// The member has joined, but is still copying the state of the cluster. The member runs no
+    /// children yet.
     Joining,
 }
 
@@ -439,7 +441,7 @@ pub enum ExitReason {
     /// The node is not on the list of members that an operator has set.
     #[error("it is not on the list of members")]
     NotListed,
-    /// A peer refused the node when it tried to join, and no other peer admitted it.
+    /// A peer refused the node when it tried to join, and no other peer admitted the node.
     #[error("a peer refused it: {reason}")]
     Refused {
         /// Which peer refused the node, why, and how to solve the problem.
@@ -449,7 +451,7 @@ pub enum ExitReason {
     /// ([`Config::unfit_after`](crate::Config::unfit_after)).
     #[error("{children} children failed on it and now run on other nodes")]
     Unfit {
-        /// Number of these children.
+        /// Number of children that failed on this node and then ran on other nodes.
         children: usize,
     },
 }

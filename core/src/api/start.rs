@@ -25,7 +25,7 @@ pub struct Start {
     pub args: Blob,
     /// Why the process starts.
     pub reason: StartReason,
-    /// The state of an earlier process that lost a conflict, if the child resumes from it.
+    /// The state of an earlier process that lost a conflict, if the child resumes from that state.
     pub state: Option<Blob>,
     /// How long the start function may take.
     pub timeout: Duration,
@@ -36,9 +36,9 @@ pub struct Start {
 /// The exclusive right of a process to run a child, or to hold a name
 /// ([`Output::Hold`](crate::Output::Hold)).
 ///
-/// Do not poll a process under a lease once the monotonic clock of the node has reached `until`.
-/// Each [`Output::Renew`](crate::Output::Renew) replaces `until` with a later time. Read the clock
-/// before each poll, because the lease can expire while the machine sleeps.
+/// Do not poll a process that holds a lease once the monotonic clock of the node has reached the
+/// expiry time (`until`). Each [`Output::Renew`](crate::Output::Renew) sets a later expiry time.
+/// Read the clock before each poll, because the lease can expire while the machine sleeps.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Lease {
     /// The fencing token, with which a store can reject writes of earlier holders.
@@ -51,16 +51,16 @@ pub struct Lease {
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StartReason {
-    /// The process is the first of the child.
+    /// The child starts for the first time.
     Fresh,
     /// The previous process on this node ended, and the restart policy or a user requires a new
     /// one.
     Restarted,
-    /// The node that ran the child went down, or its lease on the child expired.
+    /// The node that ran the child went down, or that node's lease on the child expired.
     FailedOver,
     /// The node that ran the child released the child, for example to move it to this node.
     Moved,
-    /// The process lost a conflict, but the winner has stopped, so the process resumes from its
-    /// saved state.
+    /// The process lost a conflict, but the winner has stopped. The losing process therefore
+    /// resumes from its saved state.
     Resumed,
 }

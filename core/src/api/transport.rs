@@ -16,7 +16,7 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The clock, the tasks and the random numbers of a node.
 ///
-/// Implement this trait to run Ordu on another runtime than tokio, or in a simulation.
+/// Implement this trait to run Ordu on a runtime other than tokio, or in a simulation.
 pub trait Runtime: Send + Sync + 'static {
     /// Runs `task` concurrently until it completes.
     fn spawn(&self, task: BoxFuture<()>);
@@ -27,7 +27,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns the wall time.
     fn wall(&self) -> WallTime;
 
-    /// Waits until `at`. Completes immediately if `at` has passed.
+    /// Waits until the given time. Completes immediately if that time has passed.
     fn sleep_until(&self, at: Time) -> BoxFuture<()>;
 
     /// Fills `bytes` with random data. The data must be cryptographically secure, except in a
@@ -37,8 +37,8 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns whether the caller runs on the machine of this runtime. Default: `true`.
     ///
     /// A node handles requests in the tasks of its callers. Only a simulation of several machines
-    /// returns `false`, for callers on another machine. Their requests then wait for a task of the
-    /// node, so that a frozen machine does no work.
+    /// returns `false`, for callers on another machine. A task of the node then handles the
+    /// requests of such callers, so that a frozen machine does no work.
     fn is_same_machine(&self) -> bool {
         true
     }
@@ -63,7 +63,7 @@ pub enum TransportEvent {
         /// The dialled address.
         address: Address,
     },
-    /// The handshake with a peer failed, for example because it belongs to another cluster.
+    /// The handshake with a peer failed, for example because the peer belongs to another cluster.
     Rejected {
         /// The dialled address, or `None` if the peer connected to this node.
         address: Option<Address>,

@@ -34,7 +34,7 @@ pub enum DecodeError {
         /// The format that this program reads.
         ours: u16,
     },
-    /// A different version of this crate wrote the dump, and may encode states and inputs
+    /// A different version of this crate wrote the dump. That version may encode states and inputs
     /// differently. Read the dump with the program that wrote it.
     #[error("the dump was written by version {version}; this is version {ours}")]
     OtherVersion {
@@ -73,7 +73,7 @@ impl FileHeader {
         [&self.magic[..], &self.format.to_le_bytes(), &length, &hash, body].concat()
     }
 
-    /// Checks the header of the file `bytes`, and returns the content.
+    /// Checks the header of an encoded file, and returns the content after the header.
     pub(crate) fn verify(self, bytes: &[u8]) -> Result<&[u8], DecodeError> {
         let truncated = || DecodeError::Truncated { bytes: bytes.len() };
         let (magic, after) = bytes.split_first_chunk().ok_or_else(truncated)?;

@@ -34,13 +34,13 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// Memory use is a small multiple of the length of `bytes`, plus at most 1 MiB for each text or
 /// list, even if `bytes` contain an invalid length.
 ///
-/// Each number counts towards the frame limit with its full width, although small numbers are
-/// encoded in fewer bytes. A short frame with very many small numbers, which no correct node sends,
-/// can therefore be rejected.
+/// Each integer counts towards the frame limit with its size in memory, although small integers are
+/// encoded in fewer bytes. The decoder can therefore reject a short frame with very many small
+/// integers. No correct node sends such a frame.
 ///
 /// # Errors
 ///
-/// Fails if `bytes` exceed the frame limit, do not encode a `T`, or do not end after the `T`.
+/// Fails if `bytes` exceed the frame limit, do not encode a `T`, or have trailing data.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     if bytes.len() > FRAME_BYTES_MAX {
         return Err(WireError::TooLong { bytes: bytes.len(), max: FRAME_BYTES_MAX });
@@ -73,8 +73,8 @@ pub(crate) const FILE_BYTES_MAX: usize = 128 << 20;
 
 /// Decodes the value at the start of `bytes`. Returns the value and its encoded length.
 ///
-/// Memory use is limited even if `bytes` contain an invalid length: to 16 MiB for `bytes` shorter
-/// than 1 MiB, and to 2 GiB for longer `bytes`.
+/// Memory use is limited even if the input contains an invalid length. The limit is 16 MiB for an
+/// input shorter than 1 MiB, and 2 GiB for a longer input.
 ///
 /// # Errors
 ///
@@ -89,7 +89,7 @@ pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usiz
     }
 }
 
-/// Like [`decode_first`], but the memory limit is 2 GiB for all `bytes`. The compiler therefore
+/// Like [`decode_first`], but the memory limit is 2 GiB for every input. The compiler therefore
 /// generates only one decoder of `T`.
 pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
     if FILE_BYTES_MAX < bytes.len() {
@@ -117,7 +117,7 @@ pub fn decode_first_text(bytes: &[u8]) -> Result<(&str, usize), WireError> {
 /// # Errors
 ///
 /// Fails if `bytes` do not start with a `T`, or if the value has more than `CLAIMED_BYTES_MAX`
-/// bytes. Each number counts with its full width, although small numbers are encoded in fewer
+/// bytes. Each integer counts with its size in memory, although small integers are encoded in fewer
 /// bytes.
 pub(crate) fn decode_with_limit<T: DeserializeOwned, const CLAIMED_BYTES_MAX: usize>(
     bytes: &[u8],
@@ -126,7 +126,7 @@ pub(crate) fn decode_with_limit<T: DeserializeOwned, const CLAIMED_BYTES_MAX: us
     bincode::serde::decode_from_slice(bytes, config).map_err(|_| WireError::Malformed)
 }
 
-/// A writer that appends to `bytes`, and fails if they would exceed `max` bytes.
+/// A writer that appends to `bytes`, and fails if the buffer would exceed `max` bytes.
 struct BoundedWriter<'a> {
     bytes: &'a mut Vec<u8>,
     max: usize,

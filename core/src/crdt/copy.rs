@@ -12,11 +12,12 @@ use crate::types::{Blob, Map};
 
 /// A copy of a journal that another node writes.
 ///
-/// A delta omits entries that were overwritten between its end and the sender's head. A copy with
-/// only some of the deltas can therefore be in a state that the original journal never had. To hide
-/// this state from readers, a copy first *stages* received entries. The copy *closes* when it
-/// reaches the highest head among the senders of its staged entries. Closing makes the staged
-/// entries visible. Staged entries are neither acknowledged nor relayed.
+/// A delta omits entries that the sender has already overwritten, even if the newer write is only
+/// in a later delta. A copy with only some of the deltas can therefore be in a state that the
+/// original journal never had. To hide this state from readers, a copy first *stages* received
+/// entries. The copy *closes* when it reaches the highest head among the senders of its staged
+/// entries. Closing makes the staged entries visible. Staged entries are neither acknowledged nor
+/// relayed.
 ///
 /// If a sender has dropped tombstones that the copy lacks, the sender sends the whole journal as a
 /// *replacement*. The replacement is staged too, and replaces the earlier content when the copy
@@ -62,11 +63,11 @@ pub enum Applied {
     /// The delta was staged, because the copy has not reached the sender's head yet. The next delta
     /// must start at this version or below.
     Staged(Version),
-    /// The delta was not applied, because the copy lacks earlier entries. The next delta of the
-    /// sender must start at this version or below.
+    /// The delta was not applied, because the copy lacks earlier entries. The sender's next delta
+    /// must start at this version or below.
     Missing(Version),
-    /// The copy closed at a new head, and readers see these changes. The changes are sorted by
-    /// version, after the keys that a replacement has removed.
+    /// The copy closed at a new head, and readers see these changes. The keys that a replacement
+    /// has removed come first. The other changes follow in the order of their versions.
     Closed(Vec<Change>),
 }
 
@@ -144,7 +145,7 @@ impl JournalCopy {
         Ok(applied)
     }
 
-    /// Removes the tombstones up to `floor`, which another member has dropped.
+    /// Removes the tombstones up to version `floor`, because another member has dropped them.
     pub fn collect_tombstones(&mut self, floor: Version) {
         self.closed.collect_tombstones(floor);
     }
@@ -156,7 +157,8 @@ impl JournalCopy {
 
     /// Marks the closed content as possibly incorrect, so that the whole journal is fetched again.
     ///
-    /// The closed content stays visible until a replacement closes at version `least` or above.
+    /// The closed content stays visible until a replacement closes. `least` is the lowest version
+    /// at which the replacement may close.
     pub fn refetch(&mut self, least: Version) {
         self.staged = None;
         self.refetch = Some(least);
@@ -165,9 +167,10 @@ impl JournalCopy {
     /// Returns the version up to which the copy has all entries, and the highest floor that the
     /// sender of the next delta may have.
     ///
-    /// The floor is limited, because a delta omits dropped tombstones, and the copy would keep the
-    /// deleted entries. For a staged replacement, the floor may rise to `until_min`, because the
-    /// senders of the replacement have omitted all entries that were deleted up to this version.
+    /// A delta omits dropped tombstones. With a higher floor, the copy could therefore miss a
+    /// deletion and keep the deleted entry. For a staged replacement, the floor may rise to
+    /// `until_min`. The senders of the replacement have omitted all entries that were deleted up to
+    /// that version.
     fn reach(&self) -> (Version, Version) {
         match &self.staged {
             Some(staged) if staged.replaces => (staged.to, staged.to.max(staged.until_min)),

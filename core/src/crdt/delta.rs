@@ -22,14 +22,13 @@ pub struct Delta {
     pub from: Version,
     /// The delta contains the entries up to and including this version.
     pub to: Version,
-    /// The head of the journal on the sender. The delta omits entries that were overwritten up to
-    /// this version. A copy therefore hides the delta from readers until the copy has reached this
-    /// version.
+    /// The head of the journal on the sender. The delta omits entries that were overwritten at this
+    /// version or earlier. A copy therefore hides the delta from readers until the copy has reached
+    /// this version.
     pub until: Version,
     /// The sender has dropped its tombstones up to and including this version.
     pub floor: Version,
-    /// The time since the journal's owner was last heard, directly or through other members, in
-    /// milliseconds.
+    /// The time since the last direct or relayed heartbeat of the journal's owner, in milliseconds.
     pub silence_ms: u64,
     /// The entries, in ascending order of version.
     pub entries: Vec<DeltaEntry>,
@@ -70,7 +69,7 @@ impl Delta {
     ///
     /// # Errors
     ///
-    /// Returns the first violation that it finds.
+    /// Returns an error for the first check that fails.
     pub fn check(&self) -> Result<(), DeltaError> {
         if self.entries.len() > DELTA_ENTRIES_MAX || self.bytes() > FRAME_BYTES_MAX {
             return Err(DeltaError::TooLarge);
@@ -92,7 +91,7 @@ impl Delta {
         Ok(())
     }
 
-    /// Returns the size of the entries in bytes, which [`DeltaLimits::bytes`] limits.
+    /// Returns the size of the entries in bytes. [`DeltaLimits::bytes`] limits this size.
     pub fn bytes(&self) -> usize {
         let costs = self.entries.iter().map(|e| DeltaEntry::cost(&e.key, e.written.value()));
         costs.fold(0, usize::saturating_add)

@@ -16,14 +16,14 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// therefore has one entry for each key, sorted by version. A deleted key leaves a tombstone until
 /// [`Journal::collect_tombstones`] drops it. Keys and values are opaque bytes.
 ///
-/// An entry takes about 65 to 125 bytes. Keys and values of more than 22 bytes are stored in
-/// addition. A write takes O(log n) amortized time for n entries, and O(n) time if it removes the
-/// empty slots.
+/// An entry takes about 65 to 125 bytes. Keys and values of more than 22 bytes take additional
+/// memory. A write takes O(log n) amortized time for n entries. A write that compacts the storage
+/// takes O(n) time.
 ///
 /// Invariants: `slots` have ascending versions from 1 to `head`, and at most half are empty.
-/// `places` contains the positions of the others, by the hash of their key. `tombstones` contains
-/// the versions of the entries without a value, all above `floor`. `fingerprint` is the sum of
-/// `entry_hash` over the entries with a value.
+/// `places` contains the positions of the non-empty slots, indexed by the hash of the key.
+/// `tombstones` contains the versions of the entries without a value, all above `floor`.
+/// `fingerprint` is the sum of `entry_hash` over the entries with a value.
 #[derive(Clone, Default)]
 pub struct Journal {
     head: Version,
@@ -172,8 +172,9 @@ impl Journal {
         self.check();
     }
 
-    /// Returns a delta with the entries above version `from`. The delta has as many entries as
-    /// `budget` allows, but at least one. Returns `None` if there is no version above `from`.
+    /// Returns a delta with the entries that have a version greater than `from`. The delta has as
+    /// many entries as `budget` allows, but at least one. Returns `None` if there is no version
+    /// above `from`.
     ///
     /// A receiver that has not reached [`Journal::floor`] needs the journal from version 0, because
     /// deltas do not contain dropped tombstones. Takes O(log n + e) time for e entries in the
@@ -267,7 +268,8 @@ impl Journal {
             *place = moved[*place as usize];
         }
         self.slots.retain(|(_, entry)| entry.is_some());
-        // Keep room for the writes until the next removal, if the number of entries stays the same.
+        // Keep enough capacity to avoid a reallocation before the next compaction, assuming that
+        // the number of entries stays the same.
         self.slots.shrink_to(2 * (self.slots.len() + 1));
     }
 

@@ -21,8 +21,8 @@ pub struct Dot {
 pub struct Write {
     /// The value, or `None` for a delete.
     pub value: Option<Blob>,
-    /// The last superseded write of each other writer. A write also supersedes all earlier writes
-    /// of the listed writers, and of its own writer.
+    /// For each other writer, the stamp of its latest write that this write supersedes. A write
+    /// also supersedes all earlier writes of the listed writers, and of its own writer.
     pub seen: Vec<(MemberKey, Stamp)>,
 }
 
@@ -44,8 +44,9 @@ pub struct HeldWrite {
 /// on the content of the journals, not on the order in which they arrive.
 ///
 /// A superseded write can be removed once every member has a write that supersedes it. A delete can
-/// be removed once no journal contains a write that the delete supersedes. The list [`Write::seen`]
-/// of a value can be removed once no journal contains a write that the value supersedes.
+/// be removed once no journal contains a write that the delete supersedes. A value's list of
+/// superseded writes ([`Write::seen`]) can be removed once no journal contains a write that the
+/// value supersedes.
 ///
 /// Methods take at most O(w²) time for w writes. Usually, a key has one write per concurrent
 /// writer.
@@ -53,8 +54,8 @@ pub struct HeldWrite {
 /// Invariant: `writes` are sorted by holder and dot, without duplicates.
 ///
 /// Source: the observed-remove and multi-value registers of Shapiro et al., "A comprehensive study
-/// of Convergent and Commutative Replicated Data Types", INRIA 2011. In contrast to the paper,
-/// version vectors are dropped when no journal contains a write that they cover, and readers see
+/// of Convergent and Commutative Replicated Data Types", INRIA 2011. Unlike in the paper, a version
+/// vector is dropped when no journal contains a write that the vector covers. Also, readers see
 /// only one of several concurrent values.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct SharedEntry {
@@ -62,8 +63,8 @@ pub struct SharedEntry {
 }
 
 impl Write {
-    /// Returns whether this write, which has the dot `own`, supersedes the write with the dot
-    /// `other`.
+    /// Returns whether this write supersedes another write. `own` identifies this write, and
+    /// `other` identifies the other write.
     pub fn supersedes(&self, own: Dot, other: Dot) -> bool {
         if own.writer == other.writer {
             return other.stamp < own.stamp;
@@ -108,7 +109,7 @@ impl SharedEntry {
         values.max_by_key(|(dot, _)| *dot).map(|(_, value)| value)
     }
 
-    /// Iterates over the writes that supersede the write `dot`.
+    /// Iterates over the writes that supersede the write that `dot` identifies.
     pub fn superseding(&self, dot: Dot) -> impl Iterator<Item = &HeldWrite> {
         self.writes.iter().filter(move |held| held.write.supersedes(held.dot, dot))
     }
@@ -127,7 +128,8 @@ impl SharedEntry {
         Write { value, seen }
     }
 
-    /// Iterates over the superseded writes that can be removed from the journal of `me`.
+    /// Iterates over the superseded writes that can be removed from this node's journal. `me`
+    /// identifies this node.
     ///
     /// A superseded write can be removed at once in two cases:
     ///
@@ -151,7 +153,7 @@ impl SharedEntry {
         self.of(me).filter(is_outdated).map(|held| held.dot)
     }
 
-    /// Returns whether no journal contains a write that `held` supersedes.
+    /// Returns whether no journal contains a write that the given write supersedes.
     pub fn has_outlived(&self, held: &HeldWrite) -> bool {
         !self.writes.iter().any(|other| held.write.supersedes(held.dot, other.dot))
     }

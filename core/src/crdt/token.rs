@@ -8,9 +8,9 @@ use crate::types::{Map, MemberId};
 /// Identifies writes, so that a client can wait until another node has received them.
 ///
 /// Commands that write, such as registrations and starts, return a token. A client that moves to
-/// another node passes the token to [`Command::CatchUp`](crate::Command::CatchUp) there. When
-/// `CatchUp` has succeeded, reads on the new node include the writes of the token. To wait for
-/// several writes, join their tokens.
+/// another node passes the token to [`Command::CatchUp`](crate::Command::CatchUp) on that node.
+/// When `CatchUp` has succeeded, reads on the new node include the writes that the token
+/// identifies. To wait for several writes, join their tokens.
 ///
 /// A token contains the version of one or more journals, and takes about 40 bytes per journal.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ impl CausalToken {
         Self(Map::from_iter([(member_id, version)]))
     }
 
-    /// Adds the writes that `other` covers.
+    /// Extends this token to cover the writes of another token.
     pub fn join(&mut self, other: &Self) {
         for (member_id, &version) in &other.0 {
             let own = self.0.get_or_default(member_id.clone());

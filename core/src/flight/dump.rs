@@ -12,7 +12,7 @@ use crate::codec::{DecodeError, FileHeader, decode_first, encode};
 use crate::flight::payloads::Token;
 use crate::types::{Blob, Time};
 
-/// The last inputs of a node, its state before them, and a hash of its state after them.
+/// The last inputs of a node, the node's state before these inputs, and a hash of its final state.
 /// [`Recorder::dump`](crate::flight::Recorder::dump) creates a dump.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Dump {
@@ -20,9 +20,8 @@ pub struct Dump {
     pub reason: DumpReason,
     /// The configuration of the node.
     ///
-    /// The dump contains only the names of a custom conflict rule and of custom placement
-    /// strategies. Before a replay, supply their code in [`Config::rule`] and
-    /// [`Config::strategies`].
+    /// For a custom conflict rule and custom placement strategies, the dump contains only their
+    /// names. Before a replay, supply their code in [`Config::rule`] and [`Config::strategies`].
     pub config: Config,
     /// The seed that the node was created with.
     pub seed: u64,
@@ -45,8 +44,8 @@ pub struct Dump {
     pub state_hash: Option<u64>,
 }
 
-/// A recorded input: the [`Token`] of its payload, its time, and the input. If there is a token,
-/// the payload in the input is empty.
+/// A recorded input: the [`Token`] of the payload, the arrival time, and the input itself. If there
+/// is a token, the payload in the input is empty.
 type RecordedInput = (Option<Token>, Time, Input);
 
 /// Why a dump was taken.
@@ -72,8 +71,8 @@ impl fmt::Display for DumpReason {
 }
 
 impl Dump {
-    /// The file header of a dump. The encoding of states and inputs does not depend on the format
-    /// version of this header, but on `VERSION`.
+    /// The file header of a dump. `VERSION` determines the encoding of states and inputs. The
+    /// format version in this header does not.
     const FILE_HEADER: FileHeader =
         FileHeader { magic: *b"ordu\0fly", format: 1, kind: "dump of a flight recorder" };
 
@@ -107,8 +106,8 @@ impl Dump {
 
     /// Decodes a dump.
     ///
-    /// Never panics. Allocates at most a multiple of the length of `bytes`, even if they are
-    /// invalid. The recorded state is not verified, so the replay of a forged dump may panic.
+    /// Never panics. Allocates at most a multiple of the length of `bytes`, even for invalid input.
+    /// The recorded state is not verified, so the replay of a forged dump may panic.
     ///
     /// # Errors
     ///

@@ -19,20 +19,20 @@
 //! addresses, error texts, and the specifications of children with their arguments. The recorder
 //! cannot hash this data, because a replay needs the original.
 //!
-//! A dump contains no messages to processes, because they do not enter the state machine. It does
-//! not contain payloads either: the states that processes hand over when they stop. Only the length
-//! and the hash of a payload are recorded, unless [`Payloads::Kept`] is set. A replay replaces each
-//! payload by a stand-in of the same length. Equal payloads have equal stand-ins. An attacker that
-//! guesses a payload can confirm the guess by its hash.
+//! A dump contains no messages to processes, because they do not enter the state machine. A dump
+//! contains no payloads either. A payload is the state that a process hands over when it stops.
+//! Only the length and the hash of a payload are recorded, unless [`Payloads::Kept`] is set. A
+//! replay replaces each payload by a stand-in of the same length. Equal payloads have equal
+//! stand-ins. An attacker that guesses a payload can check the guess against the recorded hash.
 //!
 //! # Cost
 //!
 //! * Each input is encoded into the ring buffer. Encoding takes 30 to 150 ns, plus the time to hash
 //!   the payload.
-//! * The state of the node is encoded whenever the inputs since the last recorded state take three
-//!   to four times as many bytes as that state. Encoding a state takes about 3 ms per MiB.
-//! * In total, recording adds 7 to 40 % to the time that the state machine takes for an input, and
-//!   more if the input has a payload of many KiB.
+//! * The state of the node is encoded again whenever the new inputs reach three to four times the
+//!   size of the last recorded state. Encoding a state takes about 3 ms per MiB.
+//! * In total, recording adds 7 to 40 % to the time that the state machine takes for an input. The
+//!   overhead is higher if the input has a payload of many KiB.
 //! * Messages to processes are not recorded, and cost nothing.
 //! * [`RecorderSettings::bytes_max`] limits the memory of the recorder.
 //!

@@ -25,16 +25,16 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// Maximum length of a stand-in, which exceeds all payload limits of a node. The live node has
-    /// rejected any longer payload, and a replay also rejects its stand-in.
+    /// Maximum length of a stand-in. This length exceeds all payload limits of a node. The live
+    /// node has rejected any longer payload, and a replay also rejects its stand-in.
     const STAND_IN_MAX: u64 = 16 << 20;
 
     pub(super) fn of(payload: &[u8]) -> Self {
         Self { bytes: payload.len() as u64, hash: hash64(payload) }
     }
 
-    /// Returns the stand-in for the payload in a replay: the repeated hash. The stand-in has the
-    /// length of the payload, up to 16 MiB.
+    /// Returns the bytes that replace the payload in a replay. This stand-in consists of
+    /// repetitions of the hash. The stand-in has the length of the payload, up to 16 MiB.
     pub(super) fn stand_in(self) -> Blob {
         let length = self.bytes.min(Self::STAND_IN_MAX) as usize;
         let mut bytes = self.hash.to_le_bytes().repeat(length.div_ceil(8));

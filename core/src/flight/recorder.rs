@@ -18,9 +18,9 @@ pub struct RecorderSettings {
     /// Buffers may take up to 64 KiB more for each recorded state.
     ///
     /// One recorded state may take up to an eighth of this limit. If the state of the node is
-    /// larger, the recorder cannot record it, and drops all inputs once they exceed the limit.
-    /// Encoding a state blocks the node for about 3 ms per MiB, so the limit also bounds this
-    /// pause.
+    /// larger, the recorder cannot record the state. The recorder then drops all inputs once they
+    /// exceed the limit. Encoding a state blocks the node for about 3 ms per MiB, so the limit also
+    /// bounds this pause.
     pub bytes_max: usize,
     /// How payloads are stored. Default: [`Payloads::Hashed`], which hashes about 10 GB/s. With
     /// [`Payloads::Kept`], payloads are copied, and count towards `bytes_max`.
@@ -130,8 +130,8 @@ impl Recorder {
     /// Minimum number of input bytes between two recorded states, if the memory limit allows it.
     const INTERVAL_MIN: usize = 256 << 10;
 
-    /// The next state is recorded after this many input bytes per byte of the last recorded state,
-    /// if the memory limit allows it.
+    /// The next state is recorded when the new inputs reach this multiple of the size of the last
+    /// recorded state. The memory limit can shorten this interval.
     const INPUTS_PER_STATE: usize = 4;
 
     /// A recorded state may take up to `1 / STATE_DIVISOR` of the memory.
@@ -140,8 +140,8 @@ impl Recorder {
     /// If a state is too large to be recorded, the next attempt follows after this many intervals.
     const RETRY_INTERVALS: usize = 8;
 
-    /// While inputs are not stored, each one counts as this many bytes towards the next attempt to
-    /// record a state.
+    /// The assumed size of an input that is not stored. The recorder uses this size to schedule the
+    /// next attempt to record a state.
     const UNRECORDED_INPUT_BYTES: usize = 64;
 
     /// Creates the recorder for the node that `Node::new(config, seed, created_at)` creates.
@@ -261,9 +261,9 @@ impl Recorder {
         self.make_room();
     }
 
-    /// Returns the number of input bytes between a state of `state` bytes and the next recorded
-    /// state. A long interval reduces the cost of encoding states, but two segments must fit into
-    /// the memory.
+    /// Returns how many bytes of input to record before the next state. `state` is the size of the
+    /// last recorded state, in bytes. A long interval reduces the cost of encoding states, but two
+    /// segments must fit into the memory.
     fn interval(&self, state: usize) -> usize {
         let cheap = (Self::INPUTS_PER_STATE * state).max(Self::INTERVAL_MIN);
         let room = (self.settings.bytes_max / 2).saturating_sub(state);

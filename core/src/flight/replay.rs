@@ -24,9 +24,9 @@ impl Dump {
         self.replay_with(|_, _, _| ())
     }
 
-    /// Like [`Dump::replay`], but also calls `observe` after each input, with its time, the input
-    /// and the outputs that it caused. If the node panics at an input, `observe` is not called for
-    /// that input.
+    /// Like [`Dump::replay`], but also calls `observe` after each input. The arguments are the time
+    /// of the input, the input itself and the resulting outputs. If the node panics at an input,
+    /// `observe` is not called for that input.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The lease holder: requests leases from the voters, and tracks when they expire.
+//! The lease holder: requests leases from the voters, and tracks when each lease expires.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -12,8 +12,8 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{ChildKey, Map, NodeId, Time};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message, UngrantedClaim};
 
-/// Minimum time between two lease requests, unless there are new claims and a majority of the
-/// voters has answered the last request.
+/// Minimum time between two lease requests. The minimum does not apply if there are new claims and
+/// a majority of the voters has answered the last request.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 
 /// Maximum number of lease requests for which the holder still accepts answers.
@@ -44,7 +44,7 @@ pub(crate) struct LeaseHolder {
 /// A lease request, and the answers of the voters.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LeaseAttempt {
-    /// When the request was sent. The leases that it obtains start at this time.
+    /// When the request was sent. All leases granted for this request start at this time.
     sent: Time,
     /// The head of this node's journal when the request was sent.
     head: Version,
@@ -65,13 +65,15 @@ struct VoterReply {
 struct HolderClaim {
     key: ClaimKey,
     number: u64,
-    /// The version at which the claim was written. Later rewrites of the entry do not change it.
+    /// The version at which the claim was written. Later rewrites of the entry do not change this
+    /// field.
     version: Version,
     ballot: u64,
     made: Time,
     /// The highest ballot that voters have reported in refusals of the claim.
     outbid: u64,
-    /// The time at which each voter can grant the claim, according to its first refusal.
+    /// The earliest time at which each voter can grant the claim, as reported in that voter's first
+    /// refusal.
     grantable_at: Map<NodeId, Time>,
     state: ClaimState,
 }
@@ -80,8 +82,8 @@ struct HolderClaim {
 enum ClaimState {
     /// No majority of the voters has granted the claim yet.
     Pending { give_up_at: Time },
-    /// The lease expires at `until`. `by` is the number of the last request that obtained or
-    /// renewed the lease.
+    /// The lease is granted. `until` is its expiry time. `by` is the number of the last request
+    /// that obtained or renewed the lease.
     Held { until: Time, by: u64 },
     /// The lease expired, or the claim was given up. The journal still contains the claim.
     Ended,
@@ -112,13 +114,15 @@ impl VoterReply {
 /// A report or request of a [`LeaseHolder`] to its node. `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum LeaseOutput {
-    /// A majority granted a lease that expires at `until`. The process may run, or holds the name.
+    /// A majority granted a lease. `until` is the expiry time. The process may run, or holds the
+    /// name.
     Granted { key: ClaimKey, number: u64, until: Time },
-    /// All leases of this node were renewed until `until`, except those of the processes `except`.
+    /// All leases of this node were renewed, apart from the leases of the processes listed in
+    /// `except`. `until` is the new expiry time.
     Renewed { until: Time, except: Vec<u64> },
     /// The process has lost its lease.
     LeaseExpired { key: ClaimKey, number: u64 },
-    /// No majority granted the claim, and the holder gave it up.
+    /// The holder has abandoned the claim, because no majority granted it.
     ///
     /// `ballot` is the highest ballot that voters have reported. The next claim on `key` needs a
     /// higher ballot. If `is_outbid` is true, the claim was refused only because its ballot was too
@@ -158,10 +162,11 @@ impl LeaseHolder {
         asks.into_iter().chain(self.earliest).min()
     }
 
-    /// Records that this node's journal claims `key` at `version`, with `ballot`, for process
-    /// `number`.
+    /// Records that this node's journal contains a claim on `key` for process `number`. `version`
+    /// is the journal version of the claim.
     ///
-    /// Does nothing if the ballot is unchanged, because only the entry of the claim was rewritten.
+    /// Does nothing if the ballot is unchanged, because the journal entry then only updates an
+    /// existing claim.
     pub(crate) fn handle_claimed(
         &mut self,
         now: Time,
@@ -213,8 +218,8 @@ impl LeaseHolder {
         self.has_unsent_claims && is_due()
     }
 
-    /// Reports the leases that have expired by `now`. After a pause, the node must call this before
-    /// it handles any input.
+    /// Reports the leases that have expired by `now`. After a pause, the node must call this method
+    /// before handling any input.
     pub(crate) fn expire_leases(&mut self, now: Time) {
         if self.earliest.is_none_or(|at| now < at) {
             return;
@@ -299,12 +304,12 @@ impl LeaseHolder {
         }
     }
 
-    /// Postpones the deadline of each claim that a voter cannot grant yet, because the voter has
-    /// promised the key to another node or has started recently. A deadline is postponed by at most
-    /// about the length of a promise.
+    /// Postpones the deadline of each claim that a voter cannot grant yet. Such a voter has
+    /// promised the key to another node, or has started recently. A deadline is postponed by at
+    /// most about the length of a promise.
     ///
-    /// If the promise to the other node is renewed, that node is alive, and the claim gets its
-    /// original deadline back.
+    /// If the voter renews its promise to the other node, that node is alive. The claim then gets
+    /// its original deadline back.
     fn postpone_deadlines(&mut self, now: Time, from: &NodeId, reply: &LeaseReply) {
         let period = self.voters.period();
         let most = self.voters.promise().saturating_add(period.saturating_mul(2));
@@ -359,8 +364,8 @@ impl LeaseHolder {
                     claim.state = ClaimState::Held { until: before.max(until), by: number };
                     renews = true;
                 }
-                // An expired lease is never renewed, even if the shell has not stopped the process
-                // yet.
+                // An expired lease is never renewed, even if the runtime has not stopped the
+                // process yet.
                 ClaimState::Held { .. } | ClaimState::Ended => except.push(claim.number),
                 ClaimState::Pending { .. } if grants >= majority => {
                     claim.state = ClaimState::Held { until, by: number };
@@ -383,7 +388,7 @@ impl LeaseHolder {
         }
     }
 
-    /// Returns when the lease on `key` expires, if it is held.
+    /// Returns when the lease on `key` expires, if this node holds the lease.
     pub(crate) fn until(&self, key: &ClaimKey) -> Option<Time> {
         self.claims.get(&key.wire_key())?.until()
     }

@@ -12,8 +12,8 @@
 //! ```
 //!
 //! A lease request does not list any keys, because the journal of the holder already contains its
-//! claims. One lease request per renewal period renews all leases of a node. A voter releases a key
-//! when it receives the deletion of the claim.
+//! claims. One lease request per renewal period renews all leases of a node. A voter ends its
+//! promise for a key when it learns that the claim was deleted.
 //!
 //! Voters keep their promises only in memory. After a restart, a voter grants no leases until all
 //! promises from before the restart have expired.
@@ -21,18 +21,19 @@
 //! # Safety
 //!
 //! No two leases on one key overlap. Each lease was granted by a majority of the voters, and two
-//! majorities share at least one voter. The first holder counts its lease from a time before it
-//! sent the request, so the promise of the shared voter started later than the lease. The shared
-//! voter promised the key to the second holder only after one of these events:
+//! majorities share at least one voter. The first lease started before its holder sent the request.
+//! The promise of the shared voter therefore started later than that lease. The shared voter
+//! promised the key to the second holder only after one of these events:
 //!
 //! * The first promise expired. A promise lasts longer than a lease, even if the clocks of the two
 //!   nodes run at different rates ([`Voters::rate_error_ppm`](crate::Voters::rate_error_ppm)).
-//! * The first holder withdrew its claim, which it does only after its process has stopped.
+//! * The first holder withdrew its claim. A holder withdraws a claim only after the process has
+//!   stopped.
 //! * The voter restarted, lost its promises, and granted no leases for as long as a promise lasts.
 //!
-//! Sources: leases are from Gray and Cheriton, SOSP 1989. Granting them by a majority is from
-//! Trencseni et al., "PaxosLease", arXiv:1209.4187. In contrast to PaxosLease, a request covers all
-//! claims of a journal instead of a single key.
+//! Sources: leases are from Gray and Cheriton, SOSP 1989. The idea that a majority grants a lease
+//! is from Trencseni et al., "PaxosLease", arXiv:1209.4187. In contrast to PaxosLease, a request
+//! covers all claims of a journal instead of a single key.
 
 mod holder;
 pub(crate) mod retries;
@@ -75,11 +76,11 @@ impl ClaimKey {
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
     pub(crate) ballot: u64,
-    /// Whether the lease was already granted, so that the process runs or holds the name.
+    /// Whether the lease was already granted. If so, the process runs or holds the name.
     pub(crate) has_run: bool,
 }
 
-/// Returns a hash of `name`, which has the same type as the id of a child.
+/// Returns a hash of `name`. The hash has the same type as the id of a child.
 pub(crate) fn id_of_name(name: &Name) -> ChildId {
     ChildId::from_bytes(identity("name", &[name.as_bytes()]))
 }

@@ -50,8 +50,8 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Returns a ballot for a new claim on `key`: at least `stamp`, and higher than `known` and all
-    /// ballots that voters have reported.
+    /// Returns a ballot for a new claim on `key`. The ballot is at least `stamp`. It exceeds both
+    /// the `known` argument and all ballots that voters have reported.
     pub(crate) fn next_ballot(&self, key: &K, stamp: Stamp, known: u64) -> u64 {
         let reported = self.keys.get(key).map_or(0, |retry| retry.ballot);
         stamp.as_u64().max(known.max(reported).saturating_add(1))
@@ -175,12 +175,12 @@ impl LeaseRequests {
         assert!(twin.is_none(), "the name is already requested");
     }
 
-    /// Returns the pending request for a name, also during a back-off.
+    /// Returns the pending request for a name, even if the request is in a back-off.
     pub(crate) fn get(&self, claim_key: &(Scope, Name)) -> Option<&NameRequest> {
         self.requests.get(claim_key)
     }
 
-    /// Removes the request for a name that was granted or given up.
+    /// Removes the request for a name, after the request was granted or abandoned.
     pub(crate) fn remove(&mut self, claim_key: &(Scope, Name)) -> Option<NameRequest> {
         self.retries.forget(claim_key);
         self.requests.remove(claim_key)

@@ -1,4 +1,4 @@
-//! Records which leases this node has promised to which incarnation, as a voter.
+//! The voter: records which leases this node has promised to which incarnation.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -24,8 +24,8 @@ const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// * The promise has expired. Every lease request of the incarnation renews the promise.
 /// * The incarnation has deleted the claim from its journal.
 ///
-/// Invariant: [`IncarnationClaims::open`] contains exactly the claims of the incarnation that are
-/// not promised to it.
+/// Invariant: [`IncarnationClaims::open`] contains exactly the keys that the incarnation claims but
+/// has no promise for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Voter {
     promise: Duration,
@@ -51,8 +51,8 @@ struct IncarnationClaims {
 /// The claims on one child or name, and the promise of the voter.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct KeyState {
-    /// The highest ballot for which the voter has promised the key. The promise for this ballot was
-    /// made to the incarnation `promised`.
+    /// The highest ballot for which the voter has promised the key. `promised` is the incarnation
+    /// that received the promise for this ballot.
     ballot: u64,
     promised: Option<MemberId>,
     /// The incarnation to which the key is promised until [`IncarnationClaims::until`].
@@ -99,9 +99,9 @@ impl Voter {
         }
     }
 
-    /// Releases the promise of `key` to `session`, because the journal of `session` no longer
-    /// claims `key`. Promises to a stopped incarnation stay valid until they expire, even if this
-    /// node removes its copy of the journal.
+    /// Ends the promise for `key`, because the incarnation `session` has deleted its claim on the
+    /// key. Promises to a stopped incarnation stay valid until they expire, even if this node
+    /// removes its copy of the journal.
     pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ClaimKey) {
         let own = self.incarnations.get_mut(session).filter(|own| !own.has_stopped);
         let (Some(own), Some(key_state)) = (own, self.key_states.get_mut(key)) else { return };
@@ -115,9 +115,9 @@ impl Voter {
         }
     }
 
-    /// Records that the incarnation `session`, which claims `keys`, has stopped or was forgotten.
-    /// Promises to the incarnation stay valid until they expire, because it may still run on the
-    /// other side of a partition.
+    /// Records that the incarnation `session` has stopped or was forgotten. `keys` lists the keys
+    /// that the incarnation claims. Promises to the incarnation stay valid until they expire,
+    /// because the incarnation may still run on the other side of a partition.
     pub(crate) fn handle_incarnation_stopped(
         &mut self,
         now: Time,
@@ -135,11 +135,11 @@ impl Voter {
         }
     }
 
-    /// Answers a lease request of `session`, in as many parts as necessary. `have` is the version
-    /// up to which this node has copied the journal of `session`.
+    /// Answers a lease request of the incarnation `session`. A long answer is split into several
+    /// messages. `have` is the version up to which this node has copied the journal of `session`.
     ///
-    /// Takes time proportional to the number of claims without a promise, not to that of renewed
-    /// leases.
+    /// Takes time proportional to the number of claims without a promise. The number of renewed
+    /// leases does not affect the time.
     pub(crate) fn handle_request(
         &mut self,
         now: Time,
@@ -147,7 +147,7 @@ impl Voter {
         request: LeaseRequest,
         have: Version,
     ) -> Vec<LeaseReply> {
-        // An answer with `have` 0 grants no claims.
+        // An answer grants no claims if its `have` field is 0.
         let nothing = LeaseReply {
             session: session.key(),
             epoch: request.epoch,
@@ -199,8 +199,9 @@ impl Voter {
         };
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
-        // If the process of this claim already runs, no majority has granted the claim with the
-        // higher ballot, so the voter can promise the key again.
+        // If the process of this claim already runs, no majority has granted the competing claim
+        // with the higher ballot. The voter can therefore promise the key to this incarnation
+        // again.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }
@@ -220,12 +221,12 @@ impl Voter {
         None
     }
 
-    /// Removes the keys of children that have ended, and incarnations that have stopped, once their
-    /// promises have expired. Called once per heartbeat interval.
+    /// Removes stopped incarnations and the keys of ended children, once the promises for them have
+    /// expired. Called once per heartbeat interval.
     ///
     /// `has_ended` returns whether the child of a key has ended, or `None` if this is unknown or
-    /// the key is a name. Keys with the result `None` are removed after `UNCLAIMED_KEY_RETENTION`
-    /// without a claim.
+    /// the key is a name. If the result is `None`, the key is removed once it has had no claim for
+    /// `UNCLAIMED_KEY_RETENTION`.
     pub(crate) fn clean_up(&mut self, now: Time, has_ended: impl Fn(&ClaimKey) -> Option<bool>) {
         self.incarnations.retain(|_, own| now < own.until || !own.has_stopped);
         self.idle.retain(|key, since| {
@@ -240,7 +241,7 @@ impl Voter {
         });
     }
 
-    /// Returns how long the voter still grants no leases because it has started recently.
+    /// Returns the remaining time of the period after startup in which the voter grants no leases.
     pub(crate) fn abstains_for(&self, now: Time) -> Duration {
         self.abstains_until.since(now)
     }

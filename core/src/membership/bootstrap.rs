@@ -6,7 +6,7 @@
 //! is complete when the node's copies have reached the heads in all digests.
 //!
 //! The bootstrap always ends. The node stops waiting for a member that has gone down, and for
-//! journals that only this member listed. If no missing data arrives for the failure timeout, the
+//! journals that only that member listed. If no missing data arrives for the failure timeout, the
 //! node completes the bootstrap without that data.
 
 use core::time::Duration;
@@ -31,11 +31,12 @@ impl Bootstrap {
         Self { progressed: now, missing: Map::new() }
     }
 
-    /// Handles a digest of `member`. `ahead` contains the journals with entries that this node
-    /// lacks, and their heads. `names` returns whether the digest lists a journal.
+    /// Handles a digest of `member`. The iterator `ahead` yields the journals with entries that
+    /// this node lacks, and their heads. The function `names` returns whether the digest lists a
+    /// journal.
     ///
-    /// The first digest of a member determines the heads that this node waits for. Later digests of
-    /// the member only remove journals that the member no longer holds.
+    /// The first digest of a member determines the heads that this node waits for. Later digests
+    /// only end the wait for journals that the member no longer holds.
     pub(crate) fn handle_digest(
         &mut self,
         now: Time,
@@ -90,7 +91,7 @@ impl Bootstrap {
         self.missing.values().all(Map::is_empty)
     }
 
-    /// Returns whether no missing data has arrived for `patience`.
+    /// Returns whether no missing data has arrived for the duration `patience`.
     pub(crate) fn is_stuck(&self, now: Time, patience: Duration) -> bool {
         patience <= now.since(self.progressed)
     }

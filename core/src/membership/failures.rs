@@ -25,8 +25,8 @@ const LATENESS_STEP: u32 = 4;
 impl Membership {
     /// Extends `duration` in proportion to the lateness of this node.
     ///
-    /// Each heartbeat that this node sends late extends the timeouts further, and each heartbeat on
-    /// time shortens them again. The result is at most three times `duration`.
+    /// Each late heartbeat of this node extends the timeouts further. Each punctual heartbeat
+    /// shortens them again. The result is at most three times `duration`.
     pub(super) fn extended(&self, duration: Duration) -> Duration {
         duration.saturating_mul(LATENESS_STEP.saturating_add(self.lateness)) / LATENESS_STEP
     }
@@ -84,9 +84,10 @@ impl Membership {
     /// Updates which incarnations are isolated. An isolated incarnation is marked as down before
     /// the failure timeout.
     ///
-    /// An incarnation is isolated if its address has refused this node, and the last heartbeats of
-    /// all other live members report no open session with it. Reports of members that this node
-    /// cannot reach are ignored, because these members may have failed as well.
+    /// An incarnation is isolated if it has refused a connection from this node, and the last
+    /// heartbeats of all other live members report no open session with that incarnation. Reports
+    /// of members that this node cannot reach are ignored, because these members may have failed as
+    /// well.
     pub(super) fn update_isolated(&mut self) {
         let up = self.incarnations.values().filter(|record| record.state.is_up());
         let (unreachable, others): (Vec<_>, Vec<_>) = up.partition(|record| record.is_unreachable);
@@ -225,9 +226,10 @@ impl Membership {
     /// If the table is full, forgets the node without a session that has been silent for longest.
     /// Nodes that are not members are forgotten first, and then members that are down.
     ///
-    /// A new node that `is_connected` can also replace a member that is known only from reports of
-    /// other members, so that a faulty peer cannot fill the table with false members. A new node
-    /// without a session replaces only a node that has been silent for longer than `silence`.
+    /// If `is_connected` is true, the new node can also replace a member that is known only from
+    /// reports of other members. A faulty peer therefore cannot fill the table with false members.
+    /// A new node without a session replaces only a node that has been silent for longer than
+    /// `silence`.
     pub(super) fn free_node_slot(&mut self, silence: Duration, is_connected: bool) -> bool {
         if self.nodes.len() < MEMBERS_MAX {
             return true;
@@ -262,8 +264,8 @@ impl Membership {
         }
         let record = known.current.and_then(|key| self.incarnations.remove(&key));
         let Some(IncarnationRecord { member_id, state, .. }) = record else { return };
-        // A member that was down may return, and must take an incarnation above the stored counter.
-        // A member that has left does not return.
+        // A member that was down may return, and must then take an incarnation above the stored
+        // counter. A member that has left does not return.
         if state != Liveness::Retired {
             self.forgotten.insert(node.clone(), member_id.incarnation().counter);
             if self.forgotten.len() > MEMBERS_MAX {

@@ -18,7 +18,7 @@ use crate::wire::entry::{MemberEntry, Presence};
 use crate::wire::message::{Heartbeat, HeartbeatRow, Message, Welcome};
 
 impl IncarnationRecord {
-    /// Creates the record of an incarnation that was last heard `silence` ago.
+    /// Creates the record of an incarnation that has been silent for the duration `silence`.
     pub(super) fn new(member_id: MemberId, now: Time, silence: Duration, state: Liveness) -> Self {
         let heard = now.saturating_sub(silence);
         Self {
@@ -44,8 +44,8 @@ impl Membership {
     /// Handles the sender's incarnation and heartbeat counter in an envelope from `peer`. Returns
     /// which of the sender's messages to accept.
     ///
-    /// The first envelope of a new incarnation makes it the current one of its node, and retires
-    /// the previous incarnation.
+    /// The first envelope of a new incarnation makes that incarnation current, and retires the
+    /// previous incarnation of the same node.
     pub(crate) fn handle_sender(
         &mut self,
         peer: &NodeId,
@@ -102,14 +102,15 @@ impl Membership {
         SenderStatus::Member(record.member_id.clone())
     }
 
-    /// Handles a heartbeat of `from`, with one row for each incarnation that `from` knows.
+    /// Handles a heartbeat of the member `from`. The heartbeat has one row for each incarnation
+    /// that the sender knows.
     pub(crate) fn handle_heartbeat(&mut self, from: &MemberId, heartbeat: &Heartbeat) {
         let now = self.now;
         for row in heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX) {
             let age = Duration::from_millis(row.age_ms);
             if self.own == Some(row.member_id) {
-                // Peers ignore a heartbeat unless its counter is higher than all counters that they
-                // know.
+                // A peer ignores a heartbeat of this node unless the counter is higher than the one
+                // that the peer knows.
                 if row.counter.saturating_sub(self.heartbeat) <= JUMP_MAX {
                     self.heartbeat = self.heartbeat.max(row.counter);
                 }
@@ -132,8 +133,8 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a report that another member knows `member_id`, and that the last heartbeat of
-    /// `member_id` was sent `silence` ago. Returns whether to keep the journal of `member_id`.
+    /// Handles a report that another member knows `member_id`. `silence` is the time since the last
+    /// heartbeat of `member_id`. Returns whether to keep the journal of `member_id`.
     ///
     /// An unknown incarnation that has been silent for half of `forget_after` is refused, because
     /// other members may already have forgotten it.
@@ -167,8 +168,8 @@ impl Membership {
 
     /// Handles the member entry in the journal of `member_id`, which may be this node.
     ///
-    /// `entry` is `None` if this node cannot decode it, for example because a later version of Ordu
-    /// wrote it. The last decoded entry of a member stays valid until this node can decode a new
+    /// `entry` is `None` if this node cannot decode the entry, for example one from a later version
+    /// of Ordu. The last decoded entry of a member stays valid until this node can decode a new
     /// one.
     pub(crate) fn handle_member(&mut self, member_id: &MemberId, entry: Option<MemberEntry>) {
         let Some(record) = self.record_mut(member_id) else { return };
@@ -242,8 +243,8 @@ impl Membership {
         Heartbeat { heartbeat_rows: self.own.iter().chain(others).filter_map(row).collect() }
     }
 
-    /// Raises the heartbeat counter of an incarnation to `counter`, which was heard `age` ago.
-    /// Ignores `counter` if it is not higher than the known counter, or jumps too far.
+    /// Raises the heartbeat counter of an incarnation to `counter`. `age` is the time since that
+    /// heartbeat. Ignores `counter` if it is not higher than the known counter, or jumps too far.
     fn raise_counter(&mut self, key: MemberKey, counter: u64, age: Duration) {
         let (suspect_after, down_after) = (self.suspect_after(), self.down_after());
         let now = self.now;
@@ -365,8 +366,7 @@ impl Membership {
         self.send_refusal(peer, Message::Welcome(Welcome { counter, ..Welcome::default() }));
     }
 
-    /// Sends `message`, which tells `peer` why its messages are refused, at most once per heartbeat
-    /// interval.
+    /// Sends the refusal `message` to `peer`, at most once per heartbeat interval.
     pub(super) fn send_refusal(&mut self, peer: &NodeId, message: Message) {
         let (now, interval) = (self.now, self.settings.heartbeat_interval);
         if let Some(session) = self.session_mut(peer)

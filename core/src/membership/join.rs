@@ -11,13 +11,13 @@ use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Stamp, Time, quotient};
 use crate::wire::message::{Excluded, Message, Welcome};
 
-/// The minimum number of rising heartbeat counters that prove that a rival, a higher incarnation of
-/// this node, is alive. Delayed heartbeats of a stopped rival arrive out of order, so few of them
-/// raise the counter.
+/// How often the heartbeat counter of a rival must rise before the rival counts as alive. A rival
+/// is a higher incarnation of this node. Delayed heartbeats of a stopped rival arrive out of order,
+/// so few of them raise the counter.
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 impl Membership {
-    /// Answers a join request of `from`. `stamp` is the hybrid clock of this node.
+    /// Answers a join request of the peer `from`. `stamp` is the hybrid clock of this node.
     pub(crate) fn handle_join(&mut self, from: &NodeId, stamp: Stamp) {
         if !self.policy.permits(from) {
             return self.send(from, Message::Excluded(Excluded::NotListed));
@@ -34,7 +34,7 @@ impl Membership {
         self.send(from, Message::Welcome(Welcome { counter, stamp, members, replaces }));
     }
 
-    /// Handles the answer of `from` to [`Message::Join`].
+    /// Handles the answer of the peer `from` to [`Message::Join`].
     pub(crate) fn handle_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
         // Clients cannot form a cluster, so a client joins only through a node that has joined.
         let has_joined = welcome.members.iter().any(|(node, _)| node == from);
@@ -79,9 +79,9 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a report that a peer last heard from `member_id` `silence` ago. `member_id` is a
-    /// higher incarnation of this node than the current one. Returns whether `member_id` has
-    /// certainly stopped, which is known only while this node joins.
+    /// Handles a report that a peer has not heard from `member_id` for the duration `silence`.
+    /// `member_id` is a higher incarnation of this node than the current one. Returns whether
+    /// `member_id` has certainly stopped. The result is `true` only while this node joins.
     ///
     /// After this node has joined, a higher incarnation is a rival. If the rival is alive, this
     /// node stops. If the rival has stopped, this node takes an even higher incarnation.
@@ -108,8 +108,9 @@ impl Membership {
         false
     }
 
-    /// Handles a report that the incarnation `key` sent heartbeat `counter`, `age` ago. If `key` is
-    /// the rival and has sent heartbeats for a failure timeout, this node stops.
+    /// Handles a report that the incarnation `key` sent the heartbeat `counter`. `age` is the time
+    /// since that heartbeat. If `key` is the rival and has sent heartbeats for a failure timeout,
+    /// this node stops.
     ///
     /// A few heartbeats do not prove that the rival is alive, because the last heartbeats of a
     /// stopped node can arrive late.
@@ -145,7 +146,7 @@ impl Membership {
         }
     }
 
-    /// Handles a refusal of this node's incarnation by a peer that this node refuses as well.
+    /// Handles the case that this node and a peer refuse each other's incarnations.
     ///
     /// After a partition that lasted longer than `forget_after`, two nodes have forgotten each
     /// other, and refuse each other's incarnations. Both nodes take new incarnations.
@@ -155,8 +156,8 @@ impl Membership {
         }
     }
 
-    /// Takes an incarnation above `counter`, because `from` has forgotten this node and refuses its
-    /// lower incarnations.
+    /// Takes an incarnation above `counter`, because the peer `from` has forgotten this node and
+    /// refuses lower incarnations of this node.
     ///
     /// Each peer can force only one new incarnation per `forget_after`, so that a faulty peer
     /// cannot keep this node from becoming ready.
@@ -236,7 +237,7 @@ impl Membership {
         self.phase = JoinPhase::Joined;
         let member_id = self.create_incarnation(highest);
         self.outputs.push_back(MembershipOutput::Joined { member_id, stamp_floor });
-        // An excluded node leaves now, because it can leave only after it has joined.
+        // A node can leave only after it has joined, so an excluded node leaves at this point.
         self.apply_policy();
         self.is_alone = has_seeds && !is_welcome;
         if self.is_alone {

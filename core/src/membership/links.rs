@@ -33,7 +33,7 @@ struct LinkReport {
 }
 
 impl LinkReports {
-    /// Extracts the links from `heartbeat`, which arrived at `at`.
+    /// Extracts the links from `heartbeat`, which arrived at the time `at`.
     pub(super) fn of(heartbeat: &Heartbeat, at: Time) -> Self {
         let rows = heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX);
         let heard = rows.map(|row| {
@@ -79,13 +79,14 @@ impl Membership {
         link_reports.is_none_or(|link_reports| link_reports.heard.contains_key(&member_id.key()))
     }
 
-    /// Returns the time since the last frame from the node of `record` on a direct session.
+    /// Returns the time since the last frame on a direct session with the node of `record`.
     pub(super) fn silent(&self, record: &IncarnationRecord) -> Duration {
         let known = &self.nodes[record.member_id.node()];
         self.now.since(known.heard.unwrap_or(known.since))
     }
 
-    /// Returns how `by` sees its direct link to `of`, or `None` if `by` has not reported the link.
+    /// Returns the state of the direct link to the member `of`, as the member `by` sees it. Returns
+    /// `None` if that observer has not reported the link.
     fn link_between(&self, by: &IncarnationRecord, of: &IncarnationRecord) -> Option<LinkView> {
         let (session, silence, age) = if self.is_own(by) {
             (self.link(of), self.silent(of), Duration::ZERO)

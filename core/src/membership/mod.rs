@@ -38,16 +38,16 @@ use crate::types::{
 };
 use crate::wire::message::Message;
 
-/// An action that [`Membership`] requests from its node. The node carries out the outputs in order.
+/// An action that [`Membership`] requests from its node. The node carries out the actions in order.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[must_use]
 pub(crate) enum MembershipOutput {
-    /// Send `message` to `to`, in an envelope with [`Membership::incarnation`] and
+    /// Send `message` to the node `to`, in an envelope with [`Membership::incarnation`] and
     /// [`Membership::heartbeat`].
     Send { to: NodeId, message: Message },
     /// This node has joined, or has taken a higher incarnation. Stop all processes of the previous
-    /// incarnation, start a new journal, and advance the hybrid clock to `stamp_floor`, the highest
-    /// clock of the peers that welcomed this node.
+    /// incarnation, start a new journal, and advance the hybrid clock to `stamp_floor`. That value
+    /// is the highest clock of the peers that welcomed this node.
     Joined { member_id: MemberId, stamp_floor: Stamp },
     /// An operator has removed this node from the cluster. Leave, and exit with this reason.
     Leave(ExitReason),
@@ -86,9 +86,9 @@ pub(crate) enum SenderStatus {
 
 /// The largest accepted increase of an incarnation counter or heartbeat counter in one message.
 ///
-/// A node cannot raise a counter that has reached the maximum, so its peers would ignore all its
-/// later heartbeats. Because of `JUMP_MAX`, a faulty peer needs 2³² messages to raise a counter
-/// that far.
+/// A node cannot raise a counter that has reached the maximum, so peers would ignore all later
+/// heartbeats of that node. Because of `JUMP_MAX`, a faulty peer needs 2³² messages to raise a
+/// counter to the maximum.
 const JUMP_MAX: u64 = 1 << 32;
 
 /// The time between two greetings on an open session, in heartbeat intervals. Greetings measure the
@@ -105,7 +105,8 @@ const GREETING_INTERVAL: u32 = 20;
 /// time.
 ///
 /// Invariants: `incarnations` contains exactly the current incarnation of each node in `nodes`. If
-/// this node has joined, `incarnations` contains its incarnation `own`, which is alive.
+/// this node has joined, `incarnations` contains the incarnation `own`, and that incarnation is
+/// alive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Membership {
     settings: MembershipSettings,
@@ -138,13 +139,13 @@ pub(crate) struct Membership {
     grace_until: Time,
     /// The earliest time at which this node takes over children of failed members.
     takeover_after: Time,
-    /// The earliest time at which this node places children. An older node with the same id first
-    /// has time to stop its children.
+    /// The earliest time at which this node places children. The delay gives an older node with the
+    /// same id time to stop its children.
     pub(crate) place_after: Time,
     /// Whether this node started a cluster because no seed answered, and has had no session since.
     pub(crate) is_alone: bool,
-    /// How late this node sent its recent heartbeats. A higher value extends the timeouts for other
-    /// members.
+    /// A score for how late this node sent its recent heartbeats. A higher value extends the
+    /// timeouts for other members.
     lateness: u32,
     policy: Policy,
     /// Outputs for the node to carry out, in order.
@@ -222,8 +223,8 @@ struct NodeRecord {
     since: Time,
     /// When this node last took a new incarnation because the peer refused the previous one.
     denied: Option<Time>,
-    /// The last incarnation of the node that was still up when a later incarnation joined, and a
-    /// time at which it had already started.
+    /// The last incarnation of the node that was still up when its successor joined. The time is no
+    /// earlier than the start of the superseded incarnation.
     superseded: Option<(Incarnation, Time)>,
 }
 
@@ -245,7 +246,7 @@ struct PeerSession {
     has_answered: bool,
     /// Whether this node has reported [`Event::Refused`] for the session.
     refusal_reported: bool,
-    /// When this node last told the peer why its messages are refused.
+    /// When this node last told the peer why the peer's messages are refused.
     denied: Option<Time>,
     next_greeting: Time,
 }
@@ -264,7 +265,8 @@ struct IncarnationRecord {
     /// When the incarnation was admitted, went down or started to return, whichever was last. For
     /// an incarnation that was admitted as down, this is the time of its last heartbeat.
     since: Time,
-    /// The start of the silence: the time `heard`, plus all later pauses of this node.
+    /// The start of the incarnation's silence: the time in `heard`, plus all later pauses of this
+    /// node.
     silent_since: Time,
     /// The version up to which this node's copy of the incarnation's journal is complete.
     closed: Version,
@@ -288,8 +290,8 @@ struct IncarnationRecord {
 /// The state of an incarnation, as seen by this node.
 ///
 /// A `Returning` incarnation was down and sends heartbeats again. The journal of a returning
-/// incarnation stays hidden until this node's copy has reached `head`. Before a heartbeat reports
-/// the head, `head` is `None`.
+/// incarnation stays hidden until this node's copy has reached the version `head`. The field is
+/// `None` until a heartbeat reports that version.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 enum Liveness {
     Alive,

@@ -1,6 +1,6 @@
 //! Decisions of operators about the membership: the list of permitted members, and evictions.
 //!
-//! The member list and the evictions are shared entries, which each member applies by itself. An
+//! The member list and the evictions are shared entries. Each member applies them independently. An
 //! evicted or unlisted node leaves in the normal way, and the other members wait until it has left.
 //! A node that is down or was evicted immediately is retired at once. An unlisted node cannot join.
 
@@ -64,10 +64,10 @@ impl Membership {
         self.apply_policy();
     }
 
-    /// Handles a message in which `from` refuses this node as a member.
+    /// Handles a message in which the peer `from` refuses this node as a member.
     ///
-    /// A joining node still waits for answers of other peers, because the member list of `from` may
-    /// be outdated.
+    /// A joining node still waits for answers of other peers, because the member list of the sender
+    /// may be outdated.
     pub(crate) fn handle_excluded(&mut self, from: &NodeId, excluded: &Excluded) {
         let reason = exit_reason(excluded);
         match excluded {
@@ -80,8 +80,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether `incarnation` of `node` may still return, because it is known or was
-    /// replaced less than `forget_after` ago.
+    /// Returns whether `incarnation` of `node` may still return. This is the case if the
+    /// incarnation is known, or was replaced less than `forget_after` ago.
     pub(crate) fn remembers(&self, node: &NodeId, incarnation: Incarnation) -> bool {
         self.present(node).is_some_and(|record| {
             record.member_id.incarnation() <= incarnation

@@ -102,7 +102,8 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a greeting. Answers it, or opens the session if the greeting is itself an answer.
+    /// Handles a greeting. If the greeting is an answer, opens the session. Otherwise, sends an
+    /// answer.
     pub(crate) fn handle_hello(&mut self, peer: &NodeId, hello: &Hello) {
         let (now, own) = (self.now, self.incarnation());
         let Some(session) = self.session_mut(peer) else { return };
@@ -195,7 +196,7 @@ impl Membership {
         }
     }
 
-    /// Stores the address of `node`, and dials it if there is no session with `node`.
+    /// Stores the address of `node`, and dials that address if there is no session with `node`.
     pub(super) fn learn_address(&mut self, node: &NodeId, address: &Address) {
         if *node == self.settings.id || *address == self.settings.address {
             return;
@@ -266,8 +267,8 @@ impl Membership {
         self.next_heartbeat = self.next_heartbeat.min(earliest);
     }
 
-    /// Dials each peer without a session after its redial delay. If this node has no session at
-    /// all, it also dials the seeds.
+    /// Dials each disconnected peer once its redial delay has passed. If this node has no session
+    /// at all, it also dials the seeds.
     pub(super) fn redial(&mut self) {
         let now = self.now;
         if self.nodes.values().all(|known| known.session.is_none()) {
@@ -324,10 +325,11 @@ impl Membership {
         Some(WallTime::from_millis(ahead.saturating_sub(ms(read.since(time)))))
     }
 
-    /// Compares this node's wall clock with `theirs`, which `peer` read between `sent` and now.
+    /// Compares this node's wall clock with the peer's reading `theirs`. The peer took that reading
+    /// between the time `sent` and now.
     ///
-    /// Reports a clock difference only if the round-trip time cannot explain it, and only once
-    /// until the clocks match again.
+    /// Reports a clock difference only if the round-trip time cannot explain it. The report is not
+    /// repeated until the clocks have matched again.
     fn compare_clocks(&mut self, peer: &NodeId, sent: Time, theirs: WallTime) {
         let (Some(early), Some(late)) = (self.wall_at(sent), self.wall_at(self.now)) else {
             return;

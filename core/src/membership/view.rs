@@ -93,8 +93,8 @@ impl Membership {
     }
 
     /// Iterates over the members that can take over children and shared entries, this node
-    /// included, in the order of their ids. Clients, and members that are down, bootstrapping or
-    /// leaving, cannot take over.
+    /// included, in the order of their ids. Omits clients, and members that are down, bootstrapping
+    /// or leaving.
     pub(crate) fn live(&self) -> impl Iterator<Item = (&NodeId, &MemberEntry)> {
         self.nodes.keys().filter_map(|node| {
             let record = self.present(node)?;
@@ -124,7 +124,7 @@ impl Membership {
     }
 
     /// Iterates over the incarnations that are not retired and count in a majority, including this
-    /// node and down members. An incarnation that has not published its role counts.
+    /// node and down members. An incarnation also counts if it has not published its role.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &MemberId> {
         let counts =
             |record: &&IncarnationRecord| record.state != Liveness::Retired && record.role.counts();
@@ -168,7 +168,7 @@ impl Membership {
             })
     }
 
-    /// Returns whether a peer that has not joined yet has answered this node's join request.
+    /// Returns whether this node's join request has an answer from a peer that has not joined yet.
     pub(crate) fn awaits_founder(&self) -> bool {
         self.nodes.values().any(|known| {
             let session = known.session.as_ref().filter(|session| !session.ending);
@@ -176,7 +176,7 @@ impl Membership {
         })
     }
 
-    /// Returns whether no known member can be running on the other side of a network partition.
+    /// Returns `true` if no known member can be running on the other side of a network partition.
     /// Each known incarnation must be up or retired, or be down and refuse connections.
     pub(crate) fn is_complete(&self) -> bool {
         self.incarnations.values().all(|record| match record.state {

@@ -7,8 +7,8 @@ use crate::types::Time;
 
 /// The deadlines of many calls. `T` is what the caller receives when a deadline passes.
 ///
-/// Most calls end long before their deadline. Therefore, an insertion and a removal take constant
-/// time, and [`Deadlines::pop_expired`] takes longer.
+/// Most calls end long before their deadline. Insertion and removal are therefore optimized to take
+/// constant time, at the cost of a slower [`Deadlines::pop_expired`].
 ///
 /// # Example
 ///
@@ -28,7 +28,7 @@ use crate::types::Time;
 #[derive(Clone, Debug)]
 pub struct Deadlines<T> {
     entries: Slab<(Time, T)>,
-    /// Invariant: no deadline is earlier.
+    /// Invariant: no deadline is earlier than this time.
     next: Option<Time>,
 }
 
@@ -38,7 +38,7 @@ impl<T> Deadlines<T> {
         Self { entries: Slab::new(), next: None }
     }
 
-    /// Adds a deadline. Returns its key, which belongs to no other deadline of this set.
+    /// Adds a deadline. Returns a key that is unique in this set.
     ///
     /// If [`Deadlines::next`] changes, the caller must set its timer again.
     pub fn insert(&mut self, at: Time, tag: T) -> u64 {
@@ -68,8 +68,8 @@ impl<T> Deadlines<T> {
     /// Removes the deadlines up to and including `now`, and returns their tags, sorted by
     /// deadline, then by insertion.
     ///
-    /// Takes constant time before [`Deadlines::next`], and O(n log n) time for n deadlines after
-    /// it.
+    /// Takes constant time if `now` is before [`Deadlines::next`]. Otherwise, takes O(n log n) time
+    /// for n deadlines.
     pub fn pop_expired(&mut self, now: Time) -> Vec<T> {
         if self.next.is_none_or(|next| now < next) {
             return Vec::new();

@@ -1,8 +1,8 @@
 //! The frames of the data plane.
 //!
 //! A frame consists of a type byte, a flags byte, a sequence number, the fields of its [`Header`],
-//! and a payload. The payload has no length: it fills the rest of the frame. The receiver therefore
-//! copies no payload.
+//! and a payload. The payload has no length prefix: it fills the rest of the frame. The receiver
+//! therefore copies no payload.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -28,8 +28,8 @@ pub(super) const PATH_MAX: usize = 16;
 
 /// The id that the node of a caller gives to a call or monitor.
 ///
-/// A node never uses an id twice while it runs, except after 2³² other calls to the same peer. A
-/// late reply therefore completes no other call.
+/// A running node reuses an id only after 2³² other calls to the same peer. A late reply therefore
+/// cannot complete the wrong call.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct CallKey(pub u64);
 
@@ -48,16 +48,16 @@ pub enum AnswerWhen {
 pub enum EndReason {
     /// The process ended without a failure, and was not told to stop.
     Finished,
-    /// The process returned an error or panicked. Contains the error, of which a
-    /// [`Router`](super::Router) and other nodes pass on the first 1,024 bytes.
+    /// The process returned an error or panicked. Contains the error text. A
+    /// [`Router`](super::Router) and other nodes pass on only the first 1,024 bytes of the text.
     Failed(String),
     /// The process was told to stop.
     Stopped,
     /// The node of the process is down, has left, or runs as another incarnation. After a network
     /// split, the process can still run.
     NodeDown,
-    /// The process had ended before the monitor reached its node. A node that already has 65,536
-    /// open calls and monitors of this node also refuses a monitor with this reason.
+    /// The process had ended before the monitor reached its node. A peer also refuses a monitor
+    /// with this reason if this node already has 65,536 calls and monitors open on that peer.
     Unknown,
 }
 
@@ -86,7 +86,8 @@ pub struct TraceContext {
     pub flags: u8,
 }
 
-/// A message to a process, or its reply: the end of a received frame, or bytes of their own.
+/// The bytes of a message to a process, or of a reply. The bytes are either the tail of a received
+/// frame or a separate buffer.
 ///
 /// A payload dereferences to `[u8]`. Clones of a payload share its memory. A payload from a frame
 /// keeps the whole frame in memory.
@@ -165,7 +166,8 @@ macro_rules! headers {
 }
 
 headers! {
-    /// A message to the process `number` of the incarnation `to`. The payload is the message.
+    /// A call to a process. The fields `to` and `number` identify the process. The payload is the
+    /// message.
     64 Call {
         to: MemberKey,
         key: CallKey,
@@ -181,7 +183,7 @@ headers! {
     66 Send { to: MemberKey, number: u64, }
     /// A message to the members of a group that run on the receiver. The payload is the message.
     67 Publish { to: MemberKey, scope: Scope, group: Name, }
-    /// A request for the end of the process `number` of the incarnation `to`.
+    /// A request to report when a process ends. The fields `to` and `number` identify the process.
     68 Monitor { to: MemberKey, key: CallKey, number: u64, }
     /// The answer to a monitor.
     69 Ended { key: CallKey, reason: EndReason, }

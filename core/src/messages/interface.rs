@@ -38,7 +38,7 @@ pub enum RouterInput<T> {
         tag: T,
         /// The process.
         to: Target,
-        /// What travels with the call. [`CallInfo::remaining`] is the timeout.
+        /// The metadata of the call. [`CallInfo::remaining`] is the timeout.
         info: CallInfo,
         /// The message.
         payload: Blob,
@@ -72,8 +72,8 @@ pub enum RouterInput<T> {
         /// The process, on any node.
         process: ProcessId,
     },
-    /// A user no longer waits for a call or monitor. The router answers it only if its deadline has
-    /// already passed.
+    /// A user no longer waits for a call or monitor. The router still answers a canceled call if
+    /// the call's deadline has already passed.
     Cancel {
         /// The tag of the call or monitor.
         tag: T,
@@ -119,7 +119,7 @@ pub enum RouterOutput<T> {
         /// The frame.
         frame: Blob,
     },
-    /// End the session with a peer, because it has sent an invalid frame.
+    /// End the session with a peer that has sent an invalid frame.
     Disconnect {
         /// The peer.
         peer: NodeId,
@@ -154,7 +154,7 @@ pub enum RouterOutput<T> {
         /// Why the process ended.
         reason: EndReason,
     },
-    /// A message of a peer that expects no reply was not delivered.
+    /// A one-way message from a peer was not delivered.
     Dropped {
         /// Local id of the process.
         number: u64,

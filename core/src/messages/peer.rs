@@ -13,17 +13,17 @@ use crate::wire::message::CallFailure;
 
 /// Maximum calls and monitors that a peer can have open on this node.
 const SERVED_MAX: usize = 1 << 16;
-/// Maximum remaining time of a call, in milliseconds: a day. A longer time of a peer is reduced to
-/// this one.
+/// Maximum remaining time of a call, in milliseconds: a day. A longer time in a received call is
+/// capped at this value.
 const REMAINING_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
-/// What travels with a call, besides the message.
+/// The metadata of a call.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct CallInfo {
     /// How long the caller still waits for the reply. Rounded up to milliseconds in a frame.
     pub remaining: Duration,
-    /// The processes that wait for this call, from the first to the last. A process that occurs in
-    /// the path of its own call would wait for itself. A frame contains only the last 16.
+    /// The chain of processes that wait for this call, starting with the first caller. A call to a
+    /// process in this chain would deadlock. A frame contains only the last 16 processes.
     pub path: Vec<(MemberKey, u64)>,
     /// The position of the call in a distributed trace.
     pub trace: Option<TraceContext>,
@@ -39,12 +39,12 @@ pub struct RemoteCall {
 
 /// The calls, messages and monitors between this node and one peer, in both directions.
 ///
-/// `T` is the tag of a caller on this node. Each tag comes back exactly once, with the result
-/// of its call or monitor.
+/// `T` is the tag of a caller on this node. The methods return each tag exactly once, with the
+/// result of its call or monitor.
 ///
 /// The methods return the frames to send. Send them in one [`Lane`](crate::wire::message::Lane), in
-/// the order in which they were created: the receiver drops a frame that arrives after a later one.
-/// The receiver also drops repeated frames. Lost messages are not sent again.
+/// the order in which they were created. The receiver drops a frame that arrives after a newer
+/// frame. The receiver also drops repeated frames. Lost messages are not sent again.
 ///
 /// # Sessions
 ///
@@ -56,13 +56,13 @@ pub struct Peer<T> {
     is_connected: bool,
     /// The number of sessions so far.
     session: u32,
-    /// The sequence number of the last sent frame. It grows over all sessions.
+    /// The sequence number of the last sent frame. A new session does not reset the number.
     sent: u64,
     /// The sequence number of the last frame received in this session.
     received: u64,
     /// The calls and monitors of callers on this node.
     open: Slab<Open<T>>,
-    /// The calls and monitors of the peer, with the number of their process.
+    /// The peer's calls and monitors, each with the local id of the target process.
     served: Map<CallKey, u64>,
 }
 
@@ -76,7 +76,7 @@ struct Open<T> {
     monitored: Option<u64>,
 }
 
-/// What a frame of a peer contains.
+/// The content of a frame received from a peer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
 pub enum Arrival<T> {
@@ -102,8 +102,8 @@ pub enum Arrival<T> {
     Monitor {
         /// The local id of the process.
         number: u64,
-        /// The monitor to answer with [`Peer::ended`] when the process ends, or at once if it does
-        /// not run.
+        /// The monitor to answer with [`Peer::ended`] when the process ends. If the process is not
+        /// running, answer at once.
         monitor: RemoteCall,
     },
     /// The peer has dropped a call or monitor, which needs no answer any more.
@@ -153,8 +153,8 @@ impl<T> Peer<T> {
         self.is_connected
     }
 
-    /// Returns whether no session, call or monitor is open. The state of an idle peer can be
-    /// dropped once it is no longer a member.
+    /// Returns whether no session, call or monitor is open. Once an idle peer is no longer a
+    /// member, its state can be dropped.
     pub fn is_idle(&self) -> bool {
         !self.is_connected && self.open.is_empty()
     }
@@ -186,17 +186,17 @@ impl<T> Peer<T> {
     /// Handles a change of the peer's incarnation. `up` is the current incarnation, or `None` if
     /// the peer is down or no longer a member.
     ///
-    /// Returns the calls and monitors of processes of other incarnations, each with
+    /// Returns the calls and monitors that target any other incarnation, each with
     /// [`EndReason::NodeDown`]. The calls fail with [`CallFailure::Ended`].
     pub fn handle_member(&mut self, up: Option<MemberKey>) -> Vec<(T, EndReason)> {
         let lost = self.open.extract(|open| Some(open.to) != up);
         lost.into_iter().map(|open| (open.tag, EndReason::NodeDown)).collect()
     }
 
-    /// Calls the process `to`. Returns the id of the call, and the frame to send.
+    /// Calls a process. Returns the id of the call, and the frame to send.
     ///
-    /// `payload` can have up to [`PAYLOAD_BYTES_MAX`] bytes. The transport rejects the frame of a
-    /// longer one.
+    /// `payload` can have up to [`PAYLOAD_BYTES_MAX`] bytes. The transport rejects a frame with a
+    /// longer payload.
     pub fn call(
         &mut self,
         to: &ProcessId,
@@ -214,13 +214,13 @@ impl<T> Peer<T> {
         (key, self.encode(&header, payload))
     }
 
-    /// Sends a message to the process `to`, without an answer. Returns the frame to send.
-    /// `payload` has the same limit as in [`Peer::call`].
+    /// Sends a one-way message to a process. Returns the frame to send. `payload` has the same
+    /// limit as in [`Peer::call`].
     pub fn send(&mut self, to: &ProcessId, payload: &[u8]) -> Blob {
         self.encode(&Header::Send { to: to.member_id.key(), number: to.number }, payload)
     }
 
-    /// Sends a message to the members of `group` that run on the incarnation `to` of the peer.
+    /// Sends a message to the members of `group` that run on the given incarnation of the peer.
     /// Returns the frame to send. `payload` has the same limit as in [`Peer::call`].
     pub fn publish(&mut self, to: MemberKey, group: &(Scope, Name), payload: &[u8]) -> Blob {
         let (scope, group) = group.clone();
@@ -230,9 +230,9 @@ impl<T> Peer<T> {
     /// Monitors a process. Returns the id of the monitor, and the frame to send if a session is
     /// open.
     ///
-    /// If the peer runs as another incarnation than the process, or is down, no later event ends
-    /// the monitor. The caller must check this after the call, and then [cancel](Peer::cancel) the
-    /// monitor.
+    /// If the peer is already down, or the process belongs to another incarnation of the peer, no
+    /// later event ends the monitor. The caller must check for both cases after this method
+    /// returns, and [cancel](Peer::cancel) the monitor if one applies.
     pub fn monitor(&mut self, process: &ProcessId, tag: T) -> (CallKey, Blob) {
         let (to, number) = (process.member_id.key(), process.number);
         let key = CallKey(self.open.insert(Open { tag, to, monitored: Some(number) }));
@@ -296,7 +296,8 @@ impl<T> Peer<T> {
                     Err(failure) => Arrival::Refuse(self.encode_reply(key, Err(failure))),
                 }
             }
-            // The peer has sent the monitor in this session before it renewed its monitors.
+            // A duplicate: the peer sent this monitor in the current session, and then sent it
+            // again when renewing all monitors.
             Header::Monitor { key, number, .. } if self.served.get(&key) == Some(&number) => {
                 Arrival::Nothing
             }
@@ -325,8 +326,8 @@ impl<T> Peer<T> {
 
     /// Records a call or monitor of the peer, or returns why this node refuses it.
     ///
-    /// The outer error means that the peer uses an id twice. A peer that may do so could open any
-    /// number of monitors.
+    /// The outer error means that the peer uses an id twice. Without this check, a peer could open
+    /// any number of monitors.
     fn serve(
         &mut self,
         is_to_me: bool,

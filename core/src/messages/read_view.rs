@@ -15,7 +15,7 @@ pub struct ReadView {
     pub members: BTreeMap<NodeId, MemberView>,
     /// The holders of names.
     pub names: BTreeMap<(Scope, Name), Holder>,
-    /// How each name that lost its holder was lost the last time.
+    /// For each name that has lost a holder, the reason for the latest loss.
     pub losses: BTreeMap<(Scope, Name), DeletionReason>,
     /// The children that have not ended.
     pub children: BTreeMap<(Scope, ChildId), ChildView>,
@@ -29,7 +29,8 @@ pub struct ReadView {
 
 impl ReadView {
     /// Applies a change. Takes O(log n) time for n entries.
-    // With `inline`, only the programs that use a read view compile its six types of B-trees.
+    // With `inline`, the six B-tree types of the view are compiled only in programs that use the
+    // view.
     #[inline]
     pub fn handle(&mut self, change: ViewChange) {
         match change {
@@ -69,20 +70,21 @@ impl ReadView {
         }
     }
 
-    /// Returns the current incarnation of `node`, or `None` if the node is down or no member.
+    /// Returns the current incarnation of `node`, or `None` if the node is down or not a member.
     pub fn up(&self, node: &NodeId) -> Option<MemberKey> {
         let member = self.members.get(node)?;
         let is_up = member.status != MemberStatus::Down;
         is_up.then(|| MemberId::new(node.clone(), member.incarnation).key())
     }
 
-    /// Returns whether the node of `member_id` runs as a later incarnation.
+    /// Returns whether the node of `member_id` now has a later incarnation than `member_id`.
     pub fn is_superseded(&self, member_id: &MemberId) -> bool {
         let current = self.members.get(member_id.node()).map(|member| member.incarnation);
         current.is_some_and(|current| member_id.incarnation() < current)
     }
 
-    /// Returns the incarnations that run processes in `group`, with the number of these processes.
+    /// Returns the incarnations that run processes in `group`, each with its number of such
+    /// processes.
     #[inline]
     pub fn nodes_of_group(&self, group: &(Scope, Name)) -> BTreeMap<MemberId, usize> {
         let mut nodes = BTreeMap::<MemberId, usize>::new();

@@ -13,7 +13,7 @@ use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
 use crate::wire::message::CallFailure;
 
-/// Routes the messages between the users and processes of a node and those of other nodes.
+/// Routes the messages that the users and processes of a node send and receive.
 ///
 /// A router is used like a [`Node`](crate::Node): pass each input to [`Router::handle`], and then
 /// carry out the outputs of [`Router::poll_output`]. The router needs the
@@ -22,8 +22,8 @@ use crate::wire::message::CallFailure;
 /// A message reaches a process at most once. A process receives the messages of one node in the
 /// order in which they were sent.
 ///
-/// A node is also a peer of its own: messages between the users and processes of one node have the
-/// same limits as messages between nodes.
+/// A node treats itself as a peer, so local messages have the same limits as messages between
+/// nodes.
 ///
 /// # Example
 ///
@@ -57,13 +57,14 @@ pub struct Router<T> {
     /// The current incarnation of this node; `None` before the node has joined.
     me: Option<MemberId>,
     view: ReadView,
-    /// The members, including this node, and the other peers with a session or with open monitors.
+    /// The state of each peer that is a member, has a session, or has open monitors. Includes this
+    /// node.
     peers: Map<NodeId, Peer<T>>,
     /// The processes of this node, and whether each receives messages.
     processes: Map<u64, bool>,
     /// The calls and monitors that the processes of this node have not answered.
     served: Map<CallId, Served>,
-    /// The number of calls and monitors in `served` so far.
+    /// The total number of calls and monitors ever added to `served`.
     last_served: u64,
     /// The open calls and monitors of users of this node.
     waits: Map<T, OpenCall>,
@@ -80,7 +81,7 @@ struct OpenCall {
     deadline: Option<(u64, Duration)>,
 }
 
-/// A call to a process of this node, or a monitor of it.
+/// A call or monitor that targets a process of this node.
 #[derive(Debug)]
 struct Served {
     by: NodeId,
@@ -104,7 +105,7 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Returns the next output, or `None` if all were carried out.
+    /// Returns the next output, or `None` if no output is pending.
     pub fn poll_output(&mut self) -> Option<RouterOutput<T>> {
         self.outputs.pop_front()
     }
@@ -282,7 +283,8 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     fn handle_connected(&mut self, peer: &NodeId) {
-        // If the transport has not reported the end of the last session, its calls fail now.
+        // If the transport has not reported the end of the previous session, the calls of that
+        // session fail now.
         self.handle_disconnected(peer);
         let frames = self.peers.get_or_default(peer.clone()).handle_connected();
         self.send_frames(peer, frames);
@@ -298,8 +300,8 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Applies a change of the view. If a member is down or runs as another incarnation, ends the
-    /// calls and monitors of its earlier processes.
+    /// Applies a change of the view. If a member is down or has a new incarnation, ends the calls
+    /// and monitors that target the member's old processes.
     fn handle_view(&mut self, change: ViewChange) {
         let ViewChange::Member { node, .. } = &change else {
             self.view.handle(change);
@@ -308,7 +310,7 @@ impl<T: Clone + Ord> Router<T> {
         let (node, before) = (node.clone(), self.view.up(node));
         self.view.handle(change);
         let up = self.view.up(&node);
-        // The calls and monitors of this node's processes continue until the processes end.
+        // A call or monitor that targets a local process stays open until the process ends.
         if before == up || self.is_own_node(&node) {
             return self.prune(&node);
         }
@@ -324,10 +326,10 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Removes the state of a peer that is no member, and has no session, calls and monitors.
+    /// Removes the state of a peer that is not a member and has no open session, call or monitor.
     ///
     /// The state of a member stays, because the peer may still read frames of the last session. New
-    /// frames must not use the same numbers.
+    /// frames must not reuse the sequence numbers and call ids of those frames.
     fn prune(&mut self, peer: &NodeId) {
         let is_member = self.view.members.contains_key(peer);
         if !is_member && self.peers.get(peer).is_some_and(Peer::is_idle) {
@@ -389,7 +391,7 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Adds a call or monitor of a peer to the process `number`.
+    /// Records a peer's call or monitor that targets the local process with the id `number`.
     fn serve(&mut self, number: u64, by: &NodeId, call: RemoteCall, is_monitor: bool) -> CallId {
         self.last_served = self.last_served.wrapping_add(1);
         let id = CallId(number, self.last_served);
@@ -397,7 +399,7 @@ impl<T: Clone + Ord> Router<T> {
         id
     }
 
-    /// Iterates over the open calls and monitors of the process `number`.
+    /// Iterates over the open calls and monitors that target the process with the id `number`.
     fn served_by(&self, number: u64) -> impl Iterator<Item = (&CallId, &Served)> {
         self.served.range(CallId(number, 0)..=CallId(number, u64::MAX))
     }
@@ -449,7 +451,7 @@ impl<T: Clone + Ord> Router<T> {
         assert!(before.is_none(), "the tags of open calls and monitors differ");
     }
 
-    /// Removes a call or monitor of a user, and its deadline.
+    /// Removes a user's call or monitor, together with its deadline.
     fn remove_wait(&mut self, tag: &T) -> Option<OpenCall> {
         let wait = self.waits.remove(tag)?;
         if let Some((key, _)) = wait.deadline {

@@ -4,9 +4,8 @@ use alloc::vec::Vec;
 
 /// A table of values. Insertions, lookups and removals take constant time.
 ///
-/// The lower half of a key is the index of a slot, and the upper half the number of the insertion.
-/// A slot is used again, but its new key differs from all earlier ones, except after 2³² other
-/// insertions.
+/// The lower half of a key is the index of a slot, and the upper half is an insertion counter. A
+/// reused slot gets a new key. A key can repeat only after 2³² insertions.
 ///
 /// Invariant: `free` contains the indices of exactly the empty slots.
 #[derive(Clone, Debug)]
@@ -63,8 +62,8 @@ impl<T> Slab<T> {
         Some(value)
     }
 
-    /// Removes all values that `selects` accepts, and returns them in the order of their insertion.
-    /// Takes O(n log n) time for n values.
+    /// Removes all values that match the predicate, and returns them in insertion order. Takes
+    /// O(n log n) time for n values.
     pub(super) fn extract(&mut self, selects: impl Fn(&T) -> bool) -> Vec<T> {
         let selected = self.iter().filter(|(_, value)| selects(value));
         let mut keys: Vec<u64> = selected.map(|(key, _)| key).collect();

@@ -33,10 +33,10 @@ struct InactiveWriter {
     has_stopped: bool,
     /// Whether this node has ever seen a shared entry in the writer's journal.
     had_entries: bool,
-    /// Keys of the writer's shared entries that no live member has in its own journal.
+    /// Keys of the writer's shared entries that no live member has copied to its own journal.
     orphans: Set<Blob>,
-    /// The heads that the journals of the live members had when the last orphan was adopted; empty
-    /// while orphans remain.
+    /// The head of each live member's journal when the last entry in `orphans` was adopted; empty
+    /// while `orphans` has entries.
     adopted_at: Vec<(MemberId, Version)>,
 }
 
@@ -46,7 +46,8 @@ impl Adoption {
         self.writers.values().map(|writer| writer.orphans.len()).sum()
     }
 
-    /// Adds the shared entries `keys` of the stopped or silent member `member_id` to the orphans.
+    /// Marks shared entries of a stopped or silent member for adoption. `keys` identifies the
+    /// entries.
     pub(super) fn handle_inactive(
         &mut self,
         now: Time,
@@ -106,16 +107,17 @@ impl Node {
             let is_adopted = writer.has_stopped
                 && writer.orphans.is_empty()
                 && self.is_adopted_everywhere(writer)
-                // Keep the journal while other members need it to learn that the writer has left.
+                // Keep the journal until the other members know that the writer has stopped.
                 && self.is_known_stopped(member_id);
             // Delete journals without shared entries early, because a node that restarts often
-            // leaves many journals. Keep the latest journal of each node, because all members must
-            // learn from it that the node has left.
+            // leaves many journals. Keep the latest journal of each node, because that journal
+            // tells all members that the node has left.
             let is_unused = writer.has_stopped
                 && !writer.had_entries
                 && self.membership.is_superseded(member_id)
                 && self.replication.is_complete(member_id);
-            // If the journal disappears first, the view cannot tell why its entries were lost.
+            // Keep the journal until the view has hidden its entries. Otherwise, the view cannot
+            // report why these entries were lost.
             let is_outdated = self.view.outdated.contains_key(member_id);
             // A joining node still has to learn which children ran on the stopped member.
             let is_joining = self.own.bootstrap.is_some();
@@ -144,8 +146,8 @@ impl Node {
 
     /// Returns whether all members have the journals that contain the adopted entries of `writer`.
     fn is_adopted_everywhere(&self, writer: &mut InactiveWriter) -> bool {
-        // If a member that adopted entries goes down, its journal may not reach all members, so
-        // check the current journals of the live members instead.
+        // If a member that adopted entries goes down, its journal may not reach all members. In
+        // that case, check the current journals of the live members instead.
         let is_up = |(journal, _): &(MemberId, Version)| {
             self.membership.is_visible(journal) && self.replication.journal(journal).is_some()
         };

@@ -24,8 +24,8 @@ impl Node {
         self.requests.open.insert(request_id, Pending { deadline, wait });
     }
 
-    /// Answers a request. The reply follows the updates of the read view, so that the user can read
-    /// the changes.
+    /// Answers a request. The node outputs the reply after the updates of the read view, so that
+    /// the user can read the changes.
     pub(super) fn reply(&mut self, request_id: u64, reply: Reply) {
         self.requests.open.remove(request_id);
         self.requests.replies.push_back(Output::Reply { request_id, reply });
@@ -98,7 +98,7 @@ impl Node {
         self.check_requests(self.requests.open.of_journals(held));
     }
 
-    /// Answers the completed requests that waited for the member `from` to hold an entry.
+    /// Answers the completed requests that waited for the given member to acknowledge an entry.
     pub(super) fn check_replicated_requests(&mut self, from: &MemberId) {
         let held = |journal: &MemberId| self.replication.acked(journal, from);
         self.check_requests(self.requests.open.of_journals(held));
@@ -139,7 +139,8 @@ impl Node {
             Wait::Terminate { key, entry } => {
                 let is_over = self.is_permanently_ended(*key, entry.as_ref());
                 is_over.then(|| {
-                    // A node that has caught up with the token knows that the child's name is free.
+                    // Once a node has all entries that the token covers, it sees the child's name
+                    // as free.
                     let journals = self.view.visible.iter();
                     Reply::Terminate(Ok(self.token_of(*key, Key::Ended, journals)))
                 })
@@ -177,8 +178,8 @@ impl Node {
     /// child of the same supervisor runs under this name. `reply` is the reply to the request that
     /// has started the child `key`, if the request is complete.
     ///
-    /// A child that cannot start can take the failure timeout to end. The request does not wait for
-    /// that.
+    /// A child that cannot start may end only after the failure timeout. The request does not wait
+    /// until the child has ended.
     fn has_lost(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
         if let Some(result) = reply {
             return result.as_ref().is_err_and(is_name_conflict);
@@ -189,8 +190,8 @@ impl Node {
         holder.is_some_and(|holder| holder.0 == key.0 && holder != key)
     }
 
-    /// Returns the reply to a request that waits until this node and `replicas` members hold
-    /// `journal` up to `version`, or `None` if they do not hold it yet.
+    /// Returns the reply to a write request, or `None` if the write is incomplete. The write is
+    /// complete once this node and `replicas` members hold `journal` up to `version`.
     pub(super) fn written_reply(
         &self,
         journal: &MemberId,
@@ -205,8 +206,8 @@ impl Node {
 
     /// Ends the child of the start request `request_id` if the first start of the child has failed.
     ///
-    /// Only the node that received the start request may end the child, because in a network split,
-    /// the child can start on the side of that node and fail on the other side.
+    /// Only the node that received the start request may end the child. During a network partition,
+    /// the child can start on that node's side and fail on the other side.
     fn end_child_that_failed_to_start(&mut self, request_id: u64) {
         let Some(&Wait::Start { key, .. }) = self.requests.open.wait(request_id) else { return };
         let failure = self.supervisor.child(&key).and_then(Child::start_failure);
@@ -219,8 +220,8 @@ impl Node {
 
     /// Returns whether this node is the only member that is up, not counting clients.
     ///
-    /// Does not use `self.view.visible`, because both incarnations of a restarting peer are briefly
-    /// absent from it.
+    /// Does not use the set `self.view.visible`. While a peer restarts, that set briefly contains
+    /// neither the old nor the new incarnation of the peer.
     fn is_only_member(&self) -> bool {
         let is_up = |member_id: &&MemberId| self.membership.is_visible(member_id);
         let mut up = self.membership.counting().filter(is_up);
@@ -268,8 +269,8 @@ impl Node {
     }
 
     /// Returns the reply to a request that has found the existing child `key`, or `None` until the
-    /// child runs. The request fails if no node can start the child, or if the kind of the child is
-    /// not `expected`.
+    /// child runs. The request fails if no node can start the child, or if the child's kind differs
+    /// from the `expected` kind.
     fn found_reply(&self, key: ChildKey, expected: &str) -> Option<StartResult> {
         let child = self.supervisor.child(&key)?;
         let kind = child.spec.as_ref().map(|entry| &entry.spec.kind);
@@ -289,9 +290,9 @@ impl Node {
         Some(Ok(StartedChild { child: key.1, process, replicated, found: true, token }))
     }
 
-    /// Returns whether the child `key` stays ended even if one node fails: no node claims the
-    /// child, and a second member holds the record of its end. If no other member is up, one copy
-    /// of the record is sufficient.
+    /// Returns whether the child `key` stays ended even if one node fails. This is the case if no
+    /// node claims the child, and a second member holds the record of the child's end. If no other
+    /// member is up, one copy of the record is sufficient.
     fn is_permanently_ended(&self, key: ChildKey, entry: Option<&(MemberId, Version)>) -> bool {
         let is_idle = self.supervisor.child(&key).is_none_or(|child| !child.is_claimed());
         let has_spread = self.has_spread(entry);
@@ -313,8 +314,8 @@ impl Node {
         self.token_of(key, Key::Spec, self.me.iter().chain(other))
     }
 
-    /// Returns a causal token that covers two entries of the child `key` in each of `journals`: its
-    /// claim, and the entry with the key `other`.
+    /// Returns a causal token that covers two entries of the child `key` in each of `journals`: the
+    /// child's claim, and a second entry. The function `other` builds the key of the second entry.
     fn token_of<'a>(
         &self,
         key: ChildKey,
@@ -346,7 +347,7 @@ impl Node {
         CausalToken::of(journal, version)
     }
 
-    /// Returns the condition that `replicas` members hold the last write of this node.
+    /// Returns a `Wait` that completes once `replicas` members hold the last write of this node.
     pub(super) fn written(&mut self, replicas: Replicas) -> Wait {
         let (journal, version) = self.last_write();
         Wait::Written { journal, version, replicas }
@@ -381,8 +382,8 @@ impl Node {
         }
         let holds = |by: &&MemberId| self.holds(by, journal, version);
         let holders = self.membership.counting().filter(holds).count();
-        // If the writer is a client, count it too, because `counting` omits clients. If the client
-        // fails, the other member still has the entry.
+        // If the writer is a client, count it too, because `Membership::counting` omits clients. If
+        // the client fails, the other member still has the entry.
         let client = replicas == Replicas::Two && !self.membership.counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
     }

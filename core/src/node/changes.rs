@@ -66,9 +66,10 @@ impl Node {
         }
     }
 
-    /// Applies a change to an entry that counts only while its writer is up, for instance a claim.
-    /// The value of the entry changes from `before` to `after`, or both are equal and the writer
-    /// went up or down. Has no effect if the change was already applied.
+    /// Applies a change to an entry that is valid only while its writer is up, for instance a
+    /// claim. `before` is the old value of the entry, and `after` is the new value. The values are
+    /// equal if only the writer's status (up or down) has changed. Has no effect if the change was
+    /// already applied.
     ///
     /// `reason` tells why the entry was deleted or hidden.
     fn handle_owned(
@@ -141,7 +142,8 @@ impl Node {
         self.check_child_requests(key);
     }
 
-    /// Applies the entries that arrived before this node joined, which the supervisor has ignored.
+    /// Applies the entries that arrived before this node joined. The supervisor ignored these
+    /// entries when they arrived.
     pub(super) fn apply_early_entries(&mut self) {
         let others = self.replication.writers().filter(|&of| self.me.as_ref() != Some(of));
         let changes = others.flat_map(|of| {
@@ -173,8 +175,8 @@ impl Node {
         self.view.outdated.insert(member_id.clone(), 0);
     }
 
-    /// Updates the view for the next entry of a member that went up, went down or stopped. Returns
-    /// `false` if the view is up to date.
+    /// Shows or hides one more journal entry of a member that went up, went down or stopped.
+    /// Returns `false` if the view is up to date.
     pub(super) fn update_next_entry(&mut self) -> bool {
         let Some((member_id, done)) = self.view.outdated.pop_first() else { return false };
         let journal = self.replication.journal(&member_id);
@@ -223,8 +225,9 @@ impl Node {
         entries.filter_map(|(key, _, value)| Some((Key::decode(key)?, value)))
     }
 
-    /// Updates the claim index after the claims in a visible entry have changed from `before` to
-    /// `after`. If a process no longer holds a name, `loss` is the reason that readers receive.
+    /// Updates the claim index after the claims in a visible entry have changed. `before` contains
+    /// the old claims, and `after` contains the new claims. If a process loses a name, the read
+    /// view reports `loss` as the reason.
     fn update_claims(
         &mut self,
         member_id: &MemberId,
@@ -243,8 +246,8 @@ impl Node {
         }
     }
 
-    /// Replaces the claim of the process `before` on `claim_key` with the claim `after`, both of
-    /// `member_id`.
+    /// Replaces a claim of `member_id` on `claim_key`. `before` identifies the process that made
+    /// the old claim, and `after` is the new claim.
     fn update_claim(
         &mut self,
         member_id: &MemberId,
@@ -271,7 +274,7 @@ impl Node {
             let name = (scope, name);
             for other in self.supervisor.handle_name(&name) {
                 if child != Some(other) {
-                    // A request for this child may now return the child that has the name.
+                    // A request that waits for this child may now return the name's holder instead.
                     self.check_child_requests(other);
                 }
             }
@@ -299,7 +302,7 @@ pub(super) fn claims(member_id: &MemberId, key: &Key, value: &Blob) -> Vec<(Clai
     entry.map_or_else(Vec::new, |entry| claims_of_child(member_id, (scope, child), &entry))
 }
 
-/// Returns the claims in the claim entry of a child: one on the child, and one on its name.
+/// Returns the claims that `entry` contains: one on the child, and one on the child's name, if any.
 fn claims_of_child(
     member_id: &MemberId,
     (scope, child): ChildKey,

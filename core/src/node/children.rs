@@ -44,8 +44,9 @@ impl Node {
     }
 
     /// Returns the reply to a restart request, or `None` until a new process runs the child `key`.
-    /// A process is new if it does not run on `at`, or if `at` wrote the claim after version
-    /// `after` of its journal.
+    /// The parameter `at` is the member that ran the child before the restart. A process on any
+    /// other member is new. A process on the same member is new if its claim has a higher journal
+    /// version than the parameter `after`.
     pub(super) fn restart_reply(
         &self,
         key: ChildKey,
@@ -64,18 +65,19 @@ impl Node {
     }
 
     /// Returns the moves that would bring each child of a supervisor to the node where it belongs.
-    /// Does not move any child. The plan assumes that the node `without` has left, if one is given.
+    /// Does not move any child. If `without` names a node, the plan assumes that the named node has
+    /// left.
     pub fn moves(&self, scope: Scope, without: Option<&NodeId>) -> MovePlan {
         let moves = self.supervisor.plan(scope, &self.view.candidates, &self.config, without);
         let paused = self.view.shared_entries.has_value(&SharedKey::MovesPaused(scope));
         MovePlan { paused, moves }
     }
 
-    /// Gives up the child of the process `number` on this node. `reason` describes the last
-    /// failure.
+    /// Stops restarting, on this node, the child that the process `number` runs. `reason` describes
+    /// the last failure.
     ///
-    /// The node records that it has given up the child before it deletes the claim, so that the
-    /// child is not assigned to this node again.
+    /// The node first records that it has given up the child, and then deletes the claim. This
+    /// order prevents the child from being assigned to this node again.
     pub(super) fn give_up(&mut self, number: u64, failures: u32, mut reason: String) {
         let Some(key) = self.supervisor.child_of(number) else { return };
         let node = self.config.id.clone();
@@ -107,7 +109,8 @@ impl Node {
         }
     }
 
-    /// Lets the nodes that have given up the child `key` run it again.
+    /// Deletes the records of which nodes have given up the child `key`, so that these nodes can
+    /// run the child again.
     pub(super) fn clear_given_up(&mut self, key: ChildKey) {
         for node in self.given_up_by(key.0, key.1).cloned().collect::<Vec<NodeId>>() {
             self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), None);
@@ -198,7 +201,7 @@ impl Node {
         candidates.collect()
     }
 
-    /// Returns why the owner of `child` has not started it yet.
+    /// Returns why the node that should run `child` has not started the child yet.
     fn delay(&self, key: ChildKey, child: &Child) -> Option<Delay> {
         if child.is_claimed() {
             return None;

@@ -1,5 +1,6 @@
-//! Handles user requests. Only the node of a process can change the names and groups of the
-//! process, or restart its child. Other nodes forward these operations to the node of the process.
+//! Handles user requests. Only the node that hosts a process can change the names and groups of the
+//! process, or restart the child that the process runs. Other nodes forward these operations to the
+//! hosting node.
 
 use core::time::Duration;
 
@@ -21,8 +22,8 @@ fn begun<T, E>(wait: Result<Wait, E>, reply: fn(Result<T, E>) -> Reply) -> Resul
     wait.map_or_else(|error| Ok(reply(Err(error))), Err)
 }
 
-/// Returns the error for the user if the node of `process` has refused an operation on `name`,
-/// which is a name or a group.
+/// Converts a refusal from the node that hosts `process` into an error for the user. `name` is the
+/// affected name or group.
 fn write_error(refusal: Refusal, name: Name, process: ProcessId) -> WriteError {
     match refusal {
         Refusal::NoProcess => WriteError::NoProcess { process },
@@ -51,7 +52,8 @@ impl Node {
         }
     }
 
-    /// Returns `Ok` with the reply to a request, or `Err` with the condition that it waits for.
+    /// Returns `Ok` with the reply to a request, or `Err` with the condition that the request waits
+    /// for.
     fn begin_request(&mut self, request_id: u64, command: Command) -> Result<Reply, Wait> {
         match command {
             Command::Start { scope, spec } => begun(self.start(scope, &spec), Reply::Start),
@@ -226,8 +228,7 @@ impl Node {
         self.change(request_id, name, process, Replicas::One, operation)
     }
 
-    /// Replaces the value of a name. The node of the process that holds the name writes the new
-    /// value.
+    /// Replaces the value of a name. The node that hosts the name's holder writes the new value.
     fn update(
         &mut self,
         request_id: u64,
@@ -316,8 +317,8 @@ impl Node {
                 done(self.registry.unregister(scope, &name, number), Refusal::NotHolder)
             }
             Operation::Update { scope, name, number, expected, value } => {
-                // The update succeeds only if readers see that the process holds the name with the
-                // expected value.
+                // The update succeeds only if the read view shows that the process holds the name
+                // with the expected value.
                 let process = self.own_process(number);
                 let holder = self.view.claims.visible_holder(&ClaimKey::Name(scope, name.clone()));
                 let holder = holder.filter(|holder| holder.process == process);
@@ -347,19 +348,20 @@ impl Node {
         }
     }
 
-    /// Asks the member `to` to apply an operation for the request `request_id`.
+    /// Forwards an operation of the request `request_id` to another member.
     pub(super) fn forward(&mut self, request_id: u64, to: &MemberId, operation: Operation) {
         let message = Message::Forward(Forward { id: request_id, operation });
         self.send_to_incarnation(to, message);
     }
 
-    /// Applies an operation that `from` has forwarded. Ignores duplicates, because a repeated
+    /// Applies an operation that a peer has forwarded. Ignores duplicates, because a repeated
     /// operation could undo a later one.
     pub(super) fn handle_forward(&mut self, from: &MemberId, forward: Forward) {
         if !self.requests.forwards_seen.is_new(from, forward.id) {
             return;
         }
-        // In a registry that excludes children, only the node of a process can register it.
+        // If a registry does not accept supervised processes, it accepts no forwarded
+        // registrations.
         let is_excluded = matches!(
             forward.operation,
             Operation::Register { scope, .. } if self.config.excludes_children(scope)
@@ -375,11 +377,11 @@ impl Node {
         self.send_to_incarnation(from, Message::Forwarded(forwarded));
     }
 
-    /// Handles the result of an operation that this node has forwarded to `from`.
+    /// Handles the result of an operation that this node has forwarded to a peer.
     pub(super) fn handle_forwarded(&mut self, from: &MemberId, forwarded: Forwarded) {
         let Forwarded { id: request_id, result } = forwarded;
         let wait = match (self.requests.open.wait(request_id).cloned(), result) {
-            // If `from` refuses the restart, it no longer runs the child, so the request waits
+            // If the peer refuses the restart, it no longer runs the child. The request then waits
             // until another node runs the child.
             (Some(Wait::Restarted { key, at: Some(at), after: None }), result) if at == *from => {
                 Wait::Restarted { key, at: Some(at), after: result.ok() }

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct ConvergenceCheck {
     /// The number of the last round of probes.
     pub(super) round: u64,
-    /// The hash of this node's state at the start of the round, which all members must report.
+    /// The hash of this node's state at the start of the round. All members must report this hash.
     view: u64,
     /// The hash that the previous round found on all members, if that round succeeded.
     before: Option<u64>,
@@ -57,7 +57,8 @@ struct ProbeState {
     view: u64,
     /// The number of operations in progress on this node.
     pending: u64,
-    /// The other members that are not down, each with whether this node has a session with it.
+    /// The other members that are not down. The flag is set if this node has a session with the
+    /// member.
     peers: Vec<(NodeId, bool)>,
 }
 
@@ -101,7 +102,7 @@ impl Node {
         }
     }
 
-    /// Handles the answer of `from` to a probe.
+    /// Handles a member's answer to a probe.
     pub(super) fn handle_condition(&mut self, from: &NodeId, condition: &Condition) {
         let (now, check) = (self.now, &mut self.requests.convergence);
         if condition.id != check.round || !check.missing.remove(from) {
@@ -130,7 +131,7 @@ impl Node {
         }
     }
 
-    /// Returns the requests that wait for convergence and that `is_wanted` accepts. The argument of
+    /// Returns the requests that wait for convergence, filtered by `is_wanted`. The argument of
     /// `is_wanted` is the last round that started before the request.
     pub(super) fn converging(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<u64> {
         self.requests
@@ -145,8 +146,8 @@ impl Node {
     }
 
     /// Returns how much work is in progress on this node, and a hash of its view of the cluster.
-    /// Returns `None` if this node has not joined. Takes O(n) time for n members and children
-    /// without a process.
+    /// Returns `None` if this node has not joined. Takes O(m + c) time for m members and c children
+    /// that have no process.
     fn local_state(&self) -> Option<ProbeState> {
         let me = self.me.as_ref()?;
         let mut rows = Vec::new();

@@ -15,12 +15,13 @@ use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// The maximum number of effects that the node carries out in a row. A higher number means that two
+/// The maximum number of effects that the node carries out in a row. More effects mean that two
 /// state machines trigger each other endlessly.
 const ROUNDS_MAX: u64 = 10_000_000;
 
 impl Node {
-    /// Carries out all effects of an input. Updates the bootstrap, members and an ongoing leave.
+    /// Carries out all effects of an input. Then continues a bootstrap, handles membership changes,
+    /// and continues to leave the cluster, as needed.
     pub(super) fn complete_input(&mut self) {
         self.carry_out_effects();
         if self.supervisor.is_full() {
@@ -51,8 +52,8 @@ impl Node {
     pub(super) fn carry_out_effects(&mut self) {
         for _ in 0..ROUNDS_MAX {
             if self.carry_out_next() || self.handle_shared_change() {
-                // Apply shared entries before placing children, because they record which nodes
-                // have given up a child.
+                // Shared entries record which nodes have given up a child, so apply these entries
+                // before placing children.
             } else if self.own.steps == STEPS_MAX {
                 return;
             } else if self.update_next_entry() {
@@ -104,7 +105,7 @@ impl Node {
         match effect {
             Effect::Put { key, value } => {
                 let own = self.me.as_ref().and_then(|me| self.replication.value(me, &key));
-                // A child ends only once, so keep the first entry for its end.
+                // A child ends only once, so keep the first entry that records its end.
                 let is_second_end = own.is_some() && Key::is_end_key(&key);
                 if own != Some(&value) && !is_second_end {
                     self.replication.put(key, value);
@@ -229,7 +230,7 @@ impl Node {
             MembershipOutput::Send { to, message } => self.send(&to, message),
             MembershipOutput::Joined { member_id, stamp_floor } => {
                 self.clock.handle_stamp(stamp_floor);
-                // Earlier changes must not arrive after the state that `begin` reads.
+                // Apply the queued changes first, because `Self::begin` reads newer state.
                 while let Some(output) = self.replication.outputs.pop_front() {
                     self.carry_out_replication(output);
                 }
@@ -238,12 +239,13 @@ impl Node {
             MembershipOutput::Leave(reason) => self.leave_with_reason(reason),
             MembershipOutput::Exit(reason) => self.exit(reason),
             MembershipOutput::Up { member_id } => {
-                // Digests list only journals. Without a copy, other members would not learn of a
-                // member that fails before its first entry arrives, and would count fewer members.
+                // Create a copy of the member's journal now, because digests list only journals.
+                // The member can fail before its first entry arrives. Without the copy, other
+                // members would then never learn of this member, and would count too few members.
                 self.replication.admit(self.now, &member_id, Duration::ZERO);
                 self.retention.adoption.handle_recovered(&member_id);
                 self.set_visible(&member_id, true);
-                // Readers must find the member before its names.
+                // The read view must show the member before it shows the member's names.
                 self.show_members();
             }
             MembershipOutput::Down { member_id } => {
@@ -293,7 +295,7 @@ impl Node {
         self.outputs.push_back(Output::Event(Event::Joined { member_id }));
     }
 
-    /// Ends the incarnation `before` of this node and stops its processes.
+    /// Ends this node's previous incarnation (`before`) and stops its processes.
     fn end_incarnation(&mut self, before: &MemberId) {
         let mut numbers = self.supervisor.abandon();
         numbers.extend(self.registry.unsupervised());

@@ -22,7 +22,8 @@ pub struct Tables {
     pub unmerged_losers: usize,
     /// Conflict notices that arrived before the winner's claim.
     pub notices: usize,
-    /// Losers of conflicts that were merged into processes on this node, but still have a claim.
+    /// Processes that have lost a conflict and still have a claim, although a winner on this node
+    /// has merged their state.
     pub merged_losers: usize,
     /// Names and children with conflicting claims.
     pub contested: usize,
@@ -50,8 +51,9 @@ impl Node {
         replicas.filter_map(|member_id| Some((member_id, self.replication.journal(member_id)?)))
     }
 
-    /// Iterates over the children with a claim that this node deleted after `version` of its
-    /// journal. The deletion of a claim releases the lease on the child.
+    /// Iterates over the children for which this node has deleted its claim. Includes only
+    /// deletions with a journal version above `version`. The deletion of a claim releases the lease
+    /// on the child.
     pub fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)> {
         let own = self.me.as_ref().and_then(|me| self.replication.journal(me));
         let written = own.into_iter().flat_map(move |own| own.entries_after(version));
@@ -137,9 +139,9 @@ impl Node {
         self.supervisor.child(&(scope, child)).is_some_and(|known| known.end.is_some())
     }
 
-    /// Returns the child that `child` was merged into because it lost a conflict over its name. If
-    /// that child was merged as well, returns the child that remains. Returns `None` if `child` was
-    /// not merged, or if this node has forgotten its end.
+    /// Returns the winner that `child` was merged into after a name conflict. If the winner was
+    /// later merged too, returns the final winner. Returns `None` if `child` was not merged, or if
+    /// this node no longer has the record of how `child` ended.
     pub fn merged_into(&self, scope: Scope, child: ChildId) -> Option<ChildId> {
         self.supervisor.children.merged_into((scope, child))
     }
@@ -154,8 +156,8 @@ impl Node {
         self.membership.members()
     }
 
-    /// Returns how the members that are up see their connections to each other, ordered by
-    /// observer, then by subject.
+    /// Returns the state of the connections between the members that are up. The result is ordered
+    /// by the reporting member, then by its peer.
     ///
     /// Each member reports its connections in its heartbeats. The result omits the reports of a
     /// member if none of its heartbeats has arrived on a direct session.

@@ -25,8 +25,8 @@ impl Node {
         self.count_voters(|node| visible.iter().any(|member_id| member_id.node() == node))
     }
 
-    /// Returns how many voters this node can reach, and how many voters there are. A voter can be
-    /// up but unreachable, because other members relay its heartbeats.
+    /// Returns how many voters this node can reach, and how many voters there are. An unreachable
+    /// voter can still count as up, because other members relay its heartbeats.
     pub(super) fn voters_reached(&self) -> (usize, usize) {
         self.count_voters(|node| *node == self.config.id || self.membership.is_open(node))
     }
@@ -122,9 +122,8 @@ impl Node {
         }
     }
 
-    /// Expires leases and stops the processes that ran under them. Does not place children, because
-    /// this function runs before the input is handled, when the set of live members may be
-    /// outdated.
+    /// Expires leases and stops the processes that ran under them. Does not place children. This
+    /// function runs before the node handles the input, so the set of live members may be outdated.
     pub(super) fn expire_leases(&mut self) {
         self.leasing.holder.expire_leases(self.now);
         if !self.leasing.holder.outputs.is_empty() {
@@ -183,7 +182,8 @@ impl Node {
     /// Deletes lease state that is no longer needed. Runs at every heartbeat.
     pub(super) fn tidy_leases(&mut self) {
         let has_ended = |key: &ClaimKey| {
-            // Names do not end, so the voter forgets a name some time after its last claim.
+            // Unlike a child, a name has no record of its end, so the voter forgets a name some
+            // time after its last claim.
             let ClaimKey::Child(scope, child) = *key else { return None };
             self.supervisor.child(&(scope, child)).map(|child| child.end.is_some())
         };

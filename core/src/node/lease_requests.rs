@@ -18,7 +18,7 @@ impl Node {
         request: NameRequest,
     ) -> Result<Wait, WriteError> {
         if let Some(earlier) = self.leasing.name_requests.get(&claim_key) {
-            // A request that backs off has no claim, so `obstacle` would not detect it.
+            // A request has no claim while it waits for a retry, so `Self::obstacle` would miss it.
             let holder = NameHolder::Process(self.own_process(earlier.number));
             return Err(WriteError::NameTaken { name: claim_key.1, holder });
         }
@@ -53,7 +53,8 @@ impl Node {
         (!self.reaches_majority()).then_some(WriteError::NoQuorum { up, of })
     }
 
-    /// Handles a granted lease on a name. The process `number` holds the lease until `until`.
+    /// Handles a granted lease on a name. `number` identifies the process that holds the lease, and
+    /// `until` is the time when the lease expires.
     pub(super) fn handle_grant(&mut self, claim_key: &(Scope, Name), number: u64, until: Time) {
         let Some(request) = self.leasing.name_requests.get(claim_key).cloned() else { return };
         let granted = self.registry.handle_granted(claim_key, number, request.value);
@@ -74,7 +75,7 @@ impl Node {
         self.check_requests([request.request_id]);
     }
 
-    /// Repeats the name requests with a back-off that has ended.
+    /// Retries each name request once its back-off delay has passed.
     pub(super) fn retry_name_requests(&mut self) {
         while let Some((claim_key, request)) = self.leasing.name_requests.pop_due(self.now) {
             if let Err(error) = self.request_name(&claim_key, &request) {

@@ -27,8 +27,8 @@ impl Node {
     }
 
     /// Continues to leave the cluster. The node announces that it has left once it runs no
-    /// children. The node exits once the other members know that it has left, and have all entries
-    /// that they need.
+    /// children. The node exits once the other members have received this announcement and all
+    /// entries that they need.
     pub(super) fn check_leave(&mut self) {
         if self.own.presence == Presence::Leaving && self.supervisor.instances().len() == 0 {
             self.write_member(Presence::Left);
@@ -41,8 +41,8 @@ impl Node {
 
     /// Returns the connected members that have not acknowledged this node's member entry.
     ///
-    /// Ignores later entries of this node, because a member that knows that this node has left does
-    /// not acknowledge them.
+    /// Ignores later entries of this node. A member no longer acknowledges them once it knows that
+    /// this node has left.
     pub(super) fn unaware(&self) -> Vec<NodeId> {
         let me = self.me.as_ref().expect("only a node that has joined can leave");
         let version =
@@ -53,8 +53,8 @@ impl Node {
         unaware.map(|other| other.node().clone()).collect()
     }
 
-    /// Iterates over the writers of entries that would be lost if this node exited, because no
-    /// remaining member is known to hold them. The iterator is empty if no other member remains.
+    /// Iterates over the writers of entries that no remaining member is known to hold. These
+    /// entries would be lost if this node exited. The iterator is empty if no other member remains.
     ///
     /// Skips writers that have been silent for half of `forget_after`, because other members have
     /// adopted their shared entries.
@@ -77,8 +77,8 @@ impl Node {
 
     /// Returns whether all members that are up know that `member_id` has stopped.
     ///
-    /// Returns `true` if the node has a newer incarnation, or if no live member mentions
-    /// `member_id` in its heartbeats.
+    /// Returns `true` if a newer incarnation has replaced `member_id`, or if no live member
+    /// mentions `member_id` in its heartbeats.
     pub(super) fn is_known_stopped(&self, member_id: &MemberId) -> bool {
         let mut others =
             self.view.visible.iter().filter(|&member| self.me.as_ref() != Some(member));
@@ -150,8 +150,8 @@ mod tests {
         assert_eq!((after.presence, after.joined), (Presence::Leaving, before.joined));
     }
 
-    /// While a leaving node waits for its children to stop, it takes a new incarnation if a peer
-    /// reports a higher one.
+    /// A leaving node waits for its children to stop. Meanwhile, a peer reports a higher
+    /// incarnation of the node, so the node starts a new incarnation.
     #[test]
     fn node_still_leaves_after_new_incarnation() {
         let mut node = joined_node(&["cart"]);

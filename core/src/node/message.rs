@@ -89,9 +89,9 @@ impl Node {
 
     /// Answers a heartbeat of the incarnation `sender`, which this node considers stopped.
     ///
-    /// If this node knows a newer incarnation than `sender`, the answer contains it, so that the
-    /// sender takes an even newer incarnation. If the sender has left the cluster, the answer
-    /// acknowledges the sender's whole journal.
+    /// If this node knows a newer incarnation of the sender's node, the answer contains that
+    /// incarnation. The sender then starts an even newer one. If the sender has left the cluster,
+    /// the answer acknowledges the sender's whole journal.
     fn answer_stopped_incarnation(&mut self, sender: &MemberId, heartbeat: &Heartbeat) {
         let node = sender.node();
         let Some(highest) = self.membership.current(node).cloned() else { return };
@@ -113,8 +113,8 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Learns from the digest of an outdated peer which incarnations of this node the peer knows,
-    /// so that two nodes that consider each other outdated do not ignore each other forever.
+    /// Reads this node's latest incarnation from the digest of an outdated peer. Without this step,
+    /// two nodes that consider each other outdated would ignore each other forever.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());

@@ -63,8 +63,8 @@ pub use crate::node::inspect::Tables;
 /// The maximum number of times that one input fires all due timers.
 const TIMER_ROUNDS_MAX: usize = 8;
 
-/// The maximum number of steps in which one input updates the view of the cluster and places
-/// children. A step handles one journal entry or one child. The next inputs continue the work.
+/// The maximum number of steps for one input. A step applies one journal entry to the view of the
+/// cluster, or places one child. The next inputs continue the work.
 const STEPS_MAX: usize = 512;
 
 /// The purpose of a timer of a [`Node`].
@@ -247,7 +247,7 @@ impl Node {
             self.handle_timeouts();
             self.complete_input();
             let next = self.poll_timeout();
-            // The next input continues the backlog. All other timers come before it.
+            // Leave the backlog for the next input. All other due timers fire before the backlog.
             if next.is_none_or(|(at, kind)| now < at || kind == TimerKind::Backlog) {
                 break;
             }
@@ -265,8 +265,8 @@ impl Node {
     /// Returns the latest time for the next call of [`handle`](Self::handle), and the timer that
     /// requires this call. Returns `None` once the node has stopped.
     ///
-    /// The time is that of the last input if the input has left work, for instance after the
-    /// failure of a member with many children.
+    /// If the last input has left unfinished work, the result is the time of that input. This
+    /// happens, for instance, after the failure of a member with many children.
     pub fn poll_timeout(&self) -> Option<(Time, TimerKind)> {
         if self.own.has_stopped {
             return None;
@@ -326,7 +326,7 @@ impl Node {
         self.handle_convergence_timeout();
     }
 
-    /// Sends `message` to the node `to`. If `to` is this node, handles the message immediately.
+    /// Sends `message` to a node. If the recipient is this node, handles the message immediately.
     fn send(&mut self, to: &NodeId, message: Message) {
         if *to == self.config.id {
             let me = self.me.clone().expect("only a node that has joined sends messages to itself");

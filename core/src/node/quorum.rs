@@ -11,8 +11,8 @@ use crate::wire::message::ClaimKey;
 
 impl Node {
     /// Updates all quorums after a membership change. If a supervisor has no quorum, this node
-    /// stops its children until the quorum returns. If a registry has no quorum, this node gives up
-    /// its names.
+    /// stops the supervisor's children until the quorum returns. If a registry has no quorum, this
+    /// node releases the names that it holds in that registry.
     pub(super) fn update_quorums(&mut self) {
         let (seen, voters) = (self.membership.seen(), self.config.voters.as_ref());
         for (domain, tally, is_new) in self.quorums.update(self.now, &seen, voters) {
@@ -29,7 +29,7 @@ impl Node {
         }
     }
 
-    /// Gives up all names that this node holds in the registry `scope`, and stops the processes
+    /// Releases all names that this node holds in the registry `scope`, and stops the processes
     /// that held them.
     fn give_up_names(&mut self, scope: Scope) {
         for number in self.registry.release_names(scope) {

@@ -15,8 +15,8 @@ impl Node {
     /// Returns whether the node has joined and copied the state of all reachable members. A node
     /// that is not ready starts no children, registers no names, and refuses most requests.
     ///
-    /// A node that founds a cluster is ready immediately. If the other members have forgotten a
-    /// node, the node joins as a new incarnation and repeats the bootstrap.
+    /// A node that founds a cluster is ready immediately. If the other members have removed a node
+    /// from their membership tables, the node joins as a new incarnation and repeats the bootstrap.
     pub fn is_ready(&self) -> bool {
         self.me.is_some() && self.own.presence != Presence::Bootstrapping
     }
@@ -31,9 +31,9 @@ impl Node {
     /// Completes the current phase of an ongoing bootstrap if no data is missing.
     ///
     /// In the first phase, the node copies the state of the other members and announces that it is
-    /// ready. In the second phase, the node copies the state again before it places children,
-    /// because members that did not know of the announcement may have claimed children that belong
-    /// on this node.
+    /// ready. In the second phase, the node copies the state again before it places children. The
+    /// second copy is necessary because other members may have claimed this node's children before
+    /// the announcement reached them.
     pub(super) fn check_bootstrap(&mut self) {
         if !self.is_bootstrapped() {
             return;
@@ -52,8 +52,8 @@ impl Node {
         self.add_configured_state();
     }
 
-    /// Records which children ran on stopped incarnations, such as the previous one of this node.
-    /// Otherwise, this node would start them again as if they had never run.
+    /// Records which children ran on stopped incarnations, such as this node's previous
+    /// incarnation. Otherwise, this node would start these children again as if they had never run.
     fn recall_lost_children(&mut self) {
         let journals = self.replication.writers();
         let stopped = journals.filter(|journal| self.retention.adoption.has_stopped(journal));
@@ -98,7 +98,7 @@ impl Node {
     pub(super) fn handle_digest(&mut self, from: &MemberId, digest: &Digest) {
         let member_entry_version = self.member_entry_version();
         let Some(bootstrap) = &mut self.own.bootstrap else { return };
-        // Ignore a digest without the sender's own journal, because it lists only one journal.
+        // Ignore a partial digest, which lists a single journal and omits the sender's own.
         if digest.rows.iter().all(|row| row.member_id != *from) {
             return;
         }

@@ -13,8 +13,9 @@ impl Node {
         hash64(&codec::encode(self))
     }
 
-    /// Restores the code of the conflict rule and of the placement strategies, which is not
-    /// serialized. Returns `false` if `config` has another rule or other strategies than the node.
+    /// Copies the conflict rule and the placement strategies from `config`, because their code is
+    /// not serialized. Returns `false` if the rule or the strategies in `config` differ from the
+    /// node's.
     pub(crate) fn supply_code(&mut self, config: &Config) -> bool {
         let (rule, strategies) = (&config.rule, &config.strategies);
         if *rule != self.config.rule || *strategies != self.config.strategies {

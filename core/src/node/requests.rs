@@ -27,13 +27,14 @@ pub(crate) enum Wait {
     /// specification. `retry_spec` is set if the request has looked for a child by name. If another
     /// process wins the name, the request looks up the name again with `retry_spec`.
     Start { key: ChildKey, entry: Option<(MemberId, Version)>, retry_spec: Option<Box<ChildSpec>> },
-    /// Waits until an existing child runs, which the request has found by name. If the child ends
-    /// or no longer holds the name, the request looks up the name again with `spec`.
+    /// Waits until the child that the request has found by name runs. If the child ends or no
+    /// longer holds the name, the request looks up the name again with `spec`.
     Found { key: ChildKey, spec: Box<ChildSpec> },
     /// Waits until a restarted child runs in a new process.
     ///
-    /// `at` is the member that ran the child before the restart, if the child ran. `after` is the
-    /// head of the journal of `at` at the restart; `None` until `at` has answered.
+    /// The field `at` is the member that ran the child before the restart, if any. The field
+    /// `after` is the head of that member's journal at the time of the restart; `None` until the
+    /// member has answered.
     Restarted { key: ChildKey, at: Option<MemberId>, after: Option<Version> },
     /// Waits until a child has ended, no process runs it, and two members hold the record of its
     /// end. `entry` is the journal and version of this record, if this node wrote the record.
@@ -170,7 +171,8 @@ impl Requests {
         are_found.then_some(()).ok_or_else(|| "the indexes of pending requests are wrong".into())
     }
 
-    /// Returns the ids of the requests with a wait that `is_wanted` accepts, in ascending order.
+    /// Returns request ids in ascending order. `is_wanted` selects the requests by the condition
+    /// that they wait for.
     pub(crate) fn ids(&self, is_wanted: impl Fn(&Wait) -> bool) -> Vec<u64> {
         let wanted = self.pending.iter().filter(|(_, pending)| is_wanted(&pending.wait));
         wanted.map(|(request_id, _)| *request_id).collect()
@@ -188,7 +190,7 @@ impl RecentRequests {
     /// The number of requests that are remembered for each incarnation.
     const EACH_MAX: usize = 1_024;
 
-    /// Records the request `number` of `from`. Returns `false` if the request is a duplicate.
+    /// Records the id of a request from a peer. Returns `false` if the request is a duplicate.
     pub(crate) fn is_new(&mut self, from: &MemberId, number: u64) -> bool {
         let numbers = self.by_incarnation.get_or_default(from.clone());
         if numbers.contains(&number) {

@@ -38,8 +38,8 @@ impl Node {
     /// Adds metadata, unless the key has a value or the registry is full.
     ///
     /// If the key was never written, the value gets the lowest timestamp, so that any other write
-    /// takes precedence. If the key was deleted, the value gets the current time, so that it
-    /// supersedes the delete.
+    /// takes precedence. If the key was deleted, the value gets the current time, so that the value
+    /// supersedes the tombstone.
     fn add_metadata(&mut self, scope: Scope, key: Name, value: Blob) {
         let shared_key = SharedKey::Meta(scope, key);
         if self.view.shared_entries.has_value(&shared_key)
@@ -85,8 +85,8 @@ impl Node {
         Ok(Wait::Evict { member_id })
     }
 
-    /// Deletes evictions of forgotten incarnations, and [`SharedKey::GivenUp`] entries of ended
-    /// children, from this node's journal. Runs at every heartbeat.
+    /// Deletes obsolete entries from this node's journal: evictions of forgotten incarnations, and
+    /// [`SharedKey::GivenUp`] entries of ended children. Runs at every heartbeat.
     pub(super) fn collect_decisions(&mut self) {
         let Some(me) = self.me.clone() else { return };
         let is_obsolete = |(key, value): &(&SharedKey, &Blob)| match key {
@@ -154,7 +154,7 @@ impl Node {
         let mut export = Export::default();
         for ((scope, child), known) in self.supervisor.children.active() {
             if let Some(entry) = &known.spec {
-                // Several nodes can restore the same child, so mark it as repeatable.
+                // Several nodes can restore the same child, so mark its start as repeatable.
                 let entry = SpecEntry { is_repeatable: true, ..entry.clone() };
                 export.children.push((Key::Spec(*scope, *child).encode(), entry.encode()));
             }

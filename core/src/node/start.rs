@@ -62,7 +62,7 @@ impl Node {
         Ok(Wait::Start { key, entry, retry_spec: None })
     }
 
-    /// Looks up the name again for requests with a child that has ended or no longer holds the
+    /// Repeats the name lookup of each start request if the awaited child has ended or lost the
     /// name. Starts a new child if no child holds the name.
     ///
     /// The caller must carry out all effects before this call, because the call can start children.
@@ -109,8 +109,8 @@ impl Node {
     /// Finds the child with the name in `spec`, or starts a new child.
     ///
     /// Several nodes can start a child of the same name at the same moment. The name therefore
-    /// determines the position of the children on the ring, so that they have the same owner. The
-    /// owner starts the first of these children, and ends the others.
+    /// determines the position of the children on the ring, so that all of them are placed on the
+    /// same node. That node starts the first of these children, and ends the others.
     pub(super) fn find_or_start(
         &mut self,
         scope: Scope,
@@ -152,8 +152,8 @@ impl Node {
 
     /// Checks whether this node can accept a child with the specification `spec`.
     ///
-    /// Fails if there is no quorum, no member has code for the kind, the name is taken or not
-    /// allowed, or the parent is unknown or has ended.
+    /// Fails if there is no quorum, or if no member has code for the child's kind. Also fails if
+    /// the child's name is taken or not allowed, or if its parent is unknown or has ended.
     fn check_spec(&self, scope: Scope, spec: &ChildSpec) -> Result<(), StartChildError> {
         if let Some((up, of)) = self.quorums.missing(Domain::Supervisor(scope)) {
             return Err(StartChildError::NoQuorum { up, of, child: None });

@@ -24,7 +24,7 @@ use crate::wire::entry::Presence;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct OwnStatus {
-    /// The last number that this node assigned to a process.
+    /// The last process number that this node has assigned.
     pub(super) last_process: u64,
     /// Counts the children that this node has accepted, to give each child a unique id.
     pub(super) last_start: u64,
@@ -45,7 +45,7 @@ pub(super) struct OwnStatus {
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     pub(super) exit_reason: Option<ExitReason>,
     pub(super) has_stopped: bool,
-    /// The number of steps of the current input, up to `STEPS_MAX`.
+    /// How many steps the node has taken for the current input. At most `STEPS_MAX`.
     pub(super) steps: usize,
 }
 
@@ -56,7 +56,8 @@ pub(super) struct ClusterView {
     /// except for those in `outdated`.
     pub(super) visible: Set<MemberId>,
     /// The incarnations that went up, went down or stopped, and that still have entries to show or
-    /// hide. The value is the version of the last entry that is already updated.
+    /// hide. Each incarnation maps to the version of its last entry that the node has already shown
+    /// or hidden.
     pub(super) outdated: Map<MemberId, Version>,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
@@ -116,7 +117,7 @@ impl Leasing {
 pub(super) struct Retention {
     pub(super) adoption: Adoption,
     pub(super) mark: RetentionMark,
-    /// Tracks up to which version all members have this node's journal.
+    /// Tracks the highest version of this node's journal that all members hold.
     pub(super) watermark: Watermark,
     /// The last time at which another member had a journal that this node lacks.
     pub(super) unshared_until: Time,
@@ -137,8 +138,8 @@ impl Retention {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct OpenRequests {
     pub(super) open: Requests,
-    /// Requests to start a named child. Their child has ended or no longer holds the name, so each
-    /// request looks up the name again.
+    /// Start requests that must look up a name again, because the child that they waited for has
+    /// ended or lost the name.
     pub(super) lookup_retries: Set<u64>,
     pub(super) convergence: ConvergenceCheck,
     /// Detects duplicate operations that peers have forwarded.

@@ -1,4 +1,4 @@
-//! Maintenance at every heartbeat, which deletes journal entries that are no longer needed.
+//! Runs maintenance at every heartbeat, and deletes journal entries that are no longer needed.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -14,13 +14,15 @@ use crate::types::limits::ENDED_CHILDREN_MAX;
 use crate::types::{MemberId, Time};
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// The version of this node's journal up to which the ends of children can be deleted.
+/// A version of this node's journal. Up to this version, the node can delete end records, which
+/// state that a child has ended.
 ///
-/// All members know these ends, and have all entries that any member wrote before it knew them. No
-/// entry that arrives late can therefore start an ended child again.
+/// All members have these end records. All members also have every entry that a member wrote before
+/// it received the end records. No entry that arrives late can therefore start an ended child
+/// again.
 ///
 /// The watermark advances in rounds. Each round waits for two acknowledgements and one heartbeat
-/// from every member. A silent member stops the watermark until this node forgets the member.
+/// from every member. A silent member blocks the watermark until this node forgets the member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Watermark {
     round: Round,
@@ -31,17 +33,17 @@ pub(super) struct Watermark {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Round {
     Idle,
-    /// Waits until every member holds this node's journal up to `own`.
+    /// Waits until every member holds this node's journal up to the version in `own`.
     AwaitingAcks {
         own: Version,
     },
-    /// All members held this node's journal up to `own` at the time `since`. Waits until every
-    /// member has sent a heartbeat after `since`.
+    /// Waits until every member has sent a heartbeat after the time in `since`. At that time, all
+    /// members held this node's journal up to the version in `own`.
     AwaitingHeartbeats {
         own: Version,
         since: Time,
     },
-    /// Waits until every member holds each journal up to its version in `heads`.
+    /// Waits until every member holds each journal up to the version that `heads` lists for it.
     AwaitingOtherJournals {
         own: Version,
         heads: Vec<(MemberId, Version)>,
@@ -66,7 +68,8 @@ impl Node {
         self.adopt();
         self.collect();
         self.tidy_leases();
-        // Complete a change of the voter set that this node has accepted but that was not decided.
+        // If this node has accepted a change of the voter set that is still undecided, complete the
+        // change.
         let unfinished = self.leasing.acceptor.as_mut().and_then(|own| own.unfinished(self.now));
         if let Some(nodes) = unfinished {
             self.leasing.proposer.finish(self.now, nodes);
@@ -81,8 +84,8 @@ impl Node {
         }
     }
 
-    /// Updates this node's member entry after a change of its free capacity or its ability to get
-    /// leases.
+    /// Updates this node's member entry, which states whether the node has free capacity and can
+    /// get leases.
     ///
     /// The node announces free capacity only at heartbeats, so that frequent starts and stops do
     /// not move children back and forth. A leaving node does not update its member entry, because
@@ -97,9 +100,8 @@ impl Node {
 
     fn collect(&mut self) {
         self.collect_merged_losers();
-        // Keep ends of children and deletes of values while another member has a journal that this
-        // node has deleted, because that journal could bring back an ended child or a deleted
-        // value.
+        // Keep tombstones and the records of ended children while another member has a journal that
+        // this node has deleted. That journal could bring back an ended child or a deleted value.
         let is_all_shared = self.is_all_shared();
         let old = self.retention.mark.handle_heartbeat(self.now, self.replication.head());
         let old = if is_all_shared { old } else { 0 };
@@ -118,10 +120,11 @@ impl Node {
         self.collect_decisions();
     }
 
-    /// Deletes the record of a merged loser once the claim of the loser is deleted.
+    /// Deletes the record of a merge once the process that lost the conflict no longer has a claim.
     ///
     /// If the winner exits before the loser knows of the merge, the loser resumes and keeps its
-    /// claim, so the record is deleted once the loser's node has acknowledged it.
+    /// claim. In that case, this node deletes the record once the loser's node has acknowledged the
+    /// record.
     fn collect_merged_losers(&mut self) {
         let Some(me) = &self.me else { return };
         let (replication, adoption) = (&self.replication, &self.retention.adoption);
@@ -145,10 +148,11 @@ impl Node {
         });
     }
 
-    /// Returns whether no other member has a journal that this node lacks.
+    /// Returns whether this node has every journal that the other members have.
     ///
-    /// Returns `false` until every member has sent a digest after the failure timeout, because a
-    /// member can still be receiving a journal that its previous holder has deleted.
+    /// Returns `false` until every member has sent a digest after a delay of one failure timeout.
+    /// During this delay, a member can still be receiving a journal that the sender has already
+    /// deleted.
     fn is_all_shared(&mut self) -> bool {
         let others = self.others();
         let heard: Option<Vec<Time>> =
@@ -161,12 +165,12 @@ impl Node {
         heard.into_iter().all(|at| since < at)
     }
 
-    /// Deletes the ends of children from this node's journal, if no other entry mentions the child.
-    /// Keeps the ends after the version `seen`, because an entry that starts the child again can
-    /// still arrive.
+    /// Deletes the record of a child's end from this node's journal, if no other entry mentions the
+    /// child. Keeps records that are newer than the version in `seen`, because an entry that starts
+    /// the child again can still arrive.
     ///
-    /// If a child was started with a request key, its end is also kept after the version `old`,
-    /// unless there are too many ends.
+    /// If a child was started with a request key, its record also stays while it is newer than the
+    /// version in `old`. This rule does not apply if there are too many ended children.
     fn collect_child_ends(&mut self, seen: Version, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let ended = self.supervisor.children.ended();
@@ -176,8 +180,8 @@ impl Node {
                 && child.spec_journals.is_empty()
                 && child.end_journals.contains(&me)
         });
-        // Keep the end of a parent, because a member that receives a nested child late must know
-        // that the parent has ended.
+        // Keep the record of a parent's end, because a member that receives a nested child late
+        // must know that the parent has ended.
         let unused =
             unused.filter(|(key, _)| self.supervisor.children.nested(key).next().is_none());
         let own = self.replication.journal(&me);
@@ -192,8 +196,8 @@ impl Node {
         }
     }
 
-    /// Deletes obsolete writes of shared entries from this node's journal. Keeps writes after the
-    /// version `old` if they supersede other writes.
+    /// Deletes obsolete writes of shared entries from this node's journal. Keeps a write that
+    /// supersedes other writes if its version is higher than `old`.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);
@@ -238,7 +242,7 @@ impl Node {
         None
     }
 
-    /// Returns whether all other members have sent a heartbeat since `since`.
+    /// Returns whether all other members have sent a heartbeat after the given time.
     fn has_heartbeats_since(&self, since: Time) -> bool {
         self.others().all(|member| {
             let silence = self.membership.silence(member, self.now);

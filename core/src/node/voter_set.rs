@@ -102,8 +102,7 @@ impl Node {
         }
     }
 
-    /// Sends a vote that had to wait until the caller had stored the record of an
-    /// [`Output::Persist`].
+    /// Sends a delayed vote once the caller has stored the record from an [`Output::Persist`].
     pub(super) fn handle_persisted(&mut self, number: u64, is_stored: bool) {
         let acceptor = self.leasing.acceptor.as_mut();
         let message = acceptor.and_then(|acceptor| acceptor.handle_stored(number, is_stored));
@@ -112,8 +111,8 @@ impl Node {
         }
     }
 
-    /// Adopts `theirs`, the voter set of `from`, if it is newer than this node's voter set. If
-    /// `theirs` is older, sends this node's voter set to `from`.
+    /// Adopts a peer's voter set if it is newer than this node's voter set. If the peer's voter set
+    /// is older, sends this node's voter set to the peer.
     pub(super) fn handle_voter_set(&mut self, from: &NodeId, theirs: VoterSet) {
         let Some(ours) = self.leasing.acceptor.as_ref().map(|own| own.voter_set().clone()) else {
             return;

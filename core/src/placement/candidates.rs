@@ -66,8 +66,8 @@ impl CandidateSet {
         self.members.values().any(|able| able.kinds.iter().any(|known| known == kind))
     }
 
-    /// Returns why the member that comes closest to running a child of `spec` cannot run it; `None`
-    /// if some member can.
+    /// Returns why no member can run a child with the specification `spec`. The reason comes from
+    /// the member that passes the most checks. Returns `None` if some member can run the child.
     pub(crate) fn obstacle(&self, spec: &ChildSpec) -> Option<Exclusion> {
         let exclusions = self.members.keys().map(|node| self.exclusion(node, spec));
         exclusions.collect::<Option<Vec<Exclusion>>>()?.into_iter().max()
@@ -85,8 +85,8 @@ impl CandidateSet {
         (&entry.labels, entry.weight)
     }
 
-    /// Returns why `node` cannot run a child of `spec`; `None` if it can. Returns
-    /// [`Exclusion::Kind`] if `node` is not a member.
+    /// Returns why `node` cannot run a child with the specification `spec`, or `None` if the node
+    /// can run the child. Returns [`Exclusion::Kind`] if `node` is not a member.
     pub(crate) fn exclusion(&self, node: &NodeId, spec: &ChildSpec) -> Option<Exclusion> {
         let Some(able) = self.members.get(node) else { return Some(Exclusion::Kind) };
         if !able.kinds.contains(&spec.kind) {

@@ -1,9 +1,11 @@
-//! Multi-probe consistent hashing: each key is hashed to [`PROBES`] positions, and belongs to the
-//! point that follows one of them most closely.
+//! Multi-probe consistent hashing: each member has points on a ring, and each key is hashed to
+//! [`PROBES`] positions. The key belongs to the point with the shortest forward distance from any
+//! of these positions.
 //!
-//! With one position for each key, members after wide gaps own too many keys: with 128 points for
-//! each of 128 members, the busiest member has 25 % more than its share. With several positions,
-//! 256 points for each member distribute keys as evenly as 8,000 points with one position.
+//! With one position for each key, a member owns too many keys if its points follow wide gaps. With
+//! 128 points for each of 128 members, the busiest member has 25 % more than its share. With
+//! several positions, 256 points for each member distribute keys as evenly as 8,000 points with one
+//! position.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -15,8 +17,8 @@ use crate::types::{Map, NodeId, hash64, hash128};
 /// Number of positions of each key. All nodes must use the same number.
 const PROBES: usize = 16;
 
-/// Number of low bits of a point that hold the rank of its member: its index in the sorted list.
-/// The other 48 bits hold the position of the point.
+/// Number of low bits in a point that hold the member's rank. The rank is the member's index in the
+/// sorted list of members. The other 48 bits hold the position of the point.
 const RANK_BITS: u32 = 16;
 
 const RANK_MASK: u64 = (1 << RANK_BITS) - 1;
@@ -26,8 +28,8 @@ const _: () = assert!(MEMBERS_MAX <= 1 << RANK_BITS, "the rank of every member f
 /// A consistent-hash ring over the members of a cluster.
 ///
 /// The owner of a key depends only on the members and their weights, not on the order of joining.
-/// If a member leaves, only its own keys change owner. If a member joins, it takes its share, and
-/// no key moves between the other members.
+/// If a member leaves, only its own keys change owner. If a member joins, it takes over its share
+/// of the keys, and no key moves between the other members.
 ///
 /// Invariants:
 ///
@@ -51,8 +53,8 @@ impl Ring {
     /// Returns the member that owns `key`, or `None` on an empty ring.
     ///
     /// The key is hashed to several positions on the ring. The owner is the member with the point
-    /// that follows a position of the key most closely. If two points are equally close, the
-    /// smaller member id wins. Takes O(1) time, without allocation.
+    /// at the shortest forward distance from any of these positions. If two points are equally
+    /// close, the smaller member id wins. Takes O(1) time, without allocation.
     ///
     /// Based on Appleton and O'Reilly, "Multi-Probe Consistent Hashing", 2015, but with several
     /// points for each member, and with integer arithmetic.
@@ -115,8 +117,8 @@ impl Ring {
         if next == self.points.len() { 0 } else { next }
     }
 
-    /// Returns the distance from `place` to the point `next` in the upper bits, and the rank of the
-    /// point's member in the lower 16.
+    /// Returns the distance from the position `place` to the point at index `next`. The upper 48
+    /// bits of the result hold the distance, and the lower 16 hold the rank of the point's member.
     fn distance(&self, next: usize, place: u64) -> u64 {
         self.points[next].wrapping_sub(place & !RANK_MASK)
     }
@@ -170,8 +172,8 @@ impl FromIterator<(NodeId, Weight)> for Ring {
 /// Returns the points of `node`, with 0 in the bits for its rank.
 ///
 /// Each point is a hash of the node's name and the number of the point. If the number were the seed
-/// of the hash, "n10" to "n19" would have the same points: for three bytes, XXH3 combines the seed
-/// with the last byte by `xor`.
+/// of the hash, "n10" to "n19" would have the same points. The cause is that for a three-byte
+/// input, XXH3 combines the seed with the last byte by `xor`.
 fn unranked_points(node: &NodeId, weight: Weight) -> impl Iterator<Item = u64> + use<> {
     let mut bytes = Vec::from(node.as_str().as_bytes());
     let end = bytes.len();

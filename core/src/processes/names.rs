@@ -33,7 +33,8 @@ struct LocalProcess {
     /// Whether the process has started. `false` while its start function runs.
     has_started: bool,
     /// Set when the process was told to stop, because it has lost a conflict or no longer holds its
-    /// name. The journal entries of the process are deleted for this reason.
+    /// name. The value is the reason that the node records when it deletes the process's journal
+    /// entries.
     stops_for: Option<DeletionReason>,
     /// The names that the process holds or requests, with their leases.
     names: Map<(Scope, Name), Option<NameLease>>,
@@ -51,8 +52,8 @@ impl LocalProcess {
     fn name_entry(&self, name: &Name, lease: Option<NameLease>, value: Blob) -> NameEntry {
         let mut rank_inputs = self.rank_inputs.clone();
         if let Some(lease) = lease {
-            // All claimants of a leased name have the same origin, so the ballot decides between
-            // them.
+            // Give all claimants of a leased name the same origin, so that their ballots decide
+            // which claimant wins.
             rank_inputs.origin = Some(Origin { stamp: Stamp::default(), id: id_of_name(name) });
             rank_inputs.ballot = Some(lease.ballot);
         }
@@ -103,8 +104,8 @@ impl Registry {
     ///
     /// # Errors
     ///
-    /// Refuses the name if another process holds it, if the process `number` already holds or
-    /// requests it, or if the process has ended or was told to stop.
+    /// Refuses the name if any process holds it, or if the process `number` already requests it.
+    /// Also refuses the name if the process `number` has ended or was told to stop.
     pub(crate) fn register(
         &mut self,
         holder: Option<NameHolder>,
@@ -145,8 +146,8 @@ impl Registry {
         Some((ballot, key, local.name_entry(&claim_key.1, lease, value).encode()))
     }
 
-    /// Gives up the lease of the process `number` on the name `claim_key`, or the request for this
-    /// lease. Returns `false` if the process neither has nor requests the lease.
+    /// Releases the lease that the process `number` holds on the name `claim_key`, or withdraws the
+    /// pending lease request. Returns `false` if the process neither has nor requests the lease.
     pub(crate) fn withdraw(
         &mut self,
         claim_key: &(Scope, Name),
@@ -159,8 +160,8 @@ impl Registry {
 
     /// Deletes all leased names of the process `number`, which has lost a conflict and stopped.
     ///
-    /// The node keeps the process until the winner has merged its state, which can take long.
-    /// Leased names must become free earlier.
+    /// The node keeps the process until the winner has merged its state, which can take long. The
+    /// leased names must become free before that merge.
     pub(crate) fn handle_stopped(&mut self, number: u64) {
         let names = self.processes.get(&number).into_iter().flat_map(|local| &local.names);
         let leased = names.filter(|(_, lease)| lease.is_some());

@@ -20,7 +20,7 @@ pub enum Mode {
     #[default]
     Eventual,
     /// A node without this quorum stops its children, and starts none until it has a quorum again.
-    /// For a registry, the node takes the names from its processes, tells these processes to stop
+    /// For a registry, the node releases the names of its processes, tells these processes to stop
     /// ([`StopReason::NoQuorum`](crate::StopReason::NoQuorum)), and registers no names.
     ///
     /// A child can still run twice, and a name can still have two holders. After a clean split,
@@ -29,10 +29,10 @@ pub enum Mode {
     /// fault.
     Stopping(Quorum),
     /// A child runs only under a lease, which more than half of the [voters](crate::Voters) must
-    /// grant. Leases on one child never overlap, if the rate of each clock is correct to within
-    /// [`rate_error_ppm`](crate::Voters::rate_error_ppm). Without a majority of the voters, no
-    /// child runs once the existing leases have expired. In a registry, a process holds a name only
-    /// under a lease.
+    /// grant. Two leases on the same child never overlap, if the rate of each clock is correct to
+    /// within [`rate_error_ppm`](crate::Voters::rate_error_ppm). Without a majority of the voters,
+    /// no child runs once the existing leases have expired. In a registry, a process holds a name
+    /// only under a lease.
     Exclusive,
 }
 

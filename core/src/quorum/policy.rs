@@ -1,8 +1,8 @@
 //! Quorum rules: how a node decides whether it is in the minority.
 //!
-//! Each node applies the rule to the members that it hears. If the network splits cleanly into two
-//! sides, at most one side has a quorum, unless the size of [`Quorum::Static`] is too small. With
-//! every quorum rule, a child can still run twice:
+//! Each node applies the rule to the members from which it receives heartbeats. If the network
+//! splits cleanly into two sides, at most one side has a quorum, unless the size of
+//! [`Quorum::Static`] is too small. With every quorum rule, a child can still run twice:
 //!
 //! * If frames are lost in only one direction, a node can hear members that do not hear it. While
 //!   that node keeps its quorum and its children, the other members start the same children on
@@ -70,8 +70,8 @@ pub enum Quorum {
     /// the one with the lower name is older.
     ///
     /// Exactly one side has a quorum: the side with the oldest member, even if it is the smaller
-    /// one. With `down_if_alone`, the side with the oldest member loses the quorum if it has no
-    /// other member and the other side has at least two.
+    /// one. With `down_if_alone`, the oldest member loses the quorum if it is alone and the other
+    /// side has at least two members.
     ///
     /// A member with a new incarnation, for example after a restart, is the youngest member. If the
     /// oldest member fails, no side has a quorum until that member is evicted, is forgotten or
@@ -83,8 +83,8 @@ pub enum Quorum {
     /// day behind theirs. If two clusters merge, the clocks of their members decide which member is
     /// the oldest. `KeepOldest` corresponds to Pekko's `keep-oldest`.
     KeepOldest {
-        /// Whether the oldest member loses its quorum to the other members if it hears none of
-        /// them, and there are at least two.
+        /// Whether the quorum passes to the other members if the oldest member hears none of them.
+        /// This requires at least two other members.
         down_if_alone: bool,
     },
 }
@@ -112,7 +112,7 @@ pub(crate) struct Tally {
     /// Whether this node has a quorum.
     pub(crate) is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
-    /// only if this is `true`. When most members go silent at once, the first member that is
+    /// only if this field is `true`. When most members go silent at once, the first member that is
     /// considered down must not cause a failover.
     pub(crate) is_met_without_suspects: bool,
     /// The number of counted members that are up.
@@ -123,7 +123,7 @@ pub(crate) struct Tally {
 }
 
 impl Quorum {
-    /// Applies the rule to `seen`, the members in the order of their names.
+    /// Applies the rule to the members in `seen`, which must be sorted by name.
     pub(crate) fn tally(self, seen: &[ObservedMember<'_>], voters: Option<&Voters>) -> Tally {
         debug_assert!(seen.is_sorted_by_key(|member| member.node), "members are sorted by name");
         let (is_met, up, of) = self.count(seen, voters, |member| member.is_reachable);
@@ -399,8 +399,8 @@ mod tests {
 
     proptest! {
         /// B35. After a clean partition, exactly one side has a quorum. With [`Quorum::Voters`] or
-        /// [`Quorum::Static`], possibly no side has one. If all members are leaving, no side has
-        /// one.
+        /// [`Quorum::Static`], both sides may lack a quorum. If all members are leaving, no side
+        /// has a quorum.
         #[test]
         fn at_most_one_side_of_split_has_quorum(
             members in prop::collection::vec((any::<bool>(), prop::bool::weighted(0.2)), 2..12),

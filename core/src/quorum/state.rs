@@ -24,15 +24,15 @@ pub struct QuorumView {
     /// The number of members that are up. In the exclusive mode, and with [`Quorum::Voters`], the
     /// number of voters that are up.
     pub up: usize,
-    /// The number of members or voters that count. With [`Quorum::Static`], the number of members
-    /// that must be up.
+    /// The total number of members or voters that the rule counts. With [`Quorum::Static`], the
+    /// number of members that must be up.
     pub of: usize,
     /// How long `may_run` has had its current value.
     pub decision_age: Duration,
-    /// The voter set that this node knows; `None` if it has none.
+    /// The voter set that this node knows; `None` if the node knows none.
     pub voter_set: Option<VoterSet>,
-    /// If this node is a voter: the time until it grants leases. A voter waits after its start,
-    /// because it has forgotten the leases that its earlier incarnation granted.
+    /// If this node is a voter: the time until the node starts to grant leases. A voter waits after
+    /// its start, because it has forgotten the leases that its earlier incarnation granted.
     pub abstains_for: Option<Duration>,
     /// The number of leases that this node holds for this supervisor or registry.
     pub leases_held: usize,
@@ -82,7 +82,7 @@ impl Quorums {
         (!tracked.mode.is_exclusive()).then_some(tracked.tally)
     }
 
-    /// Applies all quorum rules to `seen`, the members in the order of their names.
+    /// Applies all quorum rules to the members in `seen`, which must be sorted by name.
     ///
     /// Returns each changed tally, and whether its quorum was gained or lost. Omits domains in the
     /// exclusive mode, which use leases instead.

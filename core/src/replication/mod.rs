@@ -11,16 +11,17 @@
 //! * A copy of a journal is *closed* at a version if it has all entries up to that version. Readers
 //!   see only the closed content of a copy. Newer entries are *staged*, and stay hidden until the
 //!   copy can close at a higher version.
-//! * At each flush, a node *pushes* its new writes to every peer that has reported the head of its
-//!   copy. During a session, a node sends an entry again only if the peer requests it.
+//! * At each flush, a node *pushes* its new writes to every peer that has reported how much of the
+//!   node's journal the peer has. During a session, a node sends an entry again only if the peer
+//!   requests it.
 //! * In clusters with more than `push_to_all_max` live members, a node pushes its writes to O(log
 //!   n) peers, which relay them to the other members ([`relay`]).
 //! * A node *pulls* the entries that are missing in its copies. If a digest, a heartbeat or a delta
 //!   shows that entries are missing, the node requests them from the sender of that message. A node
 //!   requests each journal from one peer at a time, so that no two peers send the same entries.
-//! * Digests reveal lost messages, and copies that have the same head but different content. Every
-//!   session starts with an exchange of digests. Once per digest interval, a node also sends a
-//!   digest to a random peer.
+//! * Digests reveal lost messages. They also reveal copies that have the same head but different
+//!   content. Every session starts with an exchange of digests. Once per digest interval, a node
+//!   also sends a digest to a random peer.
 //!
 //! The periodic work of replication takes time proportional to the number of members, not to the
 //! number of names.
@@ -48,7 +49,7 @@ use crate::types::{Blob, Map, MemberId, MemberKey, NodeId, Random, Set, TableSec
 use crate::wire::message::Message;
 
 /// A journal with at most this many tombstones keeps each tombstone until all members have
-/// acknowledged it, including the members that are down.
+/// acknowledged that tombstone. Members that are down must acknowledge it too.
 const TOMBSTONES_MIN: usize = 1_024;
 
 /// Configuration of a [`Replication`].
@@ -76,10 +77,10 @@ pub enum ReplicationOutput {
     /// Send `message` to the peer `to`. The message may be lost, duplicated or delayed.
     Send { to: NodeId, message: Message },
     /// An empty copy was created for the journal of an unknown incarnation. `silence` is the time
-    /// since the last heartbeat of the incarnation, which other members may have relayed.
+    /// since the last direct or relayed heartbeat of the incarnation.
     Appeared { member_id: MemberId, silence: Duration },
-    /// The visible content of `member_id`'s journal has changed, in this node's own journal or a
-    /// copy. `changes` contains each changed key once.
+    /// The visible content of `member_id`'s journal has changed. The journal is this node's own
+    /// journal or a copy. `changes` contains each changed key once.
     Changed { member_id: MemberId, changes: Vec<Change> },
     /// The copy of `member_id`'s journal has closed at a higher head. The changes were already
     /// reported by [`Changed`](Self::Changed).
@@ -107,7 +108,8 @@ pub struct Replication {
     held: Map<MemberId, CopyState>,
     keys: Map<MemberKey, MemberId>,
     peers: Map<NodeId, PeerState>,
-    /// The version up to which each member has acknowledged each journal, by member and by journal.
+    /// The highest acknowledged version, keyed first by the acknowledging member and then by the
+    /// owner of the journal.
     acks: Map<MemberId, Map<MemberId, Version>>,
     /// When the last digest of each member arrived, and which journals the digest listed.
     listed: Map<MemberId, (Time, Set<MemberKey>)>,
@@ -137,7 +139,7 @@ struct CopyState {
     /// The last head at which the copy was known to be equal to the owner's journal.
     confirmed: Option<Version>,
     /// Set while the copy has a higher head than the owner of the journal reports. Contains the
-    /// time of the owner's first lower report, and the head of the copy at that time.
+    /// time when the owner first reported a lower head, and the head of the copy at that time.
     ahead_of_owner: Option<(Time, Version)>,
 }
 
@@ -153,7 +155,7 @@ struct PendingRequest {
 struct PeerState {
     member_id: MemberId,
     /// The journals that this node sends to the peer. This node does not send its own journal until
-    /// the peer has reported the head of its copy.
+    /// the peer has reported how much of that journal the peer has.
     streams: Map<MemberId, Stream>,
     /// The journals of other members that this node cannot send yet, because too many bytes are in
     /// flight to the peer.
@@ -165,7 +167,8 @@ struct PeerState {
 }
 
 impl Replication {
-    /// Creates a replication without peers. [`begin`](Self::begin) starts the journal of this node.
+    /// Creates the replication state, without peers. [`begin`](Self::begin) starts the journal of
+    /// this node.
     pub fn new(settings: ReplicationSettings, random: Random, secret: TableSecret) -> Self {
         assert!(!settings.digest_interval.is_zero(), "the digest interval is not zero");
         Self {
@@ -259,7 +262,7 @@ impl Replication {
         self.members = members.iter().cloned().collect();
     }
 
-    /// Sets the time since the last heartbeat of `member_id`, which other members may have relayed.
+    /// Sets the time since the last direct or relayed heartbeat of `member_id`.
     pub fn set_silence(&mut self, member_id: &MemberId, silence: Duration) {
         if let Some(held) = self.held.get_mut(member_id) {
             held.silence = silence;
@@ -267,7 +270,7 @@ impl Replication {
     }
 
     /// Drops the staged entries of `member_id`'s journal. Call this when the member is down,
-    /// because the member may not send the missing entries.
+    /// because the missing entries may never arrive.
     pub fn drop_staged(&mut self, member_id: &MemberId) {
         if let Some(held) = self.held.get_mut(member_id) {
             held.copy.drop_staged();
@@ -352,19 +355,19 @@ impl Replication {
         self.journal(member_id).into_iter().flat_map(Journal::iter)
     }
 
-    /// Returns the closed head of `member_id`'s journal on this node, or 0 if the journal is
-    /// unknown.
+    /// Returns the last visible version of `member_id`'s journal on this node, or 0 if the journal
+    /// is unknown.
     pub fn closed_head(&self, member_id: &MemberId) -> Version {
         self.journal(member_id).map_or(0, Journal::head)
     }
 
-    /// Returns the fingerprint of `member_id`'s journal at its closed head.
+    /// Returns the fingerprint of the visible content of `member_id`'s journal.
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {
         self.journal(member_id).map_or(0, Journal::fingerprint)
     }
 
-    /// Returns the last version of a journal that the member `by` has acknowledged. `journal` is
-    /// the owner of the journal.
+    /// Returns the last version of a journal that a member has acknowledged. `journal` is the owner
+    /// of the journal, and `by` is the acknowledging member.
     pub fn acked(&self, journal: &MemberId, by: &MemberId) -> Version {
         if self.me.as_ref() == Some(by) {
             return self.closed_head(journal);
@@ -372,8 +375,9 @@ impl Replication {
         self.acks.get(by).and_then(|heads| heads.get(journal)).copied().unwrap_or(0)
     }
 
-    /// Returns whether the copy of `member_id`'s journal is complete: it has no staged entries, is
-    /// not being fetched again, and no other member has reported a copy with a higher head.
+    /// Returns whether the copy of `member_id`'s journal is complete. A complete copy has no staged
+    /// entries and is not being fetched again. In addition, no other member has reported a higher
+    /// head for the journal.
     pub fn is_complete(&self, member_id: &MemberId) -> bool {
         let Some(CopyState { copy, .. }) = self.held.get(member_id) else { return false };
         let names_it = |(_, listed): &(_, Set<_>)| listed.contains(&member_id.key());
@@ -396,8 +400,8 @@ impl Replication {
         self.next_digest
     }
 
-    /// Returns the number of copies with staged entries, and of pending requests for missing
-    /// entries.
+    /// Returns the number of copies with staged entries, and the number of pending requests for
+    /// missing entries.
     pub fn pending(&self) -> (usize, usize) {
         let staged = self.held.values().filter(|held| held.copy.staged_until().is_some());
         let request = self.held.values().filter(|held| held.request.is_some());

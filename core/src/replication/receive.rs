@@ -11,12 +11,12 @@ use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 
-/// How long a node waits for missing entries before it repeats the request. Heartbeats cause no
-/// request for this time after a delta, because more deltas may be in flight.
+/// How long a node waits for missing entries before it repeats the request. For this long after a
+/// delta, a heartbeat triggers no request, because more deltas may be in flight.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Replaces [`RETRY_AFTER`] for heartbeats if the copy has staged entries, because a peer is
-/// probably still sending the missing entries.
+/// How long after a delta a heartbeat triggers no request, if the copy has staged entries. This is
+/// longer than [`RETRY_AFTER`], because a peer is probably still sending the missing entries.
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
 /// How many digests a peer can request in a burst. The peer regains one request per half digest
@@ -69,7 +69,8 @@ impl Replication {
     ///
     /// If the peer lacks entries of this node's own journal, this node pushes the entries. If the
     /// peer has a newer copy of another journal, this node requests the missing entries. If the
-    /// peer has an older copy, it requests the missing entries when it receives this node's digest.
+    /// peer has an older copy, the peer requests the missing entries after receiving this node's
+    /// digest.
     pub fn handle_digest(&mut self, now: Time, from: &MemberId, digest: &Digest) {
         let Some(peer) = self.peer_of(from) else { return };
         let is_too_long = digest.rows.len() > INCARNATIONS_MAX;
@@ -114,7 +115,7 @@ impl Replication {
         self.check();
     }
 
-    /// Handles a request of the peer `from` for missing entries of a journal.
+    /// Handles a peer's request for missing entries of a journal.
     pub fn handle_need(&mut self, now: Time, from: &MemberId, need: &Need) {
         let Some(peer) = self.peer_of(from) else { return };
         let Some(journal) = self.journal(&need.member_id) else { return };
@@ -210,7 +211,8 @@ impl Replication {
         }
     }
 
-    /// Handles a report that the peer `from` has the journal of `of` up to version `head`.
+    /// Handles a peer's report that its copy of a journal has reached version `head`. `from` is the
+    /// peer, and `of` is the owner of the journal.
     ///
     /// The report counts as an acknowledgement. If the peer has a newer copy than this node, this
     /// node requests the missing entries, unless a delta has arrived recently. During a session
@@ -242,8 +244,10 @@ impl Replication {
         (peer.member_id == *from).then(|| from.node().clone())
     }
 
-    /// Records that the member `by` has the journal of `of` up to version `head`. Returns `false`
-    /// if this node does not know the journal, or if the journal is its own and ends below `head`.
+    /// Records that a member has acknowledged a journal up to version `head`. `by` is that member,
+    /// and `of` is the owner of the journal. Returns `false` if this node does not know the
+    /// journal. Also returns `false` if this node owns the journal and has not written that
+    /// version.
     fn record_ack(&mut self, now: Time, by: &MemberId, of: &MemberId, head: Version) -> bool {
         let is_ours = self.me.as_ref() == Some(of);
         let Some(known) = self.journal(of).map(Journal::head) else { return false };
@@ -271,8 +275,8 @@ impl Replication {
         true
     }
 
-    /// Refuses a report about a version of this node's journal that was never written. The peer
-    /// `from` may have received forged entries.
+    /// Refuses a peer's claim to have a version of this node's journal that this node never wrote.
+    /// The peer `from` may have received forged entries.
     fn refuse_head(&mut self, from: &MemberId, claimed: Version) {
         let head = self.own.head();
         self.refuse(from, format!("it has version {claimed} of a journal that ends at {head}"));
@@ -294,8 +298,8 @@ impl Replication {
         }
     }
 
-    /// Returns whether this node accepts a report from `from` that the journal of `owner` has
-    /// reached version `head`.
+    /// Returns whether this node accepts a peer's report that the journal of `owner` has reached
+    /// version `head`.
     ///
     /// During a session with the owner, this node accepts a higher head only from the owner,
     /// because a forged head would hide the owner's next writes. Deltas from a relay are accepted
@@ -327,8 +331,8 @@ impl Replication {
         true
     }
 
-    /// Fetches the copy of `owner`'s journal again, if the copy has had a higher head than the
-    /// owner reports for too long.
+    /// Fetches the copy of `owner`'s journal again, if the head of the copy stays above the head
+    /// that the owner reports for longer than a timeout.
     fn compare_with_owner(&mut self, now: Time, owner: &MemberId, head: Version) {
         if head < self.acked(owner, owner) {
             // The owner has already reported a higher head, so this message is outdated.
@@ -352,8 +356,8 @@ impl Replication {
     ///
     /// A copy that the owner has confirmed is correct, and is not fetched again. During a session
     /// with the owner, this node fetches the owner's journal. Without a session with the owner,
-    /// this node decides at random whether to fetch the copy of `from`, because two nodes that both
-    /// fetch would only swap their copies.
+    /// this node decides at random whether to fetch the peer's copy. If both nodes always fetched,
+    /// they would only swap their copies.
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
@@ -406,8 +410,9 @@ impl Replication {
         }
     }
 
-    /// Requests the entries of `member_id`'s journal above version `need`. Does nothing if this
-    /// node has sent the same request, or a request to another peer, less than [`RETRY_AFTER`] ago.
+    /// Requests the entries of `member_id`'s journal above version `need`. Does nothing if the
+    /// pending request is more recent than [`RETRY_AFTER`], and either is identical or went to
+    /// another peer.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.held.get_mut(member_id) else { return };
         if let Some(request) = &held.request

@@ -11,8 +11,8 @@
 //! Every member computes both trees from the sorted ids of the live members, without exchanging
 //! messages. A write can miss a member if nodes temporarily disagree about which members are live,
 //! or if several relays have failed. A member notices missing entries at the next heartbeat of the
-//! writer, and requests them. A missed write arrives at most a heartbeat interval plus 200 ms
-//! later.
+//! writer, and requests them. A missed write is delayed by at most one heartbeat interval plus 200
+//! ms.
 //!
 //! Cost of one write of 100 bytes, compared with sending it to all members directly:
 //!
@@ -23,8 +23,8 @@
 //! | 64 | 11 (1,320 bytes) instead of 63 (7,560 bytes) | up to 5 | 125 instead of 63 | 5 |
 //!
 //! Every member sends its acknowledgements directly to the writer, once per flush. Heartbeats could
-//! carry the acknowledgements at no cost, but callers that wait for replication, and nodes that are
-//! leaving, would have to wait longer.
+//! carry the acknowledgements at no cost. However, that would delay leaving nodes and callers that
+//! wait for replication.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -38,11 +38,11 @@ const TREES: usize = 2;
 
 /// The trees along which the writes of one member are relayed to all other members.
 ///
-/// Both trees are binomial. The writer has place 0. The other members follow from place 1 on, in
-/// the cyclic order of their ids. The writer relays to the places 1, 2, 4, …, and the member at
-/// place `p` relays to the places `p + 1`, `p + 2`, `p + 4`, …, below `p` plus the lowest set bit
-/// of `p`. No member is more than log₂ n hops from the writer, and no member relays to more than
-/// log₂ n others, both rounded up.
+/// Both trees are binomial. The position of a member in a tree is its *place*. The writer has place
+/// 0. The other members follow from place 1 on, in the cyclic order of their ids. The writer relays
+/// to the places 1, 2, 4, and so on. The member at place `p` relays to the places `p + 1`, `p + 2`,
+/// `p + 4`, and so on, while the offset is less than the lowest set bit of `p`. No member is more
+/// than ⌈log₂ n⌉ hops from the writer. No member relays to more than ⌈log₂ n⌉ others.
 ///
 /// In the second tree, all members except the writer are shifted by one place. With at most one
 /// exception, a member that relays in one tree is a leaf in the other tree.
@@ -53,7 +53,7 @@ const TREES: usize = 2;
 /// "SplitStream", SOSP 2003.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RelayTrees<'a> {
-    /// The live members, sorted by id. The writer may be missing.
+    /// The live members, sorted by id. The list need not contain the writer.
     live: &'a [NodeId],
     writer: &'a NodeId,
     /// The index in `live` of the first member after the writer.
@@ -96,8 +96,8 @@ impl<'a> RelayTrees<'a> {
         next
     }
 
-    /// Returns whether `from` is an ancestor of `to` in either tree. An ancestor relays to `to`
-    /// directly if all members between them are unreachable.
+    /// Returns whether the sender `from` is an ancestor of the receiver `to` in either tree. An
+    /// ancestor relays directly to the receiver if all members between them are unreachable.
     pub(super) fn is_upstream(self, from: &NodeId, to: &NodeId) -> bool {
         let above = |place: &usize| (*place > 0).then(|| place - lowest_bit(*place));
         (0..TREES).any(|tree| {
@@ -139,7 +139,7 @@ const fn lowest_bit(place: usize) -> usize {
 }
 
 impl Replication {
-    /// Sets the members that are up, including this node, from which the relay trees are computed.
+    /// Sets the members that are up, including this node. These members form the relay trees.
     /// `live` must be sorted.
     pub fn set_live(&mut self, live: Vec<NodeId>) {
         assert!(live.is_sorted(), "the live members are sorted");
@@ -163,7 +163,7 @@ impl Replication {
         next
     }
 
-    /// Returns whether `from` may relay the writes of `owner` to this node.
+    /// Returns whether the peer `from` may relay the writes of `owner` to this node.
     pub(super) fn is_relay(&self, from: &MemberId, owner: &MemberId) -> bool {
         let Some(me) = &self.me else { return false };
         self.is_relaying()

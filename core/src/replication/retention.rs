@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::types::Time;
 
-/// How long a journal keeps the deletes of shared entries, and the ends of children that were
-/// started with an idempotency key. If a start is repeated with the same key within this time, the
-/// answer tells how the child ended.
+/// How long a journal keeps the deletes of shared entries. If a child was started with an
+/// idempotency key, the record of how the child ended is kept equally long. A start request that
+/// repeats the key within this time returns how the child ended.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 
-/// Minimum time between two entries in the history of the head version.
+/// Minimum time between two samples of the journal's head version.
 const NOTE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The history of the head version of this node's journal, with the time of each entry.
+/// Timestamped samples of the head version of this node's journal.
 ///
-/// Invariants: times and heads never decrease. Only the first entry may be older than
+/// Invariants: times and heads never decrease. Only the first sample may be older than
 /// [`DELETE_RETENTION`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RetentionMark {
@@ -27,7 +27,7 @@ pub(crate) struct RetentionMark {
 }
 
 impl RetentionMark {
-    /// Adds the current head of the journal to the history, unless the last entry is too recent.
+    /// Adds the current head of the journal to the history, unless the last sample is too recent.
     ///
     /// Returns the head that the journal had [`DELETE_RETENTION`] before `now`, or slightly
     /// earlier. Returns 0 if the history does not reach back so far.

@@ -24,14 +24,14 @@ const STAGED_INTERVALS: u32 = 10;
 /// count towards the limit.
 const CATCH_UP_BYTES_MAX: usize = 4 * DELTA_BYTES_MAX;
 
-/// How long unacknowledged deltas of a journal count as in flight, measured from the last delta. If
-/// a delta is lost, the acknowledgement may never arrive, and must not block the transfer of other
+/// How long unacknowledged deltas of a journal count as in flight, measured from the last delta.
+/// Without this timeout, a lost delta that is never acknowledged could block the transfer of other
 /// journals.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The transfer of one journal to one peer.
 ///
-/// A delta is in flight until the peer acknowledges it or requests the entries after it. The number
+/// A delta is in flight until the peer acknowledges the delta or requests later entries. The number
 /// and size of deltas in flight are limited, so that a slow peer costs little memory. A stream has
 /// no end: it also sends the entries that are written later.
 ///
@@ -39,8 +39,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// and at most `sent`; `bytes` is the total size of the deltas in `in_flight`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stream {
-    /// The peer has received all entries up to this version, but may not have closed its copy
-    /// there.
+    /// The peer has received all entries up to this version. Some of these entries may still be
+    /// staged.
     pub(super) need: Version,
     /// This node sends the entries above this version next.
     pub(super) sent: Version,
@@ -60,7 +60,8 @@ impl Stream {
     /// Maximum number of bytes in flight, not counting the last delta.
     const BYTES_MAX: usize = 3 * DELTA_BYTES_MAX;
 
-    /// Creates a stream to a peer that has received all entries up to version `from`.
+    /// Creates a stream to a peer. `from` is the version up to which the peer has received all
+    /// entries.
     pub(super) fn new(now: Time, from: Version) -> Self {
         Self { need: from, sent: from, began: now, ..Self::default() }
     }
@@ -99,8 +100,8 @@ impl Stream {
 }
 
 impl Replication {
-    /// Returns whether [`handle_flush`](Self::handle_flush) may send a message, or whether the node
-    /// has not carried out all actions yet.
+    /// Returns `true` if [`handle_flush`](Self::handle_flush) may send a message, or if `outputs`
+    /// still contains actions.
     pub fn wants_flush(&self) -> bool {
         self.unsent && !self.peers.is_empty()
             || !self.unrelayed.is_empty()
@@ -161,8 +162,8 @@ impl Replication {
         self.next_digest = Some(now + wait.max(Duration::from_micros(1)));
     }
 
-    /// Sends a digest of all journals on this node to the peer `to`. `answer` requests a digest in
-    /// return.
+    /// Sends a peer a digest of all journals on this node. If `answer` is `true`, the digest asks
+    /// the peer for a digest in return.
     pub fn send_digest(&mut self, to: &NodeId, answer: bool) {
         let row = |member_id: &MemberId| {
             let journal = self.journal(member_id).expect("every known incarnation has a journal");
@@ -175,8 +176,8 @@ impl Replication {
         self.outputs.push_back(ReplicationOutput::Send { to: to.clone(), message });
     }
 
-    /// Sends the next deltas of `member_id`'s journal to the peer `to`, until the send window is
-    /// full. For journals of other members, [`CATCH_UP_BYTES_MAX`] is a further limit.
+    /// Sends the next deltas of `member_id`'s journal to a peer, until the send window is full. For
+    /// journals of other members, [`CATCH_UP_BYTES_MAX`] is a further limit.
     pub(super) fn send_more(&mut self, now: Time, to: &NodeId, member_id: &MemberId) {
         let is_ours = self.me.as_ref() == Some(member_id);
         let silence_ms = if is_ours { 0 } else { self.silence_ms(member_id) };
@@ -204,8 +205,8 @@ impl Replication {
         }
     }
 
-    /// Sends more deltas of the journals that have waited because of [`CATCH_UP_BYTES_MAX`] to the
-    /// peer `to`, until this limit is reached again.
+    /// Resumes the transfers to a peer that [`CATCH_UP_BYTES_MAX`] has paused. Stops when this
+    /// limit is reached again.
     pub(super) fn send_waiting(&mut self, now: Time, to: &NodeId) {
         let me = self.me.clone();
         while let Some(peer) = self.peers.get_mut(to)

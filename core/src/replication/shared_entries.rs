@@ -20,16 +20,17 @@ use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 pub(crate) struct SharedEntries {
     entries: Map<SharedKey, SharedEntry>,
     cleanup_candidates: Set<SharedKey>,
-    /// The shared entries that changed since readers were last informed, each with the value that
-    /// readers know.
+    /// The shared entries with changes that are not reported to readers yet, each with the last
+    /// reported value.
     changed: Map<SharedKey, Option<Blob>>,
     pending_cleanup: Option<PendingCleanup>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
 
-/// Deletes, and lists of superseded writes, that this node removes when every member has copied all
-/// journals up to `heads`. No journal contained a superseded write when `heads` were recorded.
+/// Writes that wait for cleanup until every member has copied all journals up to the versions in
+/// `heads`. Cleanup removes a delete, or the list of superseded writes in a value. When `heads` was
+/// recorded, no journal contained a write that these writes supersede.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PendingCleanup {
     heads: Vec<(MemberId, Version)>,
@@ -41,8 +42,8 @@ pub(crate) struct JournalView<'a> {
     pub(crate) version: &'a dyn Fn(&MemberId, &Blob) -> Option<Version>,
     /// Returns the owner and the head of each journal on this node.
     pub(crate) heads: &'a dyn Fn() -> Vec<(MemberId, Version)>,
-    /// Returns whether every member has copied a journal up to a version, or this node has removed
-    /// the journal.
+    /// Returns `true` if every member has copied the given journal up to the given version, or if
+    /// this node has removed the journal.
     pub(crate) is_everywhere: &'a dyn Fn(&MemberId, Version) -> bool,
 }
 
@@ -107,8 +108,9 @@ impl SharedEntries {
         };
         if let Some(me) = me.filter(|me| !entry.of(me).all(is_of_use)) {
             self.cleanup_candidates.insert(key.clone());
-            // Remove deleted values from this node's journal immediately. Peers may drop the delete
-            // when this node has acknowledged it, and the deleted values would reappear.
+            // Remove deleted values from this node's journal immediately. Otherwise, the values
+            // would reappear when a peer drops the delete, which the peer may do after this node's
+            // acknowledgement.
             let deleted = entry.outdated(me, |_| false);
             self.effects.extend(deleted.map(|dot| delete(key, dot)));
         } else {
@@ -119,8 +121,8 @@ impl SharedEntries {
         }
     }
 
-    /// Writes `value` to the journal of `me`, and supersedes all known writes of `key`. If `value`
-    /// is `None`, the new write is a delete.
+    /// Writes `value` to this node's journal. The new write supersedes all known writes of `key`.
+    /// If `value` is `None`, the new write is a delete.
     pub(crate) fn write(
         &mut self,
         me: &MemberId,
@@ -136,8 +138,8 @@ impl SharedEntries {
         self.effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
     }
 
-    /// Returns whether a write needs no adoption, because it is obsolete or because the journal of
-    /// a member that `is_living` contains it.
+    /// Returns `true` if this node need not adopt a write: the write is obsolete, or is in the
+    /// journal of a live member. `is_living` tells whether a member is live.
     pub(crate) fn is_held(
         &self,
         key: &SharedKey,
@@ -153,13 +155,15 @@ impl SharedEntries {
 
     /// Removes obsolete writes from this node's journal.
     ///
-    /// A delete is removed in two steps. When every member has the delete, and no journal contains
-    /// a write that the delete supersedes, this node records the heads of all journals. When every
-    /// member has copied all journals up to these heads, no outdated copy can bring back a
-    /// superseded write, and this node removes the delete.
+    /// A delete is removed in two steps. The first step waits until every member has the delete,
+    /// and no journal contains a write that the delete supersedes. This node then records the heads
+    /// of all journals. The second step waits until every member has copied all journals up to
+    /// these heads. This node then removes the delete, because no outdated copy can bring back a
+    /// superseded write.
     ///
-    /// The list of superseded writes that a value contains is removed in the same two steps.
-    /// Entries above version `old` of this node's journal are too recent to be removed.
+    /// The list of superseded writes that a value contains is removed in the same two steps. `old`
+    /// is the retention mark: entries of this node's journal with a higher version are too recent
+    /// for these steps.
     pub(crate) fn handle_heartbeat(
         &mut self,
         me: &MemberId,

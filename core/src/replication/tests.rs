@@ -1,4 +1,4 @@
-//! Tests of several replications with a simulated network, driven step by step.
+//! Tests of replication between several nodes on a simulated network, driven step by step.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -43,7 +43,7 @@ fn settings(budget: DeltaLimits, push_to_all_max: usize) -> ReplicationSettings 
 }
 
 /// Several nodes and the messages in flight between them. Records all writes of each node, and the
-/// content that its readers saw.
+/// content that readers on each node saw.
 struct World {
     now: Time,
     nodes: Vec<Replication>,

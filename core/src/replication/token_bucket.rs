@@ -10,13 +10,13 @@ use crate::types::{Time, quotient};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct TokenBucket {
     used: u32,
-    /// The time up to which refilled tokens were subtracted from `used`.
+    /// The time of the last refill. The next refill interval starts at this time.
     counted: Time,
 }
 
 impl TokenBucket {
-    /// Takes a token from the bucket. Returns `false` if the bucket is empty. A full bucket has
-    /// `most` tokens, and gets one token back per interval `every`.
+    /// Takes a token from the bucket. Returns `false` if the bucket is empty. `most` is the
+    /// capacity of the bucket, and `every` is the time to refill one token.
     pub(super) fn take(&mut self, now: Time, most: u32, every: Duration) -> bool {
         assert!(!every.is_zero(), "the refill interval is not zero");
         let back = quotient(now.since(self.counted), every);

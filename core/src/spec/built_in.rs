@@ -14,8 +14,8 @@ impl PlacementStrategy for Placement {
         }
     }
 
-    /// Returns `None` for a user-defined strategy, because [`Placement::strategy`] returns its
-    /// code.
+    /// Returns `None` for a user-defined strategy, because this enum holds only the name of such a
+    /// strategy. [`Placement::strategy`] returns the implementation.
     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
         match self {
             Self::Ring => choice.able().next(),
@@ -52,9 +52,9 @@ fn choose_at_random<'a>(choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
     })
 }
 
-/// Returns a function that tells whether a member has fewer children than its share plus `factor`
-/// times the excess that `percent` allows. A share is proportional to weight, and computed as if
-/// the child to place were running.
+/// Returns a function that tells whether a member has fewer children than its limit. The limit is
+/// the member's share, plus `factor` times the excess that `percent` allows. A share is
+/// proportional to the member's weight, and includes the child that is being placed.
 fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidate<'_>) -> bool {
     let excess = u64::from(percent).saturating_sub(100).saturating_mul(factor);
     let percent = excess.saturating_add(100);
@@ -67,8 +67,9 @@ fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidat
     }
 }
 
-/// Chooses the zone with the fewest children of the same placement key, and the member with the
-/// fewest in that zone. Members with the same value of the label `key` form a zone.
+/// Chooses the zone with the fewest children that share the child's placement key. In that zone,
+/// chooses the member with the fewest such children. Members with the same value of the label `key`
+/// form a zone.
 fn choose_apart<'a>(choice: &Choice<'a>, key: Option<&str>) -> Option<&'a Candidate<'a>> {
     let zone = |candidate: &Candidate<'a>| key.and_then(|key| candidate.labels.value(key));
     let mut by_zone = Map::new();
@@ -95,8 +96,8 @@ mod tests {
     use crate::types::Labels;
     use crate::types::NodeId;
 
-    /// A member: whether it can run the child, its children, and its children with the same
-    /// placement key.
+    /// Describes a member: whether it can run the child, how many children it has, and how many of
+    /// these children have the same placement key.
     type Row = (bool, usize, usize);
 
     /// Returns the indexes of the member that `placement` chooses, and of all members that can run

@@ -22,7 +22,7 @@ pub struct ChildSpec {
     pub restart: Restart,
     /// How long the process may take to stop before it is stopped by force.
     pub grace: Duration,
-    /// The name that the child holds from its start, and the registry of the name.
+    /// The registry and the name under which the child is registered when it starts.
     pub name: Option<(Scope, Name)>,
     /// The initial value that is stored with the name.
     pub value: Blob,
@@ -83,7 +83,8 @@ impl ChildSpec {
 /// failure too.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Budget {
-    /// Maximum number of failures on one node within `within`. Default: 5.
+    /// Maximum number of failures on one node during the time window that the field `within` sets.
+    /// Default: 5.
     pub failures: u16,
     /// How long a failure counts towards the budget. Default: 30 s.
     pub within: Duration,

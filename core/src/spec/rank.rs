@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::spec::rule::{Contender, Precedence};
 use crate::types::{ChildId, ProcessId, Stamp};
 
-/// The origin of a process: when its child was accepted, and the id of the child. The origin of an
-/// unsupervised process contains the time when it was spawned, and an id of its own.
+/// The origin of a process: the id of the child that the process runs, and the time when a member
+/// accepted that child. The origin of an unsupervised process contains the spawn time, and an id
+/// that belongs to that process.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Origin {
     /// When the child was accepted, or the unsupervised process was spawned.

@@ -40,8 +40,8 @@ impl Requirement {
     }
 }
 
-/// Why a member cannot run a child. The reasons are ordered: a member with a greater reason comes
-/// closer to running the child.
+/// Why a member cannot run a child. The reasons are ordered: a greater value means that the member
+/// has passed more of the checks.
 #[derive(
     Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize, thiserror::Error,
 )]

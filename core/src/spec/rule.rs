@@ -15,7 +15,7 @@ use crate::types::{Blob, IdError, check_text};
 /// Bytes that a [`ConflictRule`] can compare to choose between two processes. Default: empty.
 ///
 /// The maximum is 64 bytes. The bytes are set when a child is started or an unsupervised process is
-/// spawned, and never change. All processes of a child have the same bytes.
+/// spawned, and never change. All processes that run the same child have the same bytes.
 #[derive(Clone, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(transparent)]
 pub struct Precedence(Blob);
@@ -59,7 +59,7 @@ impl<'de> Deserialize<'de> for Precedence {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Contender<'a> {
-    /// The origin of the process: when its child was accepted, and the id of the child.
+    /// The id of the child that the process runs, and the time when a member accepted that child.
     pub origin: Origin,
     /// How often the child was taken over from a node that was considered down.
     pub takeovers: u32,
@@ -154,8 +154,8 @@ impl Rule {
         Self(Kind::Oldest)
     }
 
-    /// Returns the rule `newest/1`: the child or process that was accepted last continues. Two
-    /// processes of the same child are compared as by `oldest/1`.
+    /// Returns the rule `newest/1`: the child or process that was accepted last continues. For two
+    /// processes that run the same child, the result is the same as with `oldest/1`.
     pub const fn newest() -> Self {
         Self(Kind::Newest)
     }
@@ -201,7 +201,8 @@ impl Rule {
     /// Returns `Less` if the process of rank `a` continues in a conflict with the process of rank
     /// `b`.
     ///
-    /// `compare(a, b)` and `compare(b, a)` never contradict each other, even if a custom rule does.
+    /// `compare(a, b)` and `compare(b, a)` never contradict each other, even if a custom rule gives
+    /// contradictory results.
     ///
     /// # Panics
     ///

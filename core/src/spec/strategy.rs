@@ -14,8 +14,8 @@ use crate::types::{ChildId, Labels, Map, NodeId, check_text};
 
 /// The strategy that chooses one of the members that can run a child.
 ///
-/// With `Ring`, each member computes the result by itself. Any other strategy is called only by the
-/// ring owner: the first member on the ring that can run the child. The ring owner writes the
+/// With `Ring`, each member computes the placement locally. Any other strategy is called only by
+/// the ring owner: the first member on the ring that can run the child. The ring owner writes the
 /// choice into its journal, and the chosen member runs the child. Each start with a strategy other
 /// than `Ring` therefore takes one more network delay.
 ///
@@ -41,8 +41,8 @@ pub enum Placement {
         /// as 100.
         percent: u16,
     },
-    /// The member with the fewest children of the same placement key. Ties go to the first member
-    /// on the ring.
+    /// Chooses the member with the fewest children that share this child's placement key. Ties go
+    /// to the first member on the ring.
     ///
     /// A child without a placement key is placed as with `Ring`. Ring owners that choose at the
     /// same time can choose the same member. Running children do not move to improve the spread.
@@ -90,8 +90,9 @@ impl Placement {
 
 /// A strategy that chooses one of the members that can run a child. Users can write their own.
 ///
-/// The result should depend only on the arguments, so that a replay or a simulation repeats it. Use
-/// [`Choice::chance`] instead of another source of randomness. Nodes may choose different members.
+/// The result should depend only on the arguments, so that a replay or a simulation gets the same
+/// result. Use [`Choice::chance`] instead of another source of randomness. Nodes may choose
+/// different members.
 ///
 /// A panic of the strategy unwinds out of [`Node::handle`](crate::Node::handle). The crate `ordu`
 /// catches and logs the panic. After a panic, a running child stays on its member, and a child that
@@ -120,13 +121,13 @@ pub trait PlacementStrategy: Send + Sync {
     /// whenever the strategy changes.
     fn name(&self) -> &str;
 
-    /// Returns the member that is to run the child: one of [`Choice::able`].
+    /// Returns the member that should run the child. The member must come from [`Choice::able`].
     ///
     /// If the strategy returns `None`, the child waits. The strategy is called again at the next
     /// heartbeat, and whenever members change. While a child waits, the cluster has not converged.
     ///
     /// If the child needs a lease and is not claimed in time, each of the other members calls the
-    /// strategy with itself as the only able member.
+    /// strategy with itself as the only member that can run the child.
     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>>;
 
     /// Returns whether a child that runs on `candidate` may stay there after a membership change.
@@ -183,8 +184,8 @@ pub struct Candidate<'a> {
     pub labels: &'a Labels,
     /// The weight of the member, relative to other members.
     pub weight: Weight,
-    /// How many other children of all supervisors run on the member or are assigned to it, as far
-    /// as the calling node knows.
+    /// How many other children run on the member or are assigned to it, as far as the calling node
+    /// knows. The count covers all supervisors.
     pub children: usize,
     /// How many of `children` have the same supervisor and placement key as the child to place.
     /// Children with the placement `Ring` are not included. 0 if the child to place has no
@@ -284,7 +285,8 @@ impl Weight {
     /// assignment.
     pub const DEFAULT: Self = Self(256);
 
-    /// Returns a weight of `points` points; `None` if they are outside `1..=4096`.
+    /// Returns the weight with the given number of points, or `None` if the number is outside
+    /// `1..=4096`.
     pub const fn new(points: u16) -> Option<Self> {
         if points == 0 || points > Self::MAX { None } else { Some(Self(points)) }
     }

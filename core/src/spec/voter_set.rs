@@ -1,4 +1,4 @@
-//! The voter set, which grants leases, and changes of it.
+//! The voter set, which grants leases, and the types for changing the voter set.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -17,13 +17,13 @@ pub(crate) const EPOCHS_MAX: u64 = 1 << 62;
 /// A voter set: the nodes that grant leases.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct VoterSet {
-    /// The number of the voter set, which each change of the voters increases by one.
+    /// The sequence number of the voter set. Each change of the voters increases the number by one.
     pub epoch: u64,
     /// The voters, 1 to 7 nodes.
     #[serde(deserialize_with = "crate::codec::ordered::set")]
     pub nodes: BTreeSet<NodeId>,
-    /// Hashes of the earlier voter sets from which this voter set descends: the first, and up to 15
-    /// of the latest.
+    /// Hashes of this voter set's predecessors: the first voter set, and up to 15 of the most
+    /// recent ones.
     pub lineage: Vec<u64>,
 }
 
@@ -42,9 +42,9 @@ impl VoterSet {
         self.lineage.first().copied().unwrap_or_else(|| self.fingerprint())
     }
 
-    /// Returns whether this voter set equals `other` or descends from it. Of two voter sets with
-    /// the same origin, the later one descends from the earlier one, because only one voter set is
-    /// decided for each epoch.
+    /// Returns whether this voter set equals `other` or descends from it. If two voter sets have
+    /// the same first ancestor, the later set descends from the earlier set, because the voters
+    /// decide only one set for each epoch.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         let fingerprint = other.fingerprint();
         let is_later = other.epoch < self.epoch;
@@ -154,7 +154,7 @@ impl VoterRecord {
 )]
 pub struct VoterRecordError;
 
-/// The store for the voter record of a node, with its content when the node starts.
+/// Whether a node has a store for its voter record, and what the store holds when the node starts.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub enum VoterStore {
     /// The node has no store, so it has no vote in changes of the voter set.

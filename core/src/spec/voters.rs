@@ -67,9 +67,9 @@ impl Voters {
         self.nodes.len() / 2 + 1
     }
 
-    /// Returns how long a voter that has granted a lease refuses this lease to other holders, by
-    /// the voter's clock. The promise outlasts the lease, even if the voter's clock runs fast and
-    /// the holder's clock slow.
+    /// Returns the duration of a promise, measured on the voter's clock. After a voter grants a
+    /// lease, it refuses the same lease to other holders for this duration. The promise outlasts
+    /// the lease, even if the voter's clock runs fast and the holder's clock slow.
     ///
     /// A voter that has just started grants no leases for the duration of a promise, because it has
     /// forgotten its earlier promises.
@@ -240,8 +240,8 @@ mod tests {
                 let promise = Voters { lease, rate_error_ppm, ..voters(3) }.promise();
                 let slow = u128::from(MILLION - rate_error_ppm);
                 let fast = u128::from(MILLION + rate_error_ppm);
-                // In true time, the promise lasts promise / fast, and the lease at most lease /
-                // slow.
+                // In true time, the promise lasts at least `promise / fast`, and the lease lasts at
+                // most `lease / slow`.
                 assert!(
                     promise.as_micros() * slow > lease.as_micros() * fast,
                     "{rate_error_ppm} {lease:?} {promise:?}"

@@ -16,8 +16,8 @@ use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, RankInputs, SpecEntry,
 };
 
-/// How many merges are followed from one child to the next. A limit is necessary, because two
-/// children that each win on one side of a network split can be merged into each other.
+/// The maximum number of steps in a lookup along a chain of merged children. The chain can be a
+/// cycle, because the two sides of a network split can merge two children in opposite directions.
 const MERGES_MAX: usize = 16;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -39,8 +39,8 @@ impl ChildClaim {
         self.entry.rank_inputs.rank(&self.member_id)
     }
 
-    /// Returns what this node remembers of the claim after it was deleted for the reason
-    /// `released`.
+    /// Returns the record that this node keeps of a deleted claim. The argument `released` is the
+    /// reason for the deletion.
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
         let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
@@ -109,8 +109,8 @@ impl Child {
         claims.chain(self.deleted_claim.as_ref().map(|deleted| deleted.epoch)).max().unwrap_or(0)
     }
 
-    /// Returns the member that the placement strategy chose last, among the members that are
-    /// `is_able` to run the child. Ignores choices in the journals of members that are down.
+    /// Returns the member that the placement strategy chose last, among the members for which
+    /// `is_able` returns `true`. Ignores choices in the journals of members that are down.
     fn latest_choice(&self, is_able: impl Fn(&NodeId) -> bool) -> Option<&NodeId> {
         let visible = self.assigned.iter().filter(|assigned| assigned.visible);
         let choices = visible.map(|assigned| &assigned.entry).filter(|choice| is_able(&choice.to));
@@ -128,8 +128,8 @@ impl Child {
         self.latest_choice(|node| is_able(node) && can_claim(node))
     }
 
-    /// Returns the node on which placement strategies count the child: the node that claims the
-    /// child, or else the node that the strategy has chosen.
+    /// Returns the node to which the child adds load. This is the node that claims the child, or
+    /// else the node that the placement strategy has chosen.
     pub(crate) fn location(&self, scope: Scope) -> Option<ChildLocation> {
         let claimed = self.visible_claims().next().map(|claim| claim.member_id.node());
         let chosen = || self.latest_choice(|_| self.active_spec().is_some());
@@ -169,8 +169,8 @@ impl Child {
             .or_else(|| self.deleted_claim.clone())
     }
 
-    /// Returns the start reason of the child's next process, the number of takeovers including the
-    /// next start, and the number of moves since the last takeover.
+    /// Returns the start reason, the takeover count and the move count for the child's next
+    /// process. The counts include the next start. A takeover resets the move count.
     pub(super) fn succession(&self) -> (StartReason, u32, u64) {
         let Some(last) = self.last_claim() else { return (StartReason::Fresh, 0, 0) };
         if matches!(last.released, DeletionReason::NodeLost | DeletionReason::LeaseExpired) {
@@ -189,8 +189,7 @@ impl Child {
         visible.find_map(|claim| claim.entry.failure.as_deref())
     }
 
-    /// Returns whether the last process of the child was lost with its node, or because its lease
-    /// expired.
+    /// Returns whether the child lost its last process through a node failure or an expired lease.
     pub(crate) fn is_lost(&self) -> bool {
         self.succession().0 == StartReason::FailedOver
     }
@@ -208,8 +207,8 @@ impl Child {
         self.best_claim(rule).map(|claim| &claim.member_id)
     }
 
-    /// Iterates over all members in the ring's order of preference for the child, each with the
-    /// reason why it cannot run the child, if any.
+    /// Iterates over all members in the ring's order of preference for the child. Each item
+    /// includes the reason why the member cannot run the child, if any.
     pub(crate) fn checked_candidates<'a>(
         &'a self,
         id: ChildId,
@@ -293,8 +292,8 @@ impl Child {
         running.map(|claim| claim.rank().process)
     }
 
-    /// Returns the description of the child for readers, with `process` as the process that runs
-    /// it.
+    /// Returns the child's entry for the read view. The entry reports `process` as the child's
+    /// current process.
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
         let spec = &self.spec.as_ref()?.spec;
         let name = spec.name.as_ref().map(|(_, name)| name.clone());
@@ -379,8 +378,8 @@ impl Children {
         (again == *self).then_some(()).ok_or("an index of the children is wrong")
     }
 
-    /// Returns the child that the child `key` was merged into, after all merges that this node
-    /// knows. Returns `None` if the child `key` was not merged.
+    /// Follows the known chain of merges from the child `key`, and returns the final winner.
+    /// Returns `None` if the child `key` was not merged.
     pub(crate) fn merged_into(&self, (scope, child): ChildKey) -> Option<ChildId> {
         let winner = |loser: &ChildId| {
             let end = self.child(&(scope, *loser))?.end.as_ref()?;
@@ -493,7 +492,8 @@ impl Indexed {
     }
 }
 
-/// Calls `set` to remove the index entry `before` and to insert `after`, if they differ.
+/// Updates an index entry if it has changed. Calls `set` to remove the old entry (`before`), and
+/// again to insert the new entry (`after`).
 fn update<T: PartialEq>(before: Option<T>, after: Option<T>, mut set: impl FnMut(T, bool)) {
     if before != after {
         before.into_iter().for_each(|entry| set(entry, false));
@@ -501,8 +501,8 @@ fn update<T: PartialEq>(before: Option<T>, after: Option<T>, mut set: impl FnMut
     }
 }
 
-/// The supervisor and the placement key of children that a placement strategy can spread over the
-/// members.
+/// Identifies a group of children by their supervisor and placement key. A placement strategy can
+/// spread such a group over the members.
 pub(crate) type PlacementGroup = (Scope, Blob);
 
 /// The node and the placement group for which [`Loads`] counts a child.

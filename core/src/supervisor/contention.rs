@@ -9,17 +9,18 @@
 //!       └────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The members request the lease in the order of the ring, because the first member may not reach a
-//! majority of the voters. Each member waits `STEP` longer than the previous member. A member that
-//! sees a claim on the child requests no lease. If two members request the lease at the same time,
-//! the member that is later in the order withdraws its request. A member that gets no majority of
-//! the voters withdraws its request, and retries after a back-off.
+//! The members request the lease in the order of the ring, so that a later member can take over if
+//! the first member cannot reach a majority of the voters. Each member waits `STEP` longer than the
+//! previous member. A member that sees a claim on the child requests no lease. If two members
+//! request the lease at the same time, the member that is later in the order withdraws its request.
+//! A member that gets no majority of the voters withdraws its request, and retries after a
+//! back-off.
 //!
 //! If a placement strategy places the child, the member that the strategy has chosen is the first
-//! in the order. Before the strategy has chosen a member, the ring owner is the first, because it
-//! calls the strategy. All other members wait a fifth of the lease duration longer, so that the
-//! choice can reach the chosen member. The other members claim the child only if it stays unclaimed
-//! for this time.
+//! in the order. Before the strategy has chosen a member, the ring owner is first in the order,
+//! because the ring owner calls the strategy. All other members wait a fifth of the lease duration
+//! longer, so that the choice can reach the chosen member. The other members claim the child only
+//! if it stays unclaimed for this time.
 
 use core::time::Duration;
 
@@ -41,8 +42,7 @@ const STEP: Duration = Duration::from_millis(100);
 pub(super) enum ClaimTurn {
     /// This node owns the child, and decides where the child runs.
     Owns,
-    /// This node should claim the child, because the members before this node in the order have not
-    /// claimed it.
+    /// This node should claim the child, because no member with an earlier turn has claimed it.
     StandsIn,
     /// Another member should claim the child, or this node must wait for its turn.
     Waits,
@@ -86,16 +86,17 @@ impl Supervisor {
         if place == 0 { ClaimTurn::Owns } else { ClaimTurn::StandsIn }
     }
 
-    /// Returns whether `node` can get the lease that the children of the supervisor `scope` need,
-    /// if any. Always returns `true` for this node, because its own journal entry may be outdated.
+    /// Returns whether `node` can get a lease, or the children of the supervisor `scope` need no
+    /// lease. Always returns `true` for the local node, because its own journal entry may be
+    /// outdated.
     pub(super) fn can_claim(&self, context: &Context<'_>, scope: Scope, node: &NodeId) -> bool {
         !context.config.is_exclusive(scope)
             || context.candidate_set.can_lease(node)
             || node == context.me.node()
     }
 
-    /// Adds `instance` under the process number `number`. Starts its process, or requests the lease
-    /// that it needs.
+    /// Adds `instance` under the process number `number`. Starts the process, or first requests a
+    /// lease if the child needs one.
     pub(super) fn start_or_request_lease(
         &mut self,
         context: &mut Context<'_>,
@@ -127,8 +128,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts the process `number`, because its lease was granted. `until` is when the lease
-    /// expires.
+    /// Starts the process `number`, because its lease was granted. The argument `until` is the
+    /// expiry time of the lease.
     pub(crate) fn handle_granted(&mut self, context: &Context<'_>, number: u64, until: Time) {
         let Some(instance) = self.instances.get(&number) else { return };
         if instance.phase != RunPhase::AwaitingLease {
@@ -217,7 +218,7 @@ impl Supervisor {
     }
 }
 
-/// Returns the position of `node`, from 0 on, in the order in which members request the lease on
+/// Returns the zero-based position of `node` in the order in which members request the lease on
 /// `child`. Returns `None` if `node` cannot run the child. A member that the placement strategy has
 /// chosen is the first in the order.
 fn place_of(child: &Child, id: ChildId, candidates: &CandidateSet, node: &NodeId) -> Option<usize> {

@@ -48,8 +48,8 @@ impl Supervisor {
             if is_disputed && is_ours { child.spec.clone() } else { None }
         });
         if let Some(entry) = correction {
-            // Replace the outdated specification in this node's journal, because it would prevent
-            // other members from adopting the valid one.
+            // Replace the outdated specification in this node's journal, because the outdated entry
+            // would prevent other members from adopting the valid specification.
             self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1), &entry));
         }
         self.stop_outdated_process(key);
@@ -68,8 +68,8 @@ impl Supervisor {
         }
     }
 
-    /// Checks the unclaimed children with the name `name` again, after a claim on the name has
-    /// changed. Returns these children.
+    /// Schedules new checks of the unclaimed children that need `name`, after a claim on that name
+    /// has changed. Returns these children.
     pub(crate) fn handle_name(&mut self, name: &(Scope, Name)) -> Vec<ChildKey> {
         let unclaimed = &self.children.unclaimed;
         if unclaimed.is_empty() {
@@ -99,7 +99,8 @@ impl Supervisor {
         let is_specified_here = child.spec_journals.contains(context.me);
 
         if !is_unclaimed && child.assigned.iter().any(|choice| choice.member_id == *context.me) {
-            // Delete this node's choice of a member, because the child is claimed or has ended.
+            // Delete the placement choice that this node wrote, because the child is claimed or has
+            // ended.
             let choice = Key::Assigned(key.0, key.1);
             self.effects.push_back(Effect::delete(&choice, DeletionReason::Ended));
         }
@@ -113,9 +114,9 @@ impl Supervisor {
         if let Some(end) = end {
             self.lease_retries.forget(&key);
             if is_specified_here {
-                // Each journal that deletes the specification must contain the end of the child. An
-                // end in only one journal could be lost, and a process of the child would keep
-                // running.
+                // Each journal that deletes the specification must record that the child has ended.
+                // If only one journal had this record, the record could be lost, and a process of
+                // the child would keep running.
                 self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1), &end));
                 let spec = Key::Spec(key.0, key.1);
                 self.effects.push_back(Effect::delete(&spec, DeletionReason::Ended));
@@ -153,18 +154,19 @@ fn is_before(a: &SpecEntry, b: &SpecEntry) -> bool {
 }
 
 impl Child {
-    /// Handles a change of the child's end in the journal of `member_id`. `entry` is `None` if the
-    /// end was deleted.
+    /// Handles a change of the entry in which `member_id` records that the child has ended. `entry`
+    /// is `None` if the entry was deleted.
     pub(crate) fn set_end(&mut self, member_id: &MemberId, entry: Option<EndedEntry>) {
-        // A child remains ended when a journal deletes the end, until this node forgets the child.
+        // Deleting the entry does not revive the child. The child stays ended until this node
+        // forgets it.
         set_journal(&mut self.end_journals, member_id, entry.is_some());
         // Keep the earliest end, so that all nodes report the same outcome.
         let ends = self.end.take().into_iter().chain(entry);
         self.end = ends.min_by(|a, b| (a.stamp, &a.outcome).cmp(&(b.stamp, &b.outcome)));
     }
 
-    /// Handles a change of the claim of `member_id` on the child. `entry` is `None` if the claim
-    /// was deleted for the reason `why`.
+    /// Handles a change of the claim that `member_id` has on the child. If the claim was deleted,
+    /// `entry` is `None` and the argument `why` gives the reason.
     pub(crate) fn set_claim(
         &mut self,
         member_id: &MemberId,
@@ -193,8 +195,8 @@ impl Child {
         }
     }
 
-    /// Handles a change of the placement strategy's choice in the journal of `by`. `entry` is
-    /// `None` if the choice was deleted.
+    /// Handles a change of the placement strategy's choice. The argument `by` is the member that
+    /// wrote the choice. `entry` is `None` if the choice was deleted.
     pub(crate) fn assign(&mut self, by: &MemberId, entry: Option<AssignedEntry>, visible: bool) {
         self.assigned.retain(|assigned| assigned.member_id != *by);
         self.assigned.extend(entry.map(|entry| Assigned { member_id: by.clone(), entry, visible }));
@@ -210,8 +212,8 @@ impl Child {
         }
     }
 
-    /// Adds a move to the child's history, if the previous claim was on another node than the new
-    /// claim of `member_id`.
+    /// Adds a move to the child's history, if the new claim of `member_id` and the previous claim
+    /// come from different nodes.
     fn record_move(&mut self, member_id: &MemberId, entry: &ClaimEntry) {
         if self.is_claimed() {
             // Two claims at the same time are a conflict, not a move.

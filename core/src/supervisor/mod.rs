@@ -9,8 +9,8 @@
 //!
 //! The member that receives a start request writes the child's specification into its journal. The
 //! ring owner of a child is the first member on the ring that can run the child. The ring owner
-//! claims the child if the child has a specification, no end and no visible claim. The claims of a
-//! member that is down are hidden, so other members claim its children.
+//! claims the child if the child has a specification, has not ended, and has no visible claim. The
+//! claims of a member that is down are hidden, so other members claim its children.
 
 mod children;
 mod contention;
@@ -88,15 +88,15 @@ pub(crate) struct Supervisor {
     pub(crate) children: Children,
     /// Unclaimed children that this node must check, and may have to claim.
     due: Set<ChildKey>,
-    /// This node must also check this unclaimed child, and all that follow it in the order of their
-    /// keys.
+    /// The cursor of a scan over the unclaimed children, in key order. The scan checks this key
+    /// next.
     next_recheck: Option<ChildKey>,
     /// Unclaimed children that this node checks again at the next heartbeat. Either the placement
     /// strategy chose no member, or another child with the same name was assigned to a member.
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
-    /// The instances are boxed, because about half of each node of the map is empty.
+    /// The instances are boxed, because up to about half of the map's allocated slots are empty.
     instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
     /// Processes of earlier incarnations of this node that were told to stop, but may still run.
@@ -104,8 +104,8 @@ pub(crate) struct Supervisor {
     /// Unclaimed children that cannot start, because another process holds their name. Each child
     /// ends at the given time if its name is still taken.
     blocked_by_name: Map<ChildKey, Time>,
-    /// The children that this incarnation has given up. The value is the process that now runs the
-    /// child on another node, and the time when this node first saw that process.
+    /// The children that this incarnation has given up. Each entry holds the process that now runs
+    /// the child on another node, and the time when this node first saw that process.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
     /// The time of the last change that may have misplaced children on this node, such as a new
     /// member. `None` if no child on this node is misplaced.
@@ -159,8 +159,8 @@ impl Supervisor {
         self.children.child(key)
     }
 
-    /// Returns the claim keys of the process `number`: its child, and the name of the child, if
-    /// any.
+    /// Returns the keys that the process `number` claims: one for the child that it runs, and one
+    /// for the child's name, if any.
     pub(crate) fn claim_keys(&self, number: u64) -> impl Iterator<Item = ClaimKey> {
         let instance = self.instances.get(&number);
         instance.into_iter().flat_map(|instance| {
@@ -268,8 +268,8 @@ impl Supervisor {
         true
     }
 
-    /// Raises the epoch of the process `number` above the epochs of all other claims on its child,
-    /// after the process has merged the loser of a conflict.
+    /// Records that the process `number` has merged the state of a conflict's loser. Raises the
+    /// epoch of the process's claim above the epochs of all other claims on the same child.
     pub(crate) fn handle_merged(&mut self, number: u64) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
         let known = self.children.child(&instance.key).map_or(0, Child::epoch);
@@ -278,8 +278,8 @@ impl Supervisor {
     }
 
     /// Handles a change of the quorum for the supervisor `scope`. Without a quorum, this node stops
-    /// the children of `scope`. This node starts children only if the members that are not suspect
-    /// are enough for a quorum.
+    /// the children of `scope`. This node starts children only if it has a quorum without counting
+    /// suspect members.
     ///
     /// Processes that have lost a conflict are not stopped, because the winner needs their state.
     pub(crate) fn handle_quorum(&mut self, scope: Scope, tally: Tally) {
@@ -318,11 +318,11 @@ impl Supervisor {
     /// Returns how many starts, stops and moves of children are not finished yet. Unclaimed
     /// children that a member can run are included.
     ///
-    /// An unclaimed child is not counted if no member can start it now, because it needs a lease
-    /// but no majority of the voters is up, or because its supervisor has no quorum.
+    /// An unclaimed child is not counted while its supervisor has no quorum. An unclaimed child
+    /// that needs a lease is not counted while no majority of the voters is up.
     ///
     /// A child is not counted while another process holds its name and the child may still run on
-    /// an unreachable member, because one of the two processes must stop first. The result is
+    /// an unreachable member. In that case, one of the two processes must stop first. The result is
     /// approximate, because the ring owner may know of a run of the child that this node has not
     /// seen.
     pub(crate) fn pending(
@@ -433,8 +433,8 @@ impl Supervisor {
         self.effects.push_back(Effect::Removed { number });
     }
 
-    /// Tells the process `number` to stop. `then` determines what happens once the process has
-    /// stopped.
+    /// Tells the process `number` to stop. The argument `then` determines what happens once the
+    /// process has stopped.
     fn stop(&mut self, number: u64, reason: StopReason, then: AfterStop) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
         let mut grace = instance.spec.grace;

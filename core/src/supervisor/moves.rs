@@ -1,4 +1,4 @@
-//! Rebalancing: moves children that run on another node than the one where they belong.
+//! Rebalancing: moves each misplaced child to the node where the child belongs.
 
 use alloc::vec::Vec;
 
@@ -38,7 +38,8 @@ impl Supervisor {
         moves.collect()
     }
 
-    /// Returns the node where the child `key` belongs, if it runs on another node and may move.
+    /// Returns the node to which the child `key` should move. Returns `None` if the child already
+    /// runs on the right node, or may not move.
     pub(crate) fn preferred_node(
         &self,
         key: ChildKey,
@@ -105,8 +106,8 @@ struct MovePlanner<'a> {
 }
 
 impl MovePlanner<'_> {
-    /// Returns the node to which the child `key` should move from its current node `from`, if any.
-    /// The child may stay on `from` even if that node is full.
+    /// Returns the node to which the child `key` should move, if any. The argument `from` is the
+    /// child's current node. The child may stay on its current node even if that node is full.
     fn preferred_node(&mut self, key: ChildKey, from: &NodeId) -> Option<NodeId> {
         let child = self.children.child(&key)?;
         let spec = &child.spec.as_ref()?.spec;

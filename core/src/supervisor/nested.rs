@@ -28,7 +28,7 @@ impl Supervisor {
         }
     }
 
-    /// Stops the process `number` permanently, after the nested children of its child have stopped.
+    /// Stops the process `number` permanently, after all its nested children have stopped.
     ///
     /// The process waits at most for the failure timeout, plus the longest grace period on each
     /// level of nesting. Within the failure timeout, other nodes learn that the nested children
@@ -42,7 +42,7 @@ impl Supervisor {
         self.check_deferred_stop(now, number);
     }
 
-    /// Stops the process `number` if it was waiting for its nested children, and they have stopped
+    /// Carries out the deferred stop of the process `number`, once its nested children have stopped
     /// or the time limit has passed.
     pub(super) fn check_deferred_stop(&mut self, now: Time, number: u64) {
         let Some(instance) = self.instances.get(&number) else { return };
@@ -68,7 +68,7 @@ impl Supervisor {
         })
     }
 
-    /// Returns the sum of the longest grace periods on each level of children below `parent`.
+    /// Takes the longest grace period on each nesting level below `parent`, and returns the sum.
     fn grace_of_nested(&self, parent: ChildKey) -> Duration {
         let (mut level, mut seen) = (Vec::from([parent]), Set::from_iter([parent]));
         let mut grace = Duration::ZERO;
@@ -81,7 +81,8 @@ impl Supervisor {
         grace
     }
 
-    /// Returns the nested children in quarantine that make the child of the process `number` fail.
+    /// Returns the quarantined nested children that make their parent fail. The process `number`
+    /// runs the parent.
     pub(crate) fn escalating(&self, number: u64, candidate_set: &CandidateSet) -> Vec<ChildKey> {
         let Some(instance) = self.instances.get(&number) else { return Vec::new() };
         let nested = self.children.nested(&instance.key).filter(|key| {

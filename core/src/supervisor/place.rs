@@ -11,10 +11,10 @@
 //!   unclaimed ──(the ring owner chooses)──▶ assigned ──(the chosen member starts it)──▶ claimed
 //! ```
 //!
-//! All nodes must know the same choice of a member, because two nodes with different choices could
-//! each wait for the other to start the child. The nodes therefore read the choice only from the
-//! visible journals, which a new member also receives. If the chosen member can no longer run the
-//! child, the ring owner calls the strategy again.
+//! All nodes must agree on the chosen member, because two nodes with different choices could each
+//! wait for the other to start the child. The nodes therefore read the choice only from the visible
+//! journals, which a new member also receives. If the chosen member can no longer run the child,
+//! the ring owner calls the strategy again.
 //!
 //! The chosen member may fail to get the lease that a child needs. If the child stays unclaimed for
 //! a fifth of the lease duration, another member that the strategy accepts may claim it.
@@ -41,7 +41,8 @@ impl Supervisor {
     ///
     /// Call this only after all received changes were applied. While a delta is being applied, a
     /// child can be visible without its claim. Also carry out the effects of the previous call
-    /// first, because they can change which names are free, and how many children each node has.
+    /// first, because these effects can change the set of free names and the number of children on
+    /// each node.
     pub(crate) fn place(&mut self, context: &mut Context<'_>) {
         let Some(key) = self.next_due() else { return };
         let end = self.blocked_by_name.remove(&key);
@@ -73,16 +74,17 @@ impl Supervisor {
         spec.is_none_or(|entry| entry.spec.placement.is_ring())
     }
 
-    /// Claims or ends the unclaimed child `key`, if this node is responsible for it. `end` is when
-    /// the child ends if another process still holds its name.
+    /// Claims or ends the unclaimed child `key`, if this node is responsible for it. The argument
+    /// `end` is a deadline: the child ends at that time if another process still holds the child's
+    /// name.
     fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey, end: Option<Time>) {
         let tally = context.quorums.tally(key.0);
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
             return;
         }
         let lost = self.children.child(&key).is_some_and(Child::is_lost);
-        // Do not search for the owner of a lost child while takeovers are delayed, because the
-        // search is expensive. Takeovers under a lease are never delayed.
+        // While takeovers are delayed, skip the expensive search for the new owner of a child that
+        // lost its node. Takeovers under a lease are never delayed.
         if lost
             && !context.candidate_set.cluster_health().may_take_over
             && !context.config.is_exclusive(key.0)
@@ -121,9 +123,10 @@ impl Supervisor {
             return;
         }
         // Wait before ending the child, because a process of the child may run without being
-        // visible yet, and because the claim on the name may be outdated. Neither is possible if
-        // this node sees all members, and runs the process that holds the name. An older child may
-        // also run on a member of another cluster, which this node is just getting to know.
+        // visible yet, and because the claim on the name may be outdated. Neither case is possible
+        // if this node sees all members, and runs the process that holds the name. The wait still
+        // applies to a child that is older than the failure timeout. Such a child may run in
+        // another cluster that this node is just discovering.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let is_certain = u128::from(age_ms) < self.detection_time.as_millis()
@@ -153,8 +156,8 @@ impl Supervisor {
         if let Some((scope, name)) = spec.name.clone()
             && context.claim_index.processes(&ClaimKey::Name(scope, name)).next().is_some()
         {
-            // Wait for this node's turn again when the name becomes free, so that the first member
-            // in the order claims the child.
+            // Reset the wait for this node's turn, so that the most preferred member claims the
+            // child when the name becomes free.
             self.lease_retries.stop_waiting(&key);
             return;
         }
@@ -185,8 +188,9 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether this node has assigned another child with the name of the child `key` to a
-    /// member that can still claim it.
+    /// Returns whether this node has already assigned another child that needs the same name as the
+    /// child `key`. An assignment counts only while the chosen member can still claim that other
+    /// child.
     fn has_assigned_rival(&self, context: &Context<'_>, key: ChildKey) -> bool {
         let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let reservers = spec.name.iter().flat_map(|name| self.children.reservers(name));
@@ -241,8 +245,8 @@ impl Supervisor {
 }
 
 /// Returns all members as the placement strategy of `child` sees them, in the order of the ring.
-/// `is_able` decides whether a member can run the child, and receives the reason that excludes the
-/// member, if any.
+/// The callback `is_able` decides whether a member can run the child. Its second argument is the
+/// reason to exclude the member, if any.
 pub(crate) fn describe_candidates<'a>(
     key: ChildKey,
     child: &'a Child,

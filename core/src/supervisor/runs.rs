@@ -22,7 +22,7 @@ pub(crate) struct Instance {
     pub(crate) key: ChildKey,
     pub(crate) spec: Arc<ChildSpec>,
     /// The claim on the child, as last written into the journal. Each restart assigns a new process
-    /// number, and resets the value to the value in the specification.
+    /// number, and resets the name's stored value to the initial value from the specification.
     pub(crate) claim: ClaimEntry,
     pub(crate) phase: RunPhase,
     /// Why the current process was started.
@@ -101,7 +101,7 @@ pub(super) struct InstanceIndex {
     pub(super) not_running: Set<u64>,
     pub(super) starting: Set<u64>,
     pub(super) awaiting_lease: Set<ChildKey>,
-    /// The times at which back-offs, and waits for nested children, end.
+    /// The deadlines of restart back-offs and of waits for nested children.
     pub(super) timers: Set<(Time, u64)>,
 }
 
@@ -180,7 +180,7 @@ impl Supervisor {
     }
 
     /// Handles an event of a process from an earlier incarnation of this node. Once the process has
-    /// stopped, its child can start on this node again.
+    /// stopped, the child that it ran can start on this node again.
     fn handle_previous_process(&mut self, number: u64, event: &ProcessEvent) {
         let mut previous = self.previous_processes.iter();
         let Some((&key, _)) = previous.find(|(_, other)| **other == number) else { return };
@@ -206,8 +206,8 @@ impl Supervisor {
         }
     }
 
-    /// Claims the child `key` for this node, and starts its process or requests the lease that it
-    /// needs.
+    /// Claims the child `key` for this node, and starts its process. If the child needs a lease,
+    /// requests the lease first.
     pub(super) fn claim(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let (child, entry) = self.children.unclaimed_child(&key);
         let (reason, takeovers, moves) = child.succession();
@@ -237,8 +237,8 @@ impl Supervisor {
         self.start_or_request_lease(context, number, instance);
     }
 
-    /// Starts the process `number`. If the process needs a lease, `until` is when the lease
-    /// expires.
+    /// Starts the process `number`. If the process needs a lease, the argument `until` is the
+    /// expiry time of the lease.
     pub(super) fn emit_start(&mut self, context: &Context<'_>, number: u64, until: Option<Time>) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let rank_inputs = instance.claim.rank_inputs.clone();
@@ -279,13 +279,14 @@ impl Supervisor {
             Restart::Transient => !has_failed,
             Restart::Temporary => true,
         };
-        // Do not restart a process that stops anyway when its nested children have stopped.
+        // Do not restart a process that was only waiting for its nested children before its own
+        // stop.
         if !is_last && !is_stopping {
             return self.back_off(context, number, end);
         }
         if is_last {
-            // Write the end before deleting the claim, so that no other node starts the child
-            // again.
+            // Record that the child has ended before deleting the claim, so that no other node
+            // starts the child again.
             self.end(context, key, end);
         }
         self.drop_instance(number, DeletionReason::Ended);
@@ -352,8 +353,8 @@ impl Supervisor {
         self.start_or_request_lease(context, next, instance);
     }
 
-    /// Keeps the process `number`, which has lost a conflict and stopped, until the winner has
-    /// merged `state`.
+    /// Marks the process `number` as the stopped loser of a conflict. The node keeps the instance
+    /// until the winner has merged `state`.
     pub(super) fn set_frozen(&mut self, number: u64, state: Option<Blob>) {
         self.set_phase(number, RunPhase::Frozen);
         self.effects.push_back(Effect::Frozen { number, state });

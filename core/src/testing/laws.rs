@@ -1,4 +1,4 @@
-//! The laws of conflict rules, for property tests.
+//! Checks of the laws that a conflict rule must satisfy, for property tests.
 
 use crate::spec::{ConflictRule, Contender, Rank};
 

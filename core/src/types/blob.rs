@@ -23,8 +23,8 @@ pub struct Blob(Bytes);
 
 /// The content of a [`Blob`].
 ///
-/// Invariant: bytes are shared only if they do not fit inline, and zeros follow inline bytes. Equal
-/// blobs therefore have equal fields.
+/// Invariant: bytes are shared only if they do not fit inline. The inline array is padded with
+/// zeros. Equal blobs therefore have equal fields.
 #[derive(Clone, Eq, PartialEq)]
 enum Bytes {
     /// The number of bytes, and the bytes.
@@ -59,8 +59,9 @@ impl Ord for Blob {
         else {
             return self.as_bytes().cmp(other.as_bytes());
         };
-        // Arrays of a fixed length are compared without a function call. They have the order of the
-        // bytes, unless only the number of zeros at the end differs.
+        // Arrays of a fixed length are compared without a function call. The padded arrays sort
+        // like the unpadded bytes. The length breaks the tie if two blobs differ only in trailing
+        // zeros.
         (bytes, len).cmp(&(other_bytes, other_len))
     }
 }
@@ -183,7 +184,8 @@ mod tests {
     }
 
     proptest! {
-        /// Two bytes as alphabet make equal prefixes likely. Zeros must differ from the padding.
+        /// The inputs use only two byte values, so equal prefixes are likely. A blob must
+        /// distinguish its own zero bytes from the padding.
         #[test]
         fn blobs_behave_like_their_bytes(a in vec(0..2_u8, 0..26), b in vec(0..2_u8, 0..26)) {
             let [x, y] = [&a, &b].map(Blob::from);

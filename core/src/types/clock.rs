@@ -9,8 +9,8 @@ use crate::types::time::WallTime;
 
 /// A timestamp of a [`HybridClock`]: 48 bits of milliseconds since 1970, then a 16-bit counter.
 ///
-/// Each new stamp of a node is higher than all its earlier stamps, and than all received stamps up
-/// to [`HybridClock::AHEAD_MAX`].
+/// Each new stamp of a node is higher than all its earlier stamps. The new stamp is also higher
+/// than each received stamp that was at most [`HybridClock::AHEAD_MAX`] ahead of the wall time.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
@@ -48,10 +48,10 @@ impl fmt::Display for Stamp {
 
 /// A hybrid logical clock, which respects causality and stays close to wall time.
 ///
-/// Invariant: stamps of peers advance `last` to at most [`AHEAD_MAX`](Self::AHEAD_MAX) after the
-/// highest wall time read. Stamps that this clock creates can exceed the bound, because each new
-/// stamp is higher than the last stamp. Stamps only break ties, so safety does not depend on the
-/// bound.
+/// Invariant: a peer's stamp never moves the field `last` more than [`AHEAD_MAX`](Self::AHEAD_MAX)
+/// past the highest reading of the wall clock. Stamps that this clock creates can exceed the bound,
+/// because each new stamp is higher than the last stamp. Stamps only break ties, so safety does not
+/// depend on the bound.
 ///
 /// Source: Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
 /// Distributed Databases", OPODIS 2014. Differences: the time and the counter share one word, and

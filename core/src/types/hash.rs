@@ -55,7 +55,8 @@ mod tests {
     use crate::types::id::Scope;
     use crate::types::name::Name;
 
-    /// Returns two inputs that have the same XXH3 hash after any prefix `before` of up to 16 bytes.
+    /// Returns two inputs that have the same XXH3 hash when appended to the given prefix. The
+    /// prefix can have up to 16 bytes.
     ///
     /// XXH3 combines each word with a secret by `xor`, and multiplies the two halves of the result.
     /// In both inputs, one half equals the secret, so the product is 0. The hash depends only on

@@ -239,8 +239,8 @@ impl Hash for ChildId {
 
 impl ChildId {
     /// Returns the id of a child that is started without an idempotency key. `origin` is the member
-    /// that received the start request, `counter` the number that this member gave to the request,
-    /// and `stamp` the time of the request.
+    /// that received the start request. `counter` is that member's number for the request. `stamp`
+    /// is the time of the request.
     pub fn of(origin: &MemberId, counter: u64, stamp: Stamp) -> Self {
         let incarnation = origin.incarnation();
         let numbers = [incarnation.counter, incarnation.nonce, counter, stamp.as_u64()];

@@ -1,9 +1,9 @@
 //! An ordered map that is cheap to compile.
 //!
 //! The core has about 70 combinations of key and value types. The compiler generates the code of a
-//! `BTreeMap` once for each combination, which would be half of all code of this crate. A list of
-//! sorted chunks needs a small part of that code. The Python library Sorted Containers uses the
-//! same structure.
+//! `BTreeMap` once for each combination. These copies would make up half of this crate's code. A
+//! list of sorted chunks needs far less code. The Python library Sorted Containers uses the same
+//! structure.
 
 use alloc::vec::{self, Vec};
 use core::borrow::Borrow;
@@ -20,10 +20,11 @@ const CHUNK_MAX: usize = 128;
 /// A map that iterates in the order of its keys. The methods work like those of a `BTreeMap`.
 ///
 /// A lookup takes O(log n) time for n entries. An insertion or a removal also moves up to
-/// [`CHUNK_MAX`] entries. If it splits or merges a chunk, it moves up to n / 32 list items.
+/// [`CHUNK_MAX`] entries. Splitting or merging a chunk shifts up to n / 32 items in the list of
+/// chunks.
 #[derive(Clone)]
 pub(crate) struct Map<K, V> {
-    /// The entries in ascending order. A chunk can be empty only if it is the only one.
+    /// The entries in ascending order. No chunk is empty, unless the map has a single chunk.
     chunks: Vec<Vec<(K, V)>>,
     len: usize,
 }
@@ -97,7 +98,7 @@ impl<K, V> Map<K, V> {
             self.chunks = alloc::vec![Vec::new()];
         }
         if self.chunks[chunk].len() == CHUNK_MAX {
-            // Ascending keys leave full chunks behind.
+            // An insertion at the end starts a new chunk, so ascending keys fill each chunk.
             let is_last = (chunk + 1, index) == (self.chunks.len(), CHUNK_MAX);
             let middle = if is_last { CHUNK_MAX } else { CHUNK_MAX / 2 };
             let second = self.chunks[chunk].split_off(middle);
@@ -132,8 +133,8 @@ impl<K, V> Map<K, V> {
     }
 }
 
-/// Moves the entries of `next` to `chunk`, if one of them is empty or both are small. Returns
-/// whether it has done so.
+/// Moves the entries of `next` to `chunk`, if either chunk is empty or both are small. Returns
+/// whether the chunks were merged.
 fn merge<E>(chunk: &mut Vec<E>, next: &mut Vec<E>) -> bool {
     let merges = chunk.is_empty() || next.is_empty() || chunk.len() + next.len() <= CHUNK_MAX / 2;
     if merges {
@@ -191,7 +192,7 @@ impl<K: Ord, V> Map<K, V> {
         }
     }
 
-    /// Returns the value of `key`. Inserts the result of `make` if there is none.
+    /// Returns the value of `key`. If the key is missing, inserts the result of `make()`.
     pub(crate) fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         match self.find(&key) {
             Ok((chunk, index)) => &mut self.chunks[chunk][index].1,
@@ -225,7 +226,8 @@ impl<K: Ord, V> Map<K, V> {
         };
         let mut chunks = self.chunks[chunk..].iter();
         let entries = chunks.next().map_or(&[][..], |entries| &entries[index..]).iter();
-        // The length is too high, but `take_while` reports it only as an upper bound.
+        // `len` can exceed the size of the range, but `take_while` reports it only as an upper
+        // bound.
         Iter { entries, chunks, len: self.len }.take_while(move |(key, _)| range.contains(key))
     }
 }

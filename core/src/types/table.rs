@@ -28,8 +28,8 @@ impl TableSecret {
         Self(random.draw(), random.draw())
     }
 
-    /// Returns the hash of `bytes`. Faster than `hash_one`, which returns another hash, because
-    /// that method also hashes the length.
+    /// Returns the hash of `bytes`. `hash_one` also hashes the length, so it is slower and returns
+    /// a different hash.
     pub(crate) fn hash_bytes(self, bytes: &[u8]) -> u64 {
         self.build_hasher().hash(bytes)
     }

@@ -1,4 +1,4 @@
-//! Monotonic time and wall time. The core reads no clock: its caller passes the times to it.
+//! Monotonic time and wall time. The core reads no clock: the caller supplies all times.
 
 use core::fmt;
 use core::ops::Add;
@@ -37,7 +37,7 @@ impl Time {
         self.0
     }
 
-    /// Returns the time from `earlier` until this point, or zero if `earlier` is later.
+    /// Returns the duration `self - earlier`, or zero if the result would be negative.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -59,7 +59,7 @@ impl Add<Duration> for Time {
     }
 }
 
-/// Returns how often `part` fits into `whole`, or `u128::MAX` if `part` is below a microsecond.
+/// Returns `whole / part`, rounded down, or `u128::MAX` if `part` is below a microsecond.
 pub(crate) fn quotient(whole: Duration, part: Duration) -> u128 {
     whole.as_micros().checked_div(part.as_micros()).unwrap_or(u128::MAX)
 }

@@ -1,9 +1,9 @@
 //! The keys and entries in the journals of nodes.
 //!
 //! An *owned* entry, such as a name or a claim, belongs to one incarnation and is deleted with its
-//! process. A *shared* entry, such as the specification of a child, outlives the node that wrote
-//! it, because other members adopt it. Keys start with a class byte, and entries with a format
-//! byte. A node also stores and relays entries that it cannot decode.
+//! process. A *shared* entry, such as the specification of a child, outlives its writer, because
+//! other members copy the entry into their journals. Keys start with a class byte, and entries with
+//! a format byte. A node also stores and relays entries that it cannot decode.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -36,7 +36,8 @@ pub(crate) enum Key {
     Spec(Scope, ChildId),
     /// A child that has ended for good.
     Ended(Scope, ChildId),
-    /// The loser of a conflict that a process of the node has merged: its incarnation and local id.
+    /// A process that lost a conflict, identified by its incarnation and local id. A process of
+    /// this node has merged the loser's state.
     Merged(MemberKey, u64),
     /// The membership of a process in a group, with the local id of the process. The entry contains
     /// the metadata of the membership.
@@ -207,8 +208,8 @@ pub(crate) trait Entry: Serialize + DeserializeOwned {
 
 impl<T: Serialize + DeserializeOwned> Entry for T {}
 
-/// A name that a process has registered, or for which it requests a lease. The name of a child is
-/// part of its [`ClaimEntry`].
+/// A name that a process has registered, or for which the process requests a lease. The name of a
+/// child is part of its [`ClaimEntry`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
     /// The rank of the process. If the name needs a lease, the `origin` of the rank is derived from
@@ -223,9 +224,9 @@ pub(crate) struct NameEntry {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClaimEntry {
     pub(crate) rank_inputs: RankInputs,
-    /// The number of the run: one more than the highest epoch of the child that the node knew.
+    /// The number of the run: one more than the child's highest epoch known to the node.
     pub(crate) epoch: u64,
-    /// Whether the process runs, and is not starting, or waiting for a lease or a restart.
+    /// Whether the process is running. `false` while it starts, or waits for a lease or a restart.
     pub(crate) running: bool,
     /// The name in the specification of the child, with its registry.
     pub(crate) name: Option<(Scope, Name)>,
@@ -246,13 +247,14 @@ impl ClaimEntry {
     }
 }
 
-/// The [`Rank`] of a process, without its incarnation, which is the writer of the journal.
+/// The [`Rank`] of a process, without the incarnation. The incarnation is always the writer of the
+/// journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RankInputs {
     /// The local id of the process.
     pub(crate) number: u64,
     pub(crate) stamp: Stamp,
-    /// The origin of the process; `None` if it follows from `number` and `stamp`.
+    /// The origin of the process; `None` if the origin is derived from `number` and `stamp`.
     pub(crate) origin: Option<Origin>,
     pub(crate) takeovers: u32,
     pub(crate) ballot: Option<u64>,
@@ -279,7 +281,7 @@ impl RankInputs {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
     pub(crate) stamp: Stamp,
-    /// The specification, which the child's process on this node shares.
+    /// The specification. The child's process on this node shares the allocation.
     pub(crate) spec: Arc<ChildSpec>,
     /// Whether another request can have the same child id, because the id comes from an idempotency
     /// key or an export.
@@ -296,13 +298,13 @@ impl SpecEntry {
     }
 }
 
-/// The end of a child that has ended for good.
+/// The record that a child has ended permanently.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
     pub(crate) outcome: Outcome,
-    /// Whether another request can have the same child id, as in [`SpecEntry`]. The end of a child
-    /// with a repeatable id is kept for longer.
+    /// Whether another request can have the same child id, as in [`SpecEntry`]. If so, this entry
+    /// is kept for longer.
     pub(crate) is_repeatable: bool,
 }
 
@@ -310,7 +312,7 @@ pub(crate) struct EndedEntry {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MergedEntry {
     pub(crate) winner: u64,
-    /// The number of the conflict. A loser that resumes can lose again.
+    /// The number of the conflict. The losing process can resume, and then lose another conflict.
     pub(crate) round: u64,
 }
 

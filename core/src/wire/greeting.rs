@@ -35,9 +35,9 @@ impl Greeting {
     ///
     /// # Errors
     ///
-    /// Fails if the peer belongs to another cluster, has the name of this node, or has no protocol
-    /// version in common with it. The caller must then end the session, with the error as the
-    /// reason.
+    /// Fails if the peer belongs to another cluster, has the same name as this node, or supports
+    /// none of this node's protocol versions. The caller must then end the session, with the error
+    /// as the reason.
     pub fn agree(&self, theirs: &Self) -> Result<u16, GreetingError> {
         if theirs.cluster != self.cluster {
             let (ours, theirs) = (self.cluster.clone(), theirs.cluster.clone());

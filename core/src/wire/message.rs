@@ -91,18 +91,18 @@ pub struct Hello {
     pub rule: String,
     /// The value of `sent` in the greeting that this greeting answers.
     pub echo: Option<Time>,
-    /// The version of the ring by which the sender places children
+    /// The version of the hash ring that the sender uses to place children
     /// ([`Ring::VERSION`](crate::placement::Ring::VERSION)).
     pub ring: u16,
     /// The sender's voters, lease settings and modes.
     pub shared_settings: SharedSettings,
-    /// The earlier incarnation, which must stop, and the later incarnation, if two nodes with the
-    /// receiver's name were up at once.
+    /// The earlier and the later incarnation, if two nodes with the receiver's name were up at
+    /// once. The earlier incarnation must stop.
     pub superseded: Option<(Incarnation, Incarnation)>,
 }
 
-/// A request for leases on all claims in the sender's journal. A granted lease begins when the
-/// sender sends the request, by its own clock.
+/// A request for leases on all claims in the sender's journal. A granted lease begins at the send
+/// time of the request, measured on the sender's clock.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct LeaseRequest {
     /// The epoch of the voter set that the sender knows.
@@ -131,7 +131,7 @@ pub struct LeaseReply {
     pub have: Version,
     /// The claims for which the voter grants no lease.
     pub refused: Vec<UngrantedClaim>,
-    /// How long the voter still grants no leases because it has just started, in milliseconds.
+    /// The time until a recently started voter begins to grant leases, in milliseconds.
     pub abstains_ms: u64,
 }
 
@@ -142,14 +142,14 @@ pub struct UngrantedClaim {
     pub scope: Scope,
     /// The id of the child, or a hash of the name.
     pub child: ChildId,
-    /// How long the lease is still promised to another incarnation, in milliseconds. 0 if the voter
-    /// refuses the claim because its ballot is too low, or because the voter cannot decode it.
+    /// How long the lease is still promised to another incarnation, in milliseconds. The value is 0
+    /// if the claim's ballot is too low, or if the voter cannot decode the claim.
     pub remaining_ms: u64,
     /// The highest ballot for which the voter has granted a lease on this child or name.
     pub ballot: u64,
 }
 
-/// The answer to a join request, which a joining node needs to choose its incarnation.
+/// The answer to a join request. The joining node needs the answer to choose its incarnation.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The highest incarnation counter known for the receiver's name, or 0. If the receiver has
@@ -169,7 +169,7 @@ pub struct Welcome {
 pub enum Excluded {
     /// The receiver asked to join, and is not on the list of members.
     NotListed,
-    /// An operator evicted the receiver's incarnations up to this one.
+    /// An operator evicted the receiver's incarnations up to and including the given one.
     Evicted(Incarnation),
     /// This incarnation of the receiver was retired, because its node is not on the list of
     /// members.
@@ -194,7 +194,7 @@ pub struct HeartbeatRow {
     /// The time since the incarnation was last heard from, directly or through other members, in
     /// milliseconds.
     pub age_ms: u64,
-    /// The version up to which the sender has the journal of the incarnation.
+    /// The version up to which the sender has copied the incarnation's journal.
     pub head: Version,
     /// The state of the session between the sender and the node of the incarnation.
     pub link: Link,
@@ -288,7 +288,7 @@ pub struct LoserState {
     pub winner: u64,
     /// The local id of the losing process, which was stopped on the sender.
     pub loser: u64,
-    /// The number of the conflict. A loser that resumes can lose again.
+    /// The number of the conflict. The losing process can resume, and then lose another conflict.
     pub round: u64,
     /// The final state of the loser; `None` if the loser returned no state.
     pub state: Option<Blob>,
@@ -303,7 +303,8 @@ pub struct Forward {
     pub operation: Operation,
 }
 
-/// A change that only the node that runs a process or child can make.
+/// A change to a process or child. Only the node that runs the process or child can make the
+/// change.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Operation {
     /// Registers a name for a process of the receiver.
@@ -326,7 +327,7 @@ pub enum Operation {
         /// The local id of the process.
         number: u64,
     },
-    /// Replaces the value stored with a name of a process of the receiver.
+    /// Replaces the value stored with a name. A process on the receiver must hold the name.
     Update {
         /// The registry of the name.
         scope: Scope,
@@ -339,7 +340,7 @@ pub enum Operation {
         /// The new value.
         value: Blob,
     },
-    /// Makes a process of the receiver a member of a group.
+    /// Adds a process on the receiver to a group.
     JoinGroup {
         /// The set of groups that contains the group.
         scope: Scope,
@@ -410,8 +411,9 @@ pub enum CallFailure {
     /// have been handled.
     #[error("stopped or was disconnected before it replied")]
     Ended,
-    /// The process cannot decode the message, because its code expects another type. The message
-    /// was not handled. Run the same code on both nodes, or give changed code a new kind.
+    /// The process expects another type, and cannot decode the message. The message was not
+    /// handled. Run the same code on both nodes, or register the changed code as a new process
+    /// kind.
     #[error("cannot decode the message: its code expects another type")]
     Malformed,
     /// The process has a different kind than the sender expects. The message was not delivered.
@@ -507,7 +509,7 @@ pub enum VoteAnswer {
         /// The time until the leases of the previous voter set have expired, in milliseconds.
         remaining_ms: u64,
     },
-    /// The voter has no persistent store, and therefore no vote.
+    /// The voter cannot vote, because it has no persistent store.
     NoStore,
     /// The voter failed to persist its answer.
     NotStored,

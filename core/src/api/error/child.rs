@@ -15,8 +15,8 @@ use crate::types::{ChildId, Name, NameHolder, NodeId, Scope};
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartChildError {
-    /// Another process holds the name, or a child that is not running reserves it. Nothing was
-    /// started. Use or stop the process that holds the name.
+    /// Another process holds the name, or the name is reserved for a child that is not running.
+    /// Nothing was started. Use or stop the process that holds the name.
     #[error("name {name} is taken by {holder}")]
     NameTaken {
         /// The requested name.
@@ -24,8 +24,8 @@ pub enum StartChildError {
         /// The process or child that has the name.
         holder: NameHolder,
     },
-    /// The specification has no name by which a child could be found. Nothing was started. Set a
-    /// name, or start a new child.
+    /// The specification has no name, so the node cannot look up an existing child. Nothing was
+    /// started. Set a name, or start a new child.
     #[error("the specification has no name to find a child by; set one, or start a new child")]
     Unnamed,
     /// The child with this name is of another kind. Nothing was started. Choose another name, or
@@ -45,7 +45,7 @@ pub enum StartChildError {
         /// The error.
         reason: String,
     },
-    /// The start function returned that there is nothing to run. The child has ended.
+    /// The start function reported that there is nothing to run. The child has ended.
     #[error("the start function of the child returned nothing to run")]
     Ignored,
     /// The child ended before this node saw it run.
@@ -71,7 +71,8 @@ pub enum StartChildError {
         kind: String,
     },
     /// No member can run the child. The child is kept, and starts when a member can run it. Start a
-    /// node with code for its kind, reduce its requirements, free capacity, or terminate the child.
+    /// node with code for the child's kind, reduce the child's requirements, free some capacity, or
+    /// terminate the child.
     ///
     /// If no member has code for the kind of an existing child, this error is returned at once. For
     /// other obstacles, such as a lack of capacity, this error is returned at the deadline.
@@ -91,10 +92,10 @@ pub enum StartChildError {
     Quarantined {
         /// The child.
         child: ChildId,
-        /// The nodes that have given the child up, each with the reason.
+        /// The nodes on which the child exceeded its restart budget, each with the last failure.
         given_up: Vec<GivenUp>,
     },
-    /// The parent of the child has ended, or this node does not know it. Nothing was started.
+    /// The parent of the child has ended, or is unknown to this node. Nothing was started.
     #[error("parent {parent} has ended or is unknown to this node")]
     NoParent {
         /// The parent.
@@ -128,8 +129,8 @@ pub enum StartChildError {
         /// is a quorum. Wait for the child, or terminate it by its id.
         child: Option<ChildId>,
     },
-    /// Children cannot hold names of this registry, because its mode can take names from running
-    /// processes. Nothing was started. Use a name of another registry.
+    /// Children cannot hold names of this registry, because the mode of the registry can revoke the
+    /// names of running processes. Nothing was started. Use a name of another registry.
     #[error("children cannot hold names of registry {registry:?}, because of its mode")]
     NameNotAllowed {
         /// The registry.
@@ -152,14 +153,15 @@ pub enum ChildError {
         /// The child.
         child: ChildId,
     },
-    /// The child is in quarantine, so it cannot restart. Release the child, which also starts it.
+    /// The child is in quarantine, so it cannot restart. Release the child from quarantine to start
+    /// it.
     #[error("child {child} is in quarantine; release it to start it")]
     Quarantined {
         /// The child.
         child: ChildId,
     },
-    /// The child cannot restart, because this node has no session with the node that runs it. Ask
-    /// another node, or try again.
+    /// The child cannot restart, because this node has no session with the node that runs the
+    /// child. Ask another node, or try again.
     #[error("no connection to the node that runs child {child}")]
     Unreachable {
         /// The child.

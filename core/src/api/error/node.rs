@@ -26,8 +26,8 @@ pub enum LeaveError {
         remaining: usize,
         /// The connected members that had not acknowledged this node's latest status.
         unaware: Vec<NodeId>,
-        /// Stopped nodes with writes that only this node is known to hold. These writes may be
-        /// lost.
+        /// Stopped nodes that made writes of which this node holds the only known copy. These
+        /// writes may be lost.
         unshared: Vec<NodeId>,
     },
 }
@@ -55,8 +55,8 @@ pub enum ChangeVotersError {
     /// first.
     #[error("the last voter cannot be removed; add another one first")]
     Last,
-    /// Too few voters have a durable store to decide on a change. The voter set is unchanged. Start
-    /// the voters in `nodes` with a store.
+    /// A change requires voters with a durable store, and too few voters have one. The voter set is
+    /// unchanged. Start the voters in `nodes` with a store.
     #[error("too many voters have no store; start these with one: {}", listed(nodes))]
     NoStore {
         /// The voters without a store.
@@ -68,9 +68,9 @@ pub enum ChangeVotersError {
     TimedOut {
         /// The voters that did not answer.
         silent: Vec<NodeId>,
-        /// How long until the voters accept a change. Each voter waits until all leases have
-        /// expired that were granted before its own start, or before the last change of the voter
-        /// set.
+        /// How long until the voters accept a change. Each voter first waits for old leases to
+        /// expire. A lease is old if it was granted before the voter started, or before the last
+        /// change of the voter set.
         leases_expire_in: Option<Duration>,
     },
     /// The node did not carry out the request.
@@ -109,13 +109,12 @@ pub enum EvictError {
     Request(#[from] RequestError),
 }
 
-/// Why a request to wait for a state of the node or the cluster failed. Waiting has no side
-/// effects.
+/// Why a wait for a condition of the node or the cluster failed. Waiting has no side effects.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// This node had not received all writes of a causal token by the deadline. Retry, or ask
-    /// another node.
+    /// This node had not received all writes that a causal token covers by the deadline. Retry, or
+    /// ask another node.
     #[error("this node has journal {journal} up to version {here}, not {demanded}")]
     NotCaughtUp {
         /// A journal that is incomplete on this node.

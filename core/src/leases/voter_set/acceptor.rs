@@ -23,18 +23,19 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Acceptor {
     record: VoterRecord,
-    /// When `record.accepted` was set, or when `unfinished` last returned it.
+    /// When `record.accepted` was set, or when the method `unfinished` last returned the accepted
+    /// voters.
     accepted_at: Time,
     has_store: bool,
     /// How long a voter keeps its promises to lease holders.
     promise: Duration,
     /// The time by which all leases granted under the previous voter set have expired.
     old_leases_expire_at: Time,
-    /// The number of the last record to persist.
+    /// The sequence number of the last request to persist the record.
     stored: u64,
-    /// The vote that waits until a record is persisted, with the number of the record and the
-    /// recipient. A later vote replaces a waiting one, because a proposer repeats a proposal that
-    /// is still valid.
+    /// The vote to send once a record is persisted. The tuple also holds the number of the record
+    /// and the recipient of the vote. A later vote replaces a waiting one, because a proposer
+    /// repeats a proposal that is still valid.
     waiting: Option<(u64, NodeId, Vote)>,
 }
 
@@ -80,7 +81,8 @@ impl Acceptor {
     ///
     /// # Errors
     ///
-    /// Returns the vote if it is a refusal, which the node can send without persisting it.
+    /// Returns the vote as an error if the vote is a refusal. The node can send a refusal without
+    /// persisting it.
     pub(crate) fn handle_proposal(
         &mut self,
         now: Time,
@@ -97,8 +99,8 @@ impl Acceptor {
             return Err(vote(VoteAnswer::TooEarly { remaining_ms }));
         }
         if let Some(promised) = self.record.promised.filter(|promised| ballot < *promised) {
-            // Reporting `promised` is safe even before it is persisted, because the proposer only
-            // chooses a higher ballot.
+            // The voter can report the promised ballot before persisting it, because the proposer
+            // uses the report only to choose a higher ballot.
             return Err(vote(VoteAnswer::Rejected { ballot: promised }));
         }
         self.record.promised = Some(ballot);
@@ -120,8 +122,8 @@ impl Acceptor {
         Ok(Some(persist))
     }
 
-    /// Returns the proposed voters that this node has accepted, if the proposal is still undecided
-    /// after [`COMPLETION_TIMEOUT`]. Returns the same voters at most once per timeout.
+    /// Returns the voters of the proposal that this node has accepted, if the proposal is still
+    /// undecided after [`COMPLETION_TIMEOUT`]. Returns the same voters at most once per timeout.
     pub(crate) fn unfinished(&mut self, now: Time) -> Option<BTreeSet<NodeId>> {
         let accepted = self.record.accepted.as_ref()?;
         if now < self.accepted_at + COMPLETION_TIMEOUT {

@@ -1,4 +1,4 @@
-//! Changes of the voter set, the nodes that grant leases, while the cluster runs.
+//! Changes the voter set while the cluster runs. The voters are the nodes that grant leases.
 //!
 //! ```text
 //!   proposer                      voters before and after
@@ -21,7 +21,7 @@
 //!
 //! Voters persist the voter set and their votes. A restarted node must have its last persisted
 //! record, even if it is no longer a voter. A node that has lost its record must be started under
-//! another name, or with the current voters and their epoch.
+//! another name, or be configured with the current voter set and its epoch.
 //!
 //! Each voter set has only one successor. If the proposer of an accepted change fails, the next
 //! proposer completes the change. If no other node proposes a change, one of the voters that
@@ -45,8 +45,8 @@ use crate::types::NodeId;
 use crate::types::limits::VOTERS_MAX;
 
 impl VoterChange {
-    /// Returns the voters after this change of the voter set `before`. The voters stay the same if
-    /// `before` already includes the change.
+    /// Applies this change to a voter set, and returns the resulting voters. The voters stay the
+    /// same if the set already includes the change.
     ///
     /// # Errors
     ///

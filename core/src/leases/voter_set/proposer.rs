@@ -45,7 +45,8 @@ pub(crate) struct Proposer {
     rejections: u32,
     /// The voters that have reported that they have no store.
     without_store: BTreeSet<NodeId>,
-    /// The proposed voters of another node's accepted change, which this node must complete.
+    /// The voters of an accepted proposal that another node has left unfinished. This node must
+    /// complete the change.
     unfinished: Option<BTreeSet<NodeId>>,
     /// The time by which all leases of the previous voter set have expired, as reported by voters.
     lease_expiry: Option<Time>,
@@ -56,7 +57,7 @@ pub(crate) struct Proposer {
 /// An attempt to change the voters, in the two phases of Paxos.
 ///
 /// In the first phase, voters promise to ignore lower ballots, and report the proposals that they
-/// accepted before. In the second phase, voters accept the proposed voters.
+/// accepted before. In the second phase, voters accept the proposed voter set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Attempt {
     ballot: Ballot,
@@ -97,9 +98,9 @@ impl Proposer {
         }
     }
 
-    /// Completes a change to `nodes` that some voters have accepted, but that its proposer has not
-    /// completed. Does nothing if this node already has a request or an attempt, which also
-    /// completes the change.
+    /// Completes an accepted change that its proposer has left unfinished. `nodes` contains the
+    /// proposed voters. Does nothing if this node already has a request or an attempt, because any
+    /// attempt also completes the change.
     pub(crate) fn finish(&mut self, now: Time, nodes: BTreeSet<NodeId>) {
         if self.attempt.is_none() && self.requests.is_empty() {
             self.unfinished = Some(nodes);
@@ -130,7 +131,8 @@ impl Proposer {
         error
     }
 
-    /// Handles a new voter set of this node, and answers the requests that the new set fulfils.
+    /// Handles this node's switch to a new voter set, and answers the requests that the new set
+    /// fulfils.
     pub(crate) fn handle_voter_set(&mut self, now: Time, voter_set: &VoterSet) {
         self.unfinished = None;
         if self.attempt.as_ref().is_some_and(|own| own.before.epoch < voter_set.epoch) {
@@ -151,7 +153,8 @@ impl Proposer {
         }
     }
 
-    /// Repeats the current proposal or starts the next attempt, if the time `next` has passed.
+    /// Repeats the current proposal or starts the next attempt, if the deadline in `self.next` has
+    /// passed.
     pub(crate) fn handle_timeout(&mut self, now: Time, me: MemberKey, voter_set: &VoterSet) {
         if self.next.is_none_or(|at| now < at) {
             return;
@@ -170,7 +173,7 @@ impl Proposer {
         }
     }
 
-    /// Starts an attempt for the first request, or to complete another node's change.
+    /// Starts an attempt for the first queued change, or else for another node's unfinished change.
     fn begin(&mut self, now: Time, me: MemberKey, before: &VoterSet) {
         let mut wanted = self.unfinished.take();
         while let Some((request_id, change)) = self.requests.front() {
@@ -245,7 +248,8 @@ impl Proposer {
             (self.attempt, self.next) = (None, None);
             return self.outputs.push_back(ProposerOutput::Decided(after));
         }
-        // Ignore what a joining voter has accepted, because it is not in the old voter set.
+        // Ignore the proposal that a joining voter has accepted, because that voter is not in the
+        // old voter set.
         let voters =
             attempt.answers.iter().filter(|(node, _)| attempt.before.nodes.contains(*node));
         let accepted = voters.filter_map(|(_, accepted)| accepted.as_ref());
@@ -257,7 +261,7 @@ impl Proposer {
         self.next = Some(now);
     }
 
-    /// Refuses the first request if too many voters have no store, so that no majority is possible.
+    /// Refuses the first queued request if the voters with a store are too few to form a majority.
     fn give_up_without_stores(&mut self, now: Time) {
         let Some(attempt) = &self.attempt else { return };
         let is_impossible = [&attempt.before.nodes, &attempt.nodes].iter().any(|nodes| {

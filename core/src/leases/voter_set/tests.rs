@@ -30,7 +30,7 @@ fn first(count: usize) -> VoterSet {
     VoterSet { epoch: 1, nodes: (0..count).map(id).collect(), lineage: Vec::new() }
 }
 
-/// Returns the number and the record of a request to persist.
+/// Returns the number and the record from an `Output::Persist`.
 fn written(output: Output) -> (u64, VoterRecord) {
     let Output::Persist { number, record } = output else { panic!("nothing to persist") };
     (number, record)
@@ -360,8 +360,8 @@ fn votes_are_sent_only_after_persisting() {
     assert_eq!(outbid.answer, VoteAnswer::Rejected { ballot });
 }
 
-/// A proposal that is repeated while a slow disk persists the vote causes no further write. The
-/// vote is sent once the first write is done.
+/// While a slow disk persists a vote, a repeated proposal causes no further write. The vote is sent
+/// once the first write is done.
 #[test]
 fn repeated_proposal_is_persisted_once() {
     let now = Time::ZERO + PROMISE;
@@ -402,8 +402,7 @@ fn change_fails_without_a_majority_of_stores() {
     assert_eq!(proposer.next, None);
 }
 
-/// A voter set recognises the sets from which it descends, even if they are known only from a
-/// configuration.
+/// A voter set recognises its predecessors, even if they are known only from a configuration.
 #[test]
 fn voter_set_recognises_its_ancestors() {
     let one = first(3);

@@ -1,8 +1,8 @@
 //! A model network for [`Membership`] alone, with sessions, delays, lost messages, broken links,
 //! and nodes that are killed or paused.
 //!
-//! Journals are not modelled. Instead, each node sends one row for each incarnation that it
-//! remembers to all peers, once a second. A row contains the member entry and the journal head.
+//! Journals are not modelled. Instead, each node sends rows to all peers once a second, one row for
+//! each remembered incarnation. A row contains the member entry and the journal head.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::format;
@@ -41,7 +41,8 @@ fn number_of_node(node: &NodeId) -> usize {
     node.as_str()[1..].parse().unwrap()
 }
 
-/// Returns a greeting with the conflict rule `rule`, which answers the greeting sent at `echo`.
+/// Returns a greeting with the conflict rule `rule`. It answers the greeting that was sent at the
+/// time `echo`.
 pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     let wall = WallTime::from_millis(1_790_000_000_000);
     let (ring, shared_settings) = (Ring::VERSION, Config::new(id(1), address(1)).shared_settings());
@@ -118,7 +119,8 @@ pub(super) struct TestCluster {
     /// The open sessions, by the numbers of both nodes. The lower number is first.
     sessions: BTreeMap<(usize, usize), u64>,
     sessions_made: u64,
-    /// When both nodes know that their last session has ended. No new session opens before.
+    /// When both nodes know that their last session has ended. No new session opens before that
+    /// time.
     ended: BTreeMap<(usize, usize), Time>,
     /// The broken links, as pairs of sender and receiver.
     cut: BTreeSet<(usize, usize)>,
@@ -475,7 +477,8 @@ impl TestCluster {
             return;
         };
         for (member_id, silence, entry, head) in rows {
-            // Like a node, report an incarnation only when the copy of its journal begins.
+            // Like a real node, report an incarnation only when the first row of its journal
+            // arrives.
             let is_new = !heads.contains_key(&member_id);
             if is_new && !membership.at(now).handle_known_incarnation(&member_id, silence) {
                 continue;
@@ -580,7 +583,7 @@ impl TestCluster {
         self.drain(to);
     }
 
-    /// Reports to node `number` that `other` refused its connection.
+    /// Reports to node `number` that node `other` refused a connection.
     pub(super) fn refuse(&mut self, number: usize, other: usize) {
         self.deliver(number, Delivery::Refused(address(other)));
     }

@@ -1,4 +1,4 @@
-//! Failure detection: which members go down, when they do, and which must stay up.
+//! Failure detection: which members are marked as down and when, and which members must stay up.
 
 use core::time::Duration;
 use std::vec::Vec;
@@ -165,7 +165,7 @@ fn resumed_node_takes_no_member_down() {
 
         let accused = cluster.all_downs().into_iter().filter(|(_, node, _)| *node == 4).count();
         assert_eq!(accused, 0, "after {frozen_ms} ms, seed {seed}");
-        // The other nodes may have considered n4 down in the meantime, but now it is visible again.
+        // The other nodes may have considered n4 down in the meantime, but now n4 is visible again.
         for number in 1..=3 {
             assert!(cluster.of(number).is_visible(&cold), "seed {seed}");
         }
@@ -173,7 +173,7 @@ fn resumed_node_takes_no_member_down() {
     }
 }
 
-/// Only advances the time of one node, which receives no messages.
+/// The test advances the time of only one node, and delivers no messages to that node.
 #[test]
 fn own_pause_does_not_count_as_silence() {
     for (silent_ms, stopped_ms) in [(300, 10_000), (2_300, 10_000), (2_300, 700)] {
@@ -443,7 +443,8 @@ fn takeover_delay_sets_a_timer() {
     cluster.run_for(TIMEOUT + HEARTBEAT);
     let membership = cluster.of(1);
     assert!(!membership.may_take_over(cluster.now));
-    // A caller that wakes up at `poll_timeout` can take over as soon as that is permitted.
+    // A caller that wakes up at `poll_timeout` can take over children as soon as takeovers are
+    // permitted.
     let mut last = false;
     let mut at = cluster.now;
     let membership = &mut cluster.machines.get_mut(&1).unwrap().membership;

@@ -31,7 +31,7 @@ fn impossible_counter_does_not_silence_a_node() {
         }
         assert!(cluster.of(2).counter(&three) < 1_000, "seed {seed}");
         // n2 and n3 know a higher counter of n1 than n1 itself. n1 raises its counter when their
-        // heartbeats report this.
+        // heartbeats report the higher value.
         cluster.run_for(ms(10_000));
         assert_eq!(cluster.all_downs(), [], "seed {seed}");
         assert!(cluster.of(3).heartbeat < 1_000, "seed {seed}");
@@ -47,7 +47,8 @@ fn node_exceeds_its_forged_counter() {
         let heartbeat = cluster.of(1).heartbeat;
         cluster.replay(2, 1, one.incarnation(), heartbeat, forged_heartbeat(three.key(), forged));
 
-        // n3 learns the false counter from n2's next heartbeat, and raises its own above it.
+        // n3 learns the false counter from n2's next heartbeat, and raises its own counter above
+        // the false one.
         cluster.run_for(ms(1_100));
         assert!(forged < cluster.of(3).heartbeat, "seed {seed}");
         cluster.run_for(ms(10_000));
@@ -208,7 +209,7 @@ fn each_peer_can_force_one_new_incarnation() {
     assert_eq!(cluster.live(3).len(), 3);
 }
 
-/// The journal table would otherwise fill up with invented nodes, which never go down.
+/// Without this refusal, the journal table would fill up with invented nodes, which never go down.
 #[test]
 fn incarnation_that_never_joined_is_refused() {
     let mut cluster = TestCluster::converged(1, 2);

@@ -49,8 +49,8 @@ fn restart_retires_the_old_incarnation_at_once() {
     }
 }
 
-/// The peers still consider the previous process up. It has ended, because the new one listens at
-/// the same address.
+/// The peers still consider the previous process up. That process must have ended, because the new
+/// process listens at the same address.
 #[test]
 fn restarted_node_may_place_children_at_once() {
     for seed in 0..20 {
@@ -187,7 +187,8 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
     cluster.replay(3, 1, incarnation, 50, row(7, 1_100));
     assert!(cluster.of(3).is_joined());
 
-    // A single heartbeat does not prove that the rival is alive, because it may be delayed.
+    // A single heartbeat does not prove that the rival is alive, because the heartbeat may be
+    // delayed.
     cluster.replay(3, 1, incarnation, 51, row(8, 40));
     assert!(cluster.of(3).is_joined());
 
@@ -227,8 +228,9 @@ fn late_report_does_not_prove_a_rival_alive() {
     // n1 also knows the rival, but has received no heartbeat from it.
     cluster.run_for(ms(2_040));
     cluster.replay(3, 1, incarnation, 50, row(0, 2_039));
-    // n1 then reports the last heartbeat of the rival. The rival sent it before n3 knew of the
-    // rival, but it seems newer, because `age_ms` does not include the delay of the report.
+    // n1 then reports the last heartbeat of the rival. The rival sent that heartbeat before n3 knew
+    // of the rival. The heartbeat seems newer, because `age_ms` does not include the delay of the
+    // report.
     cluster.run_for(ms(900));
     cluster.replay(3, 1, incarnation, 51, row(8, 2_930));
     cluster.run_for(ms(100));

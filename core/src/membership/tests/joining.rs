@@ -64,7 +64,7 @@ fn node_with_seeds_waits_before_starting_a_cluster() {
     }
 }
 
-/// Otherwise a quorum would be met, lost and met again while a node joins.
+/// If a joining node counted as ready too early, a quorum would be met, lost and met again.
 #[test]
 fn joining_node_is_not_ready_before_its_entry_arrives() {
     for seed in 0..20 {

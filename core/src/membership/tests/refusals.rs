@@ -138,8 +138,8 @@ fn older_of_two_nodes_with_one_id_stops() {
     );
 }
 
-/// The older node gets time to stop its children. At the address of the new node, no other process
-/// can run.
+/// The older node gets time to stop its children. No wait is needed if both nodes have the same
+/// address, because only one process can listen there.
 #[test]
 fn node_waits_for_older_one_at_another_address() {
     for (older, waits) in [(1, false), (9, true)] {
@@ -154,7 +154,7 @@ fn node_waits_for_older_one_at_another_address() {
 }
 
 /// After each short session, the redial delay doubles, up to one heartbeat interval. After a long
-/// session, it is short again.
+/// session, the delay is short again.
 #[test]
 fn redial_delay_grows_with_repeated_disconnects() {
     let mut cluster = TestCluster::converged(1, 2);

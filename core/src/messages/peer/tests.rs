@@ -10,7 +10,7 @@ use crate::types::{Incarnation, MemberId, NodeId};
 /// The number of the process that each node runs.
 const NUMBER: u64 = 7;
 
-/// Returns the process on one of two nodes.
+/// Returns the id of the test process on node "a" (index 0) or node "b" (index 1).
 fn process(at: usize) -> ProcessId {
     let node = NodeId::new(["a", "b"][at]).unwrap();
     let member_id = MemberId::new(node, Incarnation { counter: 1, nonce: 1 });
@@ -33,7 +33,7 @@ fn call(peer: &mut Peer<u32>, to: usize, tag: u32) -> Blob {
     peer.call(&process(to), &info, when, &tag.to_le_bytes(), tag).1
 }
 
-/// Handles a call or monitor on the node `at`.
+/// Passes the frame of a call or monitor to `peer`. `at` is the index of the receiving node.
 fn accept(peer: &mut Peer<u32>, at: usize, frame: &Blob) -> RemoteCall {
     let arrival = peer.handle_frame(key(at), frame).unwrap();
     if let Arrival::Monitor { monitor, .. } = arrival {
@@ -45,7 +45,7 @@ fn accept(peer: &mut Peer<u32>, at: usize, frame: &Blob) -> RemoteCall {
     call
 }
 
-/// Handles the frame with which the node 1 refused a call or monitor of the node 0.
+/// Handles the frame with which node 1 refused a call or monitor from node 0.
 fn refused([a, b]: &mut [Peer<u32>; 2], me: MemberKey, frame: &Blob) -> Arrival<u32> {
     let Arrival::Refuse(frame) = b.handle_frame(me, frame).unwrap() else {
         panic!("the frame was not refused");
@@ -111,14 +111,14 @@ fn hostile_frames_change_nothing() {
     let monitor = Header::Monitor { to: key(1), key: call.key, number: 1 };
     let frame = a.encode(&monitor, &[]);
     assert_eq!(b.handle_frame(key(1), &frame), Err(WireError::Malformed));
-    // The longest possible sequence number prevents all later frames, but breaks nothing.
+    // After the highest possible sequence number, the receiver drops all frames without an error.
     let last = frame::encode(u64::MAX, &Header::Forget { key: CallKey(9) }, &[]);
     assert_eq!(b.handle_frame(key(1), &last), Ok(Arrival::Nothing));
     assert_eq!(b.handle_frame(key(1), &last), Ok(Arrival::Nothing));
     assert_eq!(b.served.len(), 2);
 }
 
-/// The transport can report a new session later than it sends the first frames.
+/// The transport can send the first frames of a new session before it reports the session.
 #[test]
 fn monitor_can_be_sent_before_the_session_is_reported() {
     let [mut a, mut b] = connected();
@@ -166,7 +166,7 @@ fn details_of_a_call_are_limited() {
     let remaining = Duration::from_secs(24 * 60 * 60);
     assert_eq!(info, CallInfo { remaining, path: path[4..].to_vec(), trace });
 
-    // The reply and the texts of its errors are limited, too.
+    // Replies and error texts also have size limits.
     let bytes = PAYLOAD_BYTES_MAX + 1;
     let frame = b.reply(id, Ok(&vec![0_u8; bytes])).unwrap();
     let result = Err(CallFailure::ReplyTooLarge { bytes });
@@ -240,9 +240,9 @@ struct Side {
     peer: Peer<u32>,
     /// The frames from this node that have not arrived.
     in_flight: Vec<Blob>,
-    /// The open tags.
+    /// The tags of the open calls and monitors.
     open: BTreeMap<u32, CallKey>,
-    /// The unanswered calls of the other node, each with its message, including those of ended
+    /// The unanswered calls of the other node, each with its message. Includes calls from ended
     /// sessions.
     calls: Vec<(RemoteCall, u32)>,
     /// The monitors of the other node, including those of ended sessions.
@@ -359,7 +359,7 @@ impl World {
         }
     }
 
-    /// Delivers a frame from the node `from` to the other one.
+    /// Delivers a frame in flight to the other node. `from` is the index of the sender.
     fn deliver(&mut self, from: usize, which: usize) {
         let frame = self.sides[from].in_flight.remove(which);
         let side = &mut self.sides[1 - from];
@@ -397,7 +397,8 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
-    /// A process receives some of the messages, in their order. Each tag comes back once.
+    /// A process may miss messages, but receives the rest in order. Each call or monitor ends
+    /// exactly once.
     #[test]
     fn calls_end_once_after_any_network_faults(steps in vec(steps(), 0..200)) {
         let mut world = World::default();

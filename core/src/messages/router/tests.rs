@@ -70,7 +70,7 @@ impl Net {
         net
     }
 
-    /// Passes an input to the node `at`, and all frames to their receivers.
+    /// Passes an input to one node, and delivers all resulting frames. `at` is the node's index.
     fn handle(&mut self, at: usize, input: RouterInput<u32>) -> Outputs {
         let (mut inputs, mut others) = (VecDeque::from([(at, input)]), Vec::new());
         while let Some((at, input)) = inputs.pop_front() {
@@ -176,7 +176,7 @@ fn calls_fail_when_their_process_or_session_ends() {
         [reply(5, Err(CallError::Unreachable { node: node(1) }))]
     );
     assert_eq!(net.connect(), []);
-    // The reply of the last session reaches no caller.
+    // A reply to a call from the previous session reaches no caller.
     let result = Ok(Blob::from("late"));
     assert_eq!(net.handle(1, RouterInput::Answer { call: id, result }), []);
 

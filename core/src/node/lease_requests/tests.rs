@@ -93,7 +93,8 @@ impl SingleNode {
         matches!(self.replies.get(&request_id), Some(Reply::Write(Ok(_))))
     }
 
-    /// Lets a process of another node claim `claim_key` too, and win against the process `number`.
+    /// Adds a conflicting claim on `claim_key` from another node. The local process `number` loses
+    /// the conflict.
     fn lose_conflict(&mut self, claim_key: ClaimKey, number: u64) {
         let incarnation = Incarnation { counter: 1, nonce: 1 };
         let other = MemberId::new(NodeId::new("b").unwrap(), incarnation);
@@ -147,7 +148,7 @@ fn name_with_expired_lease_cannot_be_unregistered() {
 }
 
 /// A process with a leased name loses a conflict over another name. The winner's node is
-/// unreachable, so the stopped loser waits to be merged.
+/// unreachable, so the stopped loser waits for the winner to merge its state.
 #[test]
 fn conflict_loser_gets_and_keeps_no_leased_names() {
     let mut cluster = SingleNode::new();
@@ -181,7 +182,8 @@ fn conflict_loser_gets_and_keeps_no_leased_names() {
     assert!(held(&cluster).is_none());
 }
 
-/// The winner cannot merge a loser without a claim, so such a loser must not wait for the winner.
+/// If the loser of a conflict has no claim, the winner cannot merge the loser's state. The loser
+/// must therefore not wait for the winner.
 #[test]
 fn conflict_loser_can_unregister_the_contested_name() {
     let mut cluster = SingleNode::new();

@@ -61,8 +61,8 @@ fn repeated_member_has_its_last_weight() {
     assert_eq!(ring.points.len(), 14);
 }
 
-/// The busiest member has at most 3 % more keys than with random assignment, which gives it 1.006,
-/// 1.019 and 1.10 times its share.
+/// The busiest member has at most 3 % more keys than with random assignment. In the tested cases,
+/// random assignment gives the busiest member 1.006, 1.019 and 1.10 times its fair share.
 #[test]
 fn members_share_keys_evenly() {
     for (members, most) in [(3, 1.036), (16, 1.049), (128, 1.133)] {

@@ -14,7 +14,8 @@ type WriteId = (SharedKey, Dot);
 
 type Entries = BTreeMap<Blob, (Version, Blob)>;
 
-/// A node, with the history of its journal, and the version of its copy of each journal.
+/// A simulated node. Stores the history of the node's own journal, and the version of each copy on
+/// the node.
 struct Site {
     me: MemberId,
     entries: SharedEntries,
@@ -72,12 +73,13 @@ impl Simulation {
         usize::try_from(self.random.draw() % bound as u64).unwrap()
     }
 
-    /// Returns the copy of node `of`'s journal on node `at`.
+    /// Returns a copy of a journal. `at` is the node that holds the copy, and `of` is the owner of
+    /// the journal.
     fn copy(&self, at: usize, of: usize) -> &Entries {
         &self.sites[of].history[self.sites[at].copies[of]]
     }
 
-    /// Makes node `at` put or delete a value. The key with number 0 is never deleted.
+    /// Makes the given node put or delete a value. The key with number 0 is never deleted.
     fn write(&mut self, at: usize) {
         let number = self.random.draw() % KEYS;
         let key = entry(number);
@@ -99,7 +101,7 @@ impl Simulation {
         self.carry_out(at);
     }
 
-    /// Applies the effects of node `at` to its journal.
+    /// Applies the pending effects of the given node to that node's journal.
     fn carry_out(&mut self, at: usize) {
         while let Some(effect) = self.sites[at].entries.effects.pop_front() {
             let site = &mut self.sites[at];
@@ -119,7 +121,8 @@ impl Simulation {
         while self.sites[at].entries.poll_change().is_some() {}
     }
 
-    /// Advances the copy of node `of`'s journal on node `at` to `version`.
+    /// Advances a copy of a journal to `version`. `at` is the node that holds the copy, and `of` is
+    /// the owner of the journal.
     fn advance_copy(&mut self, of: usize, at: usize, version: usize) {
         let before = self.copy(at, of).clone();
         let after = self.sites[of].history[version].clone();
@@ -144,7 +147,8 @@ impl Simulation {
         }
     }
 
-    /// Delivers some or all new entries of node `of`'s journal to node `at`.
+    /// Delivers some or all new entries of a journal. `at` is the receiving node, and `of` is the
+    /// owner of the journal.
     fn deliver(&mut self, at: usize, of: usize) {
         let (has, head) = (self.sites[at].copies[of], self.sites[of].history.len() - 1);
         let part = [self.below(head - has + 1), head - has];
@@ -192,8 +196,8 @@ impl Simulation {
         values.max().map(|(_, value)| value)
     }
 
-    /// Checks that node `at` shows no value that it knows to be superseded. The key with number 0
-    /// must have a value once node `at` has received one.
+    /// Checks that the given node hides each value for which it has received a superseding write.
+    /// The key with number 0 must keep a value once the node has received one.
     fn check(&self, at: usize, seed: u64) {
         let site = &self.sites[at];
         for (key, value) in site.entries.values() {
@@ -213,8 +217,8 @@ impl Simulation {
     }
 }
 
-/// All nodes converge to the latest value that no write superseded, and remove all other writes,
-/// despite late delivery and early cleanup.
+/// Despite late delivery and early cleanup, all nodes converge to the latest value that no write
+/// superseded. The nodes remove all other writes.
 #[test]
 fn nodes_converge_to_latest_unsuperseded_value() {
     let mut resolved = [0, 0];

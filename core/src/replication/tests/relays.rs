@@ -117,7 +117,7 @@ fn writes_forged_by_relay_are_removed() {
     world.put(0, &blob("a"), &blob("1"));
     world.run_until_idle();
 
-    // n9 relays n0's writes to `first` in neither tree.
+    // Find a node that is not a descendant of n9 in either relay tree of n0.
     let first = (1..COUNT).find(|&to| {
         let (from, owner) = (member_id(9), member_id(0));
         to != 9 && !world.nodes[to].is_relay(&from, &owner)
@@ -144,8 +144,8 @@ fn writes_forged_by_relay_are_removed() {
     }
 }
 
-/// The cost of one write. `writer` and `busiest` are the number and the bytes of the deltas that
-/// these nodes send.
+/// The cost of one write. `writer` describes the deltas that the writer sends, and `busiest` those
+/// of the busiest other node. Each pair is the number of deltas and their total size in bytes.
 #[derive(Debug, Eq, PartialEq)]
 struct Cost {
     writer: (usize, usize),

@@ -55,7 +55,7 @@ fn bytes_in_flight_to_unresponsive_peer_are_bounded() {
         world.in_flight.iter().map(|(_, _, message)| codec::encode(message).len()).sum();
     assert!(in_flight < 1 << 20, "{in_flight} bytes are in flight");
 
-    // Once the peer has received the first deltas, the rest follows.
+    // Once the peer has received the first deltas, the remaining deltas are sent.
     world.run_until_idle();
     world.assert_converged();
 }
@@ -114,7 +114,8 @@ fn bootstrap_resumes_after_broken_session() {
         assert_eq!(world.nodes[2].closed_head(&member_id(0)), 2_000);
         let missing = usize::try_from(2_000 - need).expect("at most 2,000") / SMALL_BUDGET.entries;
         let again = world.deltas_sent - sent;
-        // The owner pushes from the closed head, until it learns of the staged entries.
+        // The owner resends entries above the copy's last visible version, until the owner learns
+        // that these entries are staged.
         let window = if owner_returns { 256 } else { 0 };
         assert!(again <= missing + window + 10, "{again} deltas for {missing} missing ones");
         world.check();
@@ -454,7 +455,8 @@ fn forged_writes_are_removed_when_owner_returns() {
         );
     }
 
-    // n0 reports a lower head than the forged one to n1 and n2, so they fetch its journal again.
+    // n0 reports its real head, which is below the forged head. n1 and n2 therefore fetch n0's
+    // journal again.
     world.connect_all();
     world.run_for(15 * SECOND);
     assert!(!world.refused.is_empty(), "n0 receives writes that it did not make");
