@@ -15,12 +15,15 @@ use core::{fmt, mem, slice};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The maximum number of entries in a chunk.
-const CHUNK_MAX: usize = 128;
+const CHUNK_MAX: usize = 64;
+
+/// The maximum number of entries for which a linear search is faster than a binary search.
+const SCAN_MAX: usize = 4;
 
 /// A map that iterates in the order of its keys. The methods work like those of a `BTreeMap`.
 ///
 /// A lookup takes O(log n) time for n entries. An insertion or a removal also moves up to
-/// [`CHUNK_MAX`] entries. Splitting or merging a chunk shifts up to n / 32 items in the list of
+/// [`CHUNK_MAX`] entries. Splitting or merging a chunk shifts up to n / 16 items in the list of
 /// chunks.
 #[derive(Clone)]
 pub(crate) struct Map<K, V> {
@@ -149,20 +152,35 @@ impl<K: Ord, V> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some((_, later)) = self.chunks.split_first() else { return Err((0, 0)) };
-        let chunk = later.partition_point(|entries| entries[0].0.borrow() <= key);
-        let entries = &self.chunks[chunk];
-        // `binary_search_by` would not stop at an equal key, and many keys are slow to compare.
-        let (mut low, mut high) = (0, entries.len());
-        while low < high {
-            let middle = low.midpoint(high);
-            match entries[middle].0.borrow().cmp(key) {
-                Ordering::Less => low = middle + 1,
-                Ordering::Equal => return Ok((chunk, middle)),
-                Ordering::Greater => high = middle,
+        let chunk = if self.chunks.len() < 2 { 0 } else { self.chunk_of(key) };
+        let mut entries = self.chunks.get(chunk).ok_or((0, 0))?.as_slice();
+        let mut index = 0;
+        while SCAN_MAX < entries.len() {
+            let (lower, upper) = entries.split_at(entries.len() / 2);
+            if key < upper[0].0.borrow() {
+                entries = lower;
+            } else {
+                (index, entries) = (index + lower.len(), upper);
             }
         }
-        Err((chunk, low))
+        for (other, _) in entries {
+            match key.cmp(other.borrow()) {
+                Ordering::Greater => index = index.wrapping_add(1),
+                Ordering::Equal => return Ok((chunk, index)),
+                Ordering::Less => return Err((chunk, index)),
+            }
+        }
+        Err((chunk, index))
+    }
+
+    /// Returns the index of the chunk in which `key` belongs. Not inlined, because most maps have
+    /// only one chunk.
+    #[inline(never)]
+    fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> usize
+    where
+        K: Borrow<Q>,
+    {
+        self.chunks[1..].partition_point(|entries| entries[0].0.borrow() <= key)
     }
 
     pub(crate) fn contains_key(&self, key: &K) -> bool {
