@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{Event, Output};
+use crate::crdt::Delta;
 use crate::membership::SenderStatus;
 use crate::node::Node;
 use crate::types::{MemberId, NodeId};
@@ -169,6 +170,14 @@ impl Node {
                 self.leasing.proposer.handle_vote(now, from.node(), vote);
                 self.handle_proposer_outputs();
             }
+        }
+    }
+
+    fn handle_delta(&mut self, from: &MemberId, delta: Delta) {
+        let (now, journal) = (self.now, delta.member_id.clone());
+        self.replication.handle_delta(now, from, delta);
+        if self.replication.last_progress(&journal) == Some(now) {
+            self.update_bootstrap(|bootstrap| bootstrap.handle_progress(now, &journal));
         }
     }
 

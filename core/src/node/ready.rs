@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use crate::api::{Event, Output};
-use crate::crdt::{Delta, Version};
+use crate::crdt::Version;
 use crate::membership::bootstrap::Bootstrap;
 use crate::node::Node;
 use crate::types::{MemberId, NodeId};
@@ -115,14 +115,6 @@ impl Node {
         let ahead = ahead.map(|row| (row.member_id.clone(), row.head));
         let names = |journal: &MemberId| digest.rows.iter().any(|row| row.member_id == *journal);
         bootstrap.handle_digest(self.now, from, ahead, names);
-    }
-
-    pub(super) fn handle_delta(&mut self, from: &MemberId, delta: Delta) {
-        let (now, journal) = (self.now, delta.member_id.clone());
-        self.replication.handle_delta(now, from, delta);
-        if self.replication.last_progress(&journal) == Some(now) {
-            self.update_bootstrap(|bootstrap| bootstrap.handle_progress(now, &journal));
-        }
     }
 
     /// Requests the digests that the bootstrap still needs. Runs at every heartbeat.
