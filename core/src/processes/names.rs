@@ -4,6 +4,7 @@
 //! the node checks the claim index and writes the entry while it handles one input. Names of
 //! processes on other nodes are only in the claim index.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -20,7 +21,8 @@ use crate::wire::message::{ClaimKey, Refusal};
 /// The processes of this node that can hold names, with their names and groups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Registry {
-    processes: Map<u64, LocalProcess>,
+    /// The processes are boxed, so that a removal moves few bytes.
+    processes: Map<u64, Box<LocalProcess>>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
@@ -292,7 +294,7 @@ impl Registry {
             names: Map::new(),
             groups: Set::new(),
         };
-        let twin = self.processes.insert(number, local);
+        let twin = self.processes.insert(number, Box::new(local));
         assert!(twin.is_none(), "local process ids are unique");
     }
 }
