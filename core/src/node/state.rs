@@ -45,7 +45,7 @@ pub(super) struct OwnStatus {
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     pub(super) exit_reason: Option<ExitReason>,
     pub(super) has_stopped: bool,
-    /// How many steps the node has taken for the current input. At most `STEPS_MAX`.
+    /// How many steps the current input has used. At most `STEPS_MAX`.
     pub(super) steps: usize,
 }
 

@@ -196,8 +196,8 @@ impl Node {
         }
     }
 
-    /// Deletes obsolete writes of shared entries from this node's journal. Keeps a write that
-    /// supersedes other writes if its version is higher than `old`.
+    /// Deletes outdated values of metadata and other cluster-wide entries from this node's journal.
+    /// Keeps a write that supersedes other writes if its version is higher than `old`.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);

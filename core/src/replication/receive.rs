@@ -426,8 +426,8 @@ impl Replication {
         self.outputs.push_back(ReplicationOutput::Send { to: peer.clone(), message });
     }
 
-    /// Reports the new content of a closed copy to readers. The next flush acknowledges the copy to
-    /// the owner of the journal and to `sender`.
+    /// Reports the changes of a journal copy that has just received a complete update. The next
+    /// flush acknowledges the copy to the owner of the journal and to `sender`.
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
         let head = self.closed_head(&member_id);
         self.changed(member_id.clone(), changes);

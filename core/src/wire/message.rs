@@ -160,7 +160,8 @@ pub struct Welcome {
     /// The addresses of the members. If an earlier incarnation of the receiver is a member, the
     /// list includes its address.
     pub members: Vec<(NodeId, Address)>,
-    /// Whether a node with the receiver's name is up. The receiver replaces that node.
+    /// Whether another running node has the same name as the joining node. The joining node
+    /// replaces that node.
     pub replaces: bool,
 }
 

@@ -253,11 +253,11 @@ fn one_voter_set_is_decided_per_epoch() {
         let mut model = Model::new(seed, 6, 1 + usize::try_from(seed % 4).unwrap());
         for step in 0..4_000 {
             if step % 400 == 0 {
-                let (at, whom) = (model.random.below(6), model.random.below(6));
-                let (at, whom) = (usize::try_from(at).unwrap(), usize::try_from(whom).unwrap());
+                let (at, voter) = (model.random.below(6), model.random.below(6));
+                let (at, voter) = (usize::try_from(at).unwrap(), usize::try_from(voter).unwrap());
                 let adds = model.random.below(2) == 0;
                 let change = if adds { VoterChange::Add } else { VoterChange::Remove };
-                model.ask(at, change(id(whom)));
+                model.ask(at, change(id(voter)));
             }
             model.step(true);
         }

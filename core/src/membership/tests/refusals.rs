@@ -1,4 +1,4 @@
-//! Nodes that are refused when they start, and nodes that share an id.
+//! Tests of nodes that a cluster refuses to admit, and of two nodes with the same id.
 
 use core::time::Duration;
 use std::string::String;
