@@ -32,7 +32,7 @@ enum Bytes {
     Shared(Arc<[u8]>),
 }
 
-/// The maximum number of inline bytes. With the length and the tag of the enum, they take 24 bytes.
+/// The maximum number of inline bytes. The length and the enum tag bring the total to 24 bytes.
 const INLINE_MAX: usize = 22;
 
 impl Blob {
@@ -59,11 +59,20 @@ impl Ord for Blob {
         else {
             return self.as_bytes().cmp(other.as_bytes());
         };
-        // Arrays of a fixed length are compared without a function call. The padded arrays sort
-        // like the unpadded bytes. The length breaks the tie if two blobs differ only in trailing
-        // zeros.
-        (bytes, len).cmp(&(other_bytes, other_len))
+        // The padded arrays sort like the unpadded bytes. The length breaks the tie if two blobs
+        // differ only in trailing zeros.
+        (as_integers(bytes), len).cmp(&(as_integers(other_bytes), other_len))
     }
+}
+
+/// Returns the first 16 and the last 8 bytes as big-endian integers. Comparing these pairs gives
+/// the same order as comparing the arrays, but needs no call to `memcmp`. Bytes 14 and 15 are part
+/// of both integers, which does not affect the order.
+#[inline]
+fn as_integers(bytes: &[u8; INLINE_MAX]) -> (u128, u64) {
+    let head = bytes.first_chunk().expect("the array has more than 16 bytes");
+    let tail = bytes.last_chunk().expect("the array has more than 8 bytes");
+    (u128::from_be_bytes(*head), u64::from_be_bytes(*tail))
 }
 
 impl PartialOrd for Blob {

@@ -2,8 +2,9 @@
 
 use alloc::string::String;
 use alloc::sync::Arc;
-use core::fmt;
+use core::cmp::Ordering;
 use core::hash::{Hash, Hasher};
+use core::{fmt, ptr};
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -12,13 +13,57 @@ use crate::types::clock::Stamp;
 use crate::types::hash::{identity, identity64};
 use crate::types::limits::NODE_ID_BYTES_MAX;
 
+/// Compares like [`str::cmp`], but without a call of `memcmp`, which is slow for short texts.
+#[inline]
+fn compare_short(a: &str, b: &str) -> Ordering {
+    if ptr::eq(a, b) {
+        return Ordering::Equal;
+    }
+    let (a, b) = (a.as_bytes(), b.as_bytes());
+    let mut at = 0;
+    while at < a.len() && at < b.len() {
+        if a[at] != b[at] {
+            return a[at].cmp(&b[at]);
+        }
+        at += 1;
+    }
+    a.len().cmp(&b.len())
+}
+
 /// Defines a type for short texts without control characters. Clones of a value share its text.
 macro_rules! short_text {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+        #[derive(Clone, Eq, Serialize)]
         #[serde(transparent)]
         pub struct $name(Arc<str>);
+
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                compare_short(&self.0, &other.0)
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
+
+        impl PartialEq for $name {
+            #[inline]
+            fn eq(&self, other: &Self) -> bool {
+                self.0.len() == other.0.len() && self.cmp(other).is_eq()
+            }
+        }
+
+        impl Hash for $name {
+            fn hash<H: Hasher>(&self, state: &mut H) {
+                self.0.hash(state);
+            }
+        }
 
         impl $name {
             /// Creates the value from `text`.
@@ -231,7 +276,7 @@ impl fmt::Debug for Scope {
 pub struct ChildId([u8; 16]);
 
 impl Hash for ChildId {
-    /// Hashes only half of the id, because the id is a hash itself.
+    /// Hashes only half of the id. The id is already a hash, so 64 of its bits are enough.
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(u128::from_be_bytes(self.0) as u64);
     }
@@ -327,7 +372,6 @@ pub(crate) type ChildKey = (Scope, ChildId);
 #[cfg(test)]
 mod tests {
     use alloc::string::ToString as _;
-    use core::cmp::Ordering;
 
     use super::*;
 
