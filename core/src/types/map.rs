@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The maximum number of entries in a chunk.
 const CHUNK_MAX: usize = 64;
 
-/// The maximum number of entries for which a linear search is faster than a binary search.
+/// The maximum number of entries that a lookup searches linearly.
 const SCAN_MAX: usize = 4;
 
 /// A map that iterates in the order of its keys. The methods work like those of a `BTreeMap`.
@@ -244,8 +244,8 @@ impl<K: Ord, V> Map<K, V> {
         };
         let mut chunks = self.chunks[chunk..].iter();
         let entries = chunks.next().map_or(&[][..], |entries| &entries[index..]).iter();
-        // `len` can exceed the size of the range, but `take_while` reports it only as an upper
-        // bound.
+        // `len` can exceed the size of the range. This is harmless, because the `size_hint` of
+        // `take_while` uses `len` only as an upper bound.
         Iter { entries, chunks, len: self.len }.take_while(move |(key, _)| range.contains(key))
     }
 }
