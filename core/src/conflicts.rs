@@ -20,12 +20,13 @@ use alloc::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Conflict, Event, NameConflict, Output};
+use crate::api::{Conflict, Event, NameConflict, Output, StateLoss};
 use crate::claims::{ClaimIndex, Claimant, are_rivals};
 use crate::effect::Effect;
 use crate::processes::Registry;
 use crate::spec::{Outcome, Rule};
 use crate::supervisor::Supervisor;
+use crate::types::limits::LOSER_STATE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, ProcessId};
 use crate::wire::entry::{DeletionReason, Key, MergedEntry};
 use crate::wire::message::{ClaimKey, ConflictNotice, LoserState, Message};
@@ -187,8 +188,18 @@ impl Conflicts {
     }
 
     /// Handles the stop of the loser `number` on this node, and offers its `state` to the winner.
-    pub(crate) fn handle_frozen(&mut self, own: &LocalState<'_>, number: u64, state: Option<Blob>) {
+    pub(crate) fn handle_frozen(
+        &mut self,
+        own: &LocalState<'_>,
+        number: u64,
+        mut state: Option<Blob>,
+    ) {
         let Some(frozen_loser) = self.frozen.get_mut(&number) else { return };
+        if let Some(state) = state.take_if(|state| LOSER_STATE_BYTES_MAX < state.len()) {
+            let child = own.supervisor.child_of(number).map(|(_, child)| child);
+            let reason = StateLoss::TooLarge { bytes: state.len(), max: LOSER_STATE_BYTES_MAX };
+            self.effects.push_back(Effect::event(Event::StateLost { child, number, reason }));
+        }
         frozen_loser.state = Some(state);
         self.offer(own, number);
     }

@@ -40,7 +40,7 @@ pub use crate::api::{
     ClaimView, Command, Config, ConfigError, Conflict, Delay, Event, EvictError, ExitReason,
     Explanation, Export, GivenUp, Holder, Input, Lease, LeaveError, LinkView, MemberStatus,
     MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined, Replicas, Reply,
-    RequestError, Start, StartChildError, StartReason, StartedChild, StopReason, Target,
+    RequestError, Start, StartChildError, StartReason, StartedChild, StateLoss, StopReason, Target,
     UnknownRegistry, ViewChange, WaitError, WriteError, transport,
 };
 pub use crate::codec::DecodeError;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use ordu_core::crdt::{Delta, DeltaEntry, Written};
 use ordu_core::message::{
-    Accepted, Ack, Ballot, CallFailure, ClaimKey, Condition, ConflictNotice, Digest, DigestRow,
-    Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
-    LeaseRequest, Link, LoserState, Message, Need, Operation, Probe, Proposal, Refusal,
+    Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, Digest,
+    DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
+    LeaseRequest, Link, LoserState, Message, Need, Operation, Probe, Proposal, Refusal, StateChunk,
     UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
 };
 use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Peer, TraceContext};
@@ -45,6 +45,7 @@ fn messages() -> Vec<Message> {
     let link = Link::Refused;
     let heartbeat_row =
         HeartbeatRow { member_id: key, counter: 1, age_ms: 2, head: 3, link, silent_ms: 4 };
+    let chunk = ChunkId { scope, child, number: 2, index: 3 };
     vec![
         Message::Hello(Hello {
             sent: time,
@@ -149,6 +150,8 @@ fn messages() -> Vec<Message> {
         Message::VoterSet(voter_set),
         Message::Proposal(Proposal { epoch: 2, ballot, nodes: Some(nodes) }),
         Message::Vote(Vote { epoch: 2, ballot, answer: VoteAnswer::Promised { accepted } }),
+        Message::ChunkRequest(chunk),
+        Message::StateChunk(StateChunk { id: chunk, bytes: Blob::from("xyz") }),
     ]
 }
 

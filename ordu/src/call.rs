@@ -1,6 +1,9 @@
 //! Messages to processes on any node.
 
+mod retry;
+
 use std::marker::PhantomData;
+use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,11 +16,12 @@ use ordu_core::message::CallFailure;
 use ordu_core::messages::{AnswerWhen, CallInfo, Payload, TraceContext};
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::decode;
-use ordu_core::{Blob, CallError, MemberId, ProcessId, RequestError, Time};
+use ordu_core::{Blob, CallError, MemberId, MemberKey, ProcessId, RequestError, Time};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
 
+use crate::call::retry::is_undelivered;
 use crate::current::{Waiting, current_call, path_to};
 use crate::links::{Link, Sent};
 use crate::node::Node;
@@ -44,6 +48,10 @@ impl Node {
     /// Calls the process that `to` refers to, on any node, and waits for the reply. Default
     /// timeout: 5 s.
     ///
+    /// A call to a child, or to the name of a child, waits while the child moves, fails over or
+    /// restarts ([`Call::fail_fast`]). The node repeats only a call that no process has received,
+    /// so a call is never handled twice. Concurrent calls that wait can arrive in another order.
+    ///
     /// If a process calls another one while it handles a call, the inner call belongs to the same
     /// [trace](Call::trace). Its default timeout ends at the latest at the
     /// [deadline](crate::Context::deadline) of the outer call.
@@ -69,6 +77,9 @@ impl Node {
     /// ([`Node::dropped_messages`]). [`SendMessage::wait_for_room`] confirms that a message has
     /// arrived, and [`Node::call`] that it was handled.
     ///
+    /// Like a call, the operation waits while the receiving child has no process
+    /// ([`SendMessage::fail_fast`]). A message that is in transit when the process stops is lost.
+    ///
     /// # Panics
     ///
     /// Panics if `message` cannot be encoded.
@@ -82,14 +93,15 @@ impl Node {
         to: Result<Recipient, RequestError>,
         message: &P::Message,
     ) -> Call<P::Reply> {
-        let request = Some((to, encode_message(P::KIND, message)));
+        let message = encode_message(P::KIND, message);
         let (trace, until) =
             current_call(|call| (call.trace, Some(call.until))).unwrap_or_default();
         let left = until.map_or(TIMEOUT, |until| until.since(self.shared.runtime.now()));
         let timeout = TIMEOUT.min(left);
-        let (node, answer, reply) = (self.clone(), None, PhantomData);
-        let code = Calling::<P::Reply> { node, request, trace, timeout, answer, reply };
-        Call::with_code(trace, timeout, Box::new(code))
+        let settings = CallSettings { trace, fails_fast: false };
+        let (node, attempt, reply) = (self.clone(), None, PhantomData);
+        let code = Calling::<P::Reply> { node, to, message, settings, timeout, attempt, reply };
+        Call::with_code(settings, timeout, Box::new(code))
     }
 
     /// Like [`Node::send`]. If `to` is an error, the operation returns this error.
@@ -99,15 +111,9 @@ impl Node {
         message: &P::Message,
     ) -> SendMessage {
         let (node, message) = (self.clone(), encode_message(P::KIND, message));
-        SendMessage::new(false, TIMEOUT, |waits_for_room, timeout| async move {
+        SendMessage::new(SendSettings::default(), TIMEOUT, |settings, timeout| async move {
             let sender = node.clone();
-            let send = async move {
-                if waits_for_room {
-                    sender.send_when_room(to?, message, timeout).await
-                } else {
-                    sender.send_to_process(to?, message, timeout).await
-                }
-            };
+            let send = async move { sender.send_message(to?, message, settings, timeout).await };
             node.on_machine(send).await
         })
     }
@@ -137,18 +143,18 @@ impl Node {
     /// `began`.
     fn begin_call(
         &self,
-        to: Result<Recipient, RequestError>,
+        to: &Recipient,
         message: Vec<u8>,
         trace: Option<TraceContext>,
         began: Time,
         timeout: Duration,
     ) -> Result<PendingAnswer, CallError> {
-        let (to, deadline) = (to?, began + timeout);
+        let deadline = began + timeout;
         if !self.is_ready() || !self.shared.runtime.is_same_machine() {
-            let node = self.clone();
+            let (node, to) = (self.clone(), to.clone());
             let call = async move {
                 node.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
-                node.begin_call(Ok(to), message, trace, began, timeout)?.await
+                node.begin_call(&to, message, trace, began, timeout)?.await
             };
             return Ok(PendingAnswer::Other(Box::pin(self.on_machine(call))));
         }
@@ -166,6 +172,26 @@ impl Node {
             let (info, when) = (CallInfo { remaining: timeout, path, trace }, AnswerWhen::Handled);
             node.call_peer(&process, &info, when, &message, deadline, timeout).await
         })))
+    }
+
+    /// Repeats a call until a process receives it. The first attempt has failed with `error`.
+    async fn retry_call(
+        self,
+        to: Recipient,
+        message: Vec<u8>,
+        trace: Option<TraceContext>,
+        (began, timeout): (Time, Duration),
+        mut error: CallError,
+    ) -> Result<Message, CallError> {
+        loop {
+            self.pause_before_retry(&to, error, began, began + timeout).await?;
+            let attempt =
+                async { self.begin_call(&to, message.clone(), trace, began, timeout)?.await };
+            match attempt.await {
+                Ok(reply) => return Ok(reply),
+                Err(next) => error = next,
+            }
+        }
     }
 
     /// Sends a message to a process on another node, and waits for the answer.
@@ -188,39 +214,66 @@ impl Node {
         result_of(answer, process, timeout)
     }
 
-    async fn send_to_process(
+    /// Sends a one-way message. Tries again while the receiving child has no process.
+    async fn send_message(
         &self,
         to: Recipient,
         message: Vec<u8>,
+        settings: SendSettings,
         timeout: Duration,
     ) -> Result<(), CallError> {
-        let deadline = self.shared.runtime.now() + timeout;
-        let process = self.receiver(to, &message, deadline).await?;
+        let began = self.shared.runtime.now();
+        let deadline = began + timeout;
+        self.ready_for(&message, deadline).await?;
+        let message = Payload::from(Blob::from(message));
+        loop {
+            let sent = match to.process(self)? {
+                None => Err(CallError::NotFound),
+                Some(process) if settings.waits_for_room => {
+                    self.send_when_room(process, &message, deadline, timeout).await
+                }
+                Some(process) => self.send_to_process(process, &message, deadline, timeout).await,
+            };
+            match sent {
+                Err(error) if !settings.fails_fast => {
+                    // Box the future, which is rarely needed but large.
+                    Box::pin(self.pause_before_retry(&to, error, began, deadline)).await?;
+                }
+                sent => return sent,
+            }
+        }
+    }
+
+    async fn send_to_process(
+        &self,
+        process: ProcessId,
+        message: &Payload,
+        deadline: Time,
+        timeout: Duration,
+    ) -> Result<(), CallError> {
         if self.is_local(&process)? {
-            return self.deliver(&process, Delivery::new(Message::Own(message), None));
+            return self.deliver(&process, Delivery::new(Message::Shared(message.clone()), None));
         }
         let link = self.link(&process)?;
-        self.with_room(deadline, timeout, || link.cast(&process, &message)).await
+        self.with_room(deadline, timeout, || link.cast(&process, message)).await
     }
 
     /// Puts a message into the mailbox of a process on any node. Tries again while the mailbox is
     /// full.
     async fn send_when_room(
         &self,
-        to: Recipient,
-        message: Vec<u8>,
+        process: ProcessId,
+        message: &Payload,
+        deadline: Time,
         timeout: Duration,
     ) -> Result<(), CallError> {
-        let deadline = self.shared.runtime.now() + timeout;
-        let process = self.receiver(to, &message, deadline).await?;
-        let message = Payload::from(Blob::from(message));
         let mut pause = FULL_QUEUE_PAUSE;
         loop {
             let sent = if self.is_local(&process)? {
                 self.deliver(&process, Delivery::new(Message::Shared(message.clone()), None))
             } else {
                 let (info, when) = (CallInfo::default(), AnswerWhen::Delivered);
-                let sent = self.call_peer(&process, &info, when, &message, deadline, timeout).await;
+                let sent = self.call_peer(&process, &info, when, message, deadline, timeout).await;
                 sent.map(drop)
             };
             if !matches!(&sent, Err(CallError::Failed { failure: CallFailure::Overloaded, .. })) {
@@ -235,17 +288,6 @@ impl Node {
             }
             pause = FULL_MAILBOX_PAUSE_MAX.min(2 * pause);
         }
-    }
-
-    /// Waits until the node is ready, checks `message`, and looks up its receiver.
-    async fn receiver(
-        &self,
-        to: Recipient,
-        message: &[u8],
-        deadline: Time,
-    ) -> Result<ProcessId, CallError> {
-        self.ready_for(message, deadline).await?;
-        to.process(self)?.ok_or(CallError::NotFound)
     }
 
     /// Waits until the node is ready, and checks the length of `message`.
@@ -272,7 +314,11 @@ impl Node {
 
     /// Returns whether `member_id` is the current incarnation of this node.
     pub(crate) fn is_me(&self, member_id: &MemberId) -> bool {
-        member_id.key().0 == self.shared.me.load(Ordering::Acquire)
+        self.is_own_key(member_id.key())
+    }
+
+    fn is_own_key(&self, key: MemberKey) -> bool {
+        key.0 == self.shared.me.load(Ordering::Acquire)
     }
 
     fn deliver(&self, process: &ProcessId, delivery: Delivery) -> Result<(), CallError> {
@@ -317,24 +363,23 @@ fn check_length(message: &[u8]) -> Result<(), RequestError> {
 /// takes less than a microsecond.
 struct Calling<R> {
     node: Node,
-    /// The receiver and the message, until the first poll.
-    request: Option<(Result<Recipient, RequestError>, Vec<u8>)>,
-    trace: Option<TraceContext>,
+    to: Result<Recipient, RequestError>,
+    /// Empty once the call can no longer be repeated.
+    message: Vec<u8>,
+    settings: CallSettings,
     timeout: Duration,
-    /// Set by the first poll.
-    answer: Option<PendingAnswer>,
+    /// The time of the first poll, and the pending answer.
+    attempt: Option<(Time, PendingAnswer)>,
     reply: PhantomData<fn() -> R>,
 }
 
-impl<R: DeserializeOwned + 'static> Code<Result<R, CallError>, Option<TraceContext>>
-    for Calling<R>
-{
+impl<R: DeserializeOwned + 'static> Code<Result<R, CallError>, CallSettings> for Calling<R> {
     fn start(
         mut self: Box<Self>,
-        trace: Option<TraceContext>,
+        settings: CallSettings,
         timeout: Duration,
     ) -> BoxFuture<Result<R, CallError>> {
-        (self.trace, self.timeout) = (trace, timeout);
+        (self.settings, self.timeout) = (settings, timeout);
         Box::into_pin(self)
     }
 }
@@ -343,14 +388,33 @@ impl<R: DeserializeOwned> Future for Calling<R> {
     type Output = Result<R, CallError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { node, request, trace, timeout, answer, .. } = self.get_mut();
-        if let Some((to, message)) = request.take() {
+        let Self { node, to, message, settings, timeout, attempt, .. } = self.get_mut();
+        let to = to.as_ref().map_err(RequestError::clone)?;
+        let (began, answer) = attempt.get_or_insert_with(|| {
+            let is_last = settings.fails_fast || matches!(to, Recipient::Process(_));
+            let sent = if is_last { mem::take(message) } else { message.clone() };
             let now = node.shared.runtime.now();
-            *answer = Some(node.begin_call(to, message, *trace, now, *timeout)?);
+            let answer = node.begin_call(to, sent, settings.trace, now, *timeout);
+            (
+                now,
+                answer.unwrap_or_else(|error| PendingAnswer::Other(Box::pin(async { Err(error) }))),
+            )
+        });
+        loop {
+            match ready!(Pin::new(&mut *answer).poll(context)) {
+                Ok(reply) => {
+                    return Poll::Ready(decode(&reply).map_err(|_| CallError::MalformedReply));
+                }
+                Err(error) if message.is_empty() || !is_undelivered(&error) => {
+                    return Poll::Ready(Err(error));
+                }
+                Err(error) => {
+                    let (to, message, time) = (to.clone(), mem::take(message), (*began, *timeout));
+                    let retry = node.clone().retry_call(to, message, settings.trace, time, error);
+                    *answer = PendingAnswer::Other(Box::pin(node.on_machine(retry)));
+                }
+            }
         }
-        let answer = answer.as_mut().expect("the first poll sets the answer");
-        let reply = ready!(Pin::new(answer).poll(context))?;
-        Poll::Ready(decode(&reply).map_err(|_| CallError::MalformedReply))
     }
 }
 
@@ -358,7 +422,7 @@ impl<R: DeserializeOwned> Future for Calling<R> {
 enum PendingAnswer {
     /// The process runs on this node.
     Local { process: ProcessId, timeout: Duration, answer: Limited<oneshot::Receiver<Answer>> },
-    /// The process runs on another node, or this node is not ready yet.
+    /// The process runs on another node, or the call must wait.
     Other(BoxFuture<Result<Message, CallError>>),
 }
 
@@ -390,11 +454,27 @@ fn result_of(
     }
 }
 
-/// An operation that calls a process. Its setting is the [trace](Call::trace) that the call belongs
-/// to.
-pub type Call<R> = Operation<Result<R, CallError>, Option<TraceContext>>;
+/// An operation that calls a process.
+pub type Call<R> = Operation<Result<R, CallError>, CallSettings>;
+
+/// The settings of a [`Call`], which its methods change.
+#[derive(Clone, Copy, Debug)]
+pub struct CallSettings {
+    trace: Option<TraceContext>,
+    fails_fast: bool,
+}
 
 impl<R> Call<R> {
+    /// Does not wait for the next process of a child that moves, fails over or restarts. The call
+    /// can still wait for a session with the node of the current process.
+    ///
+    /// A call never waits if the name is not in the specification of a child, or if no member can
+    /// run the child.
+    pub fn fail_fast(mut self) -> Self {
+        self.settings.fails_fast = true;
+        self
+    }
+
     /// Makes the call a part of a distributed trace. The process reads the position in the trace
     /// with [`Context::trace`](crate::Context::trace), and its own calls continue the trace.
     ///
@@ -411,16 +491,28 @@ impl<R> Call<R> {
     /// # }
     /// ```
     pub fn trace(mut self, trace: TraceContext) -> Self {
-        self.settings = Some(trace);
+        self.settings.trace = Some(trace);
         self
     }
 }
 
-/// An operation that sends a message without waiting for a reply. Its setting is whether it [waits
-/// for room](SendMessage::wait_for_room) in the mailbox.
-pub type SendMessage = Operation<Result<(), CallError>, bool>;
+/// An operation that sends a message without waiting for a reply.
+pub type SendMessage = Operation<Result<(), CallError>, SendSettings>;
+
+/// The settings of a [`SendMessage`], which its methods change.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SendSettings {
+    waits_for_room: bool,
+    fails_fast: bool,
+}
 
 impl SendMessage {
+    /// Does not wait for the next process of a child, like [`Call::fail_fast`].
+    pub fn fail_fast(mut self) -> Self {
+        self.settings.fails_fast = true;
+        self
+    }
+
     /// Waits while the mailbox of the process is full, instead of failing at once. The operation
     /// fails with [`CallFailure::Overloaded`] if there is still no room after the timeout.
     ///
@@ -442,7 +534,7 @@ impl SendMessage {
     /// # }
     /// ```
     pub fn wait_for_room(mut self) -> Self {
-        self.settings = true;
+        self.settings.waits_for_room = true;
         self
     }
 }

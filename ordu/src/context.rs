@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::{BoxFuture, Runtime};
-use ordu_core::wire::decode;
+use ordu_core::wire::{decode, encode};
 use ordu_core::{Blob, ChildId, FencingToken, ProcessId, StartReason, Time};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::current::current_call;
 use crate::node::Node;
 use crate::node::instance::delivery::ReplyCell;
-use crate::node::instance::{Incoming, Instance, WrongType};
+use crate::node::instance::{Incoming, Instance};
+use crate::state::WrongType;
 
 /// Gives a process access to its identity, its arguments, its clock and its node.
 ///
@@ -48,10 +50,17 @@ impl<P> Context<P> {
         self.instance.start.as_ref().map_or(StartReason::Fresh, |start| start.reason)
     }
 
-    /// Returns the state that an earlier process of the child has handed over after a conflict, if
-    /// any.
-    pub fn state(&self) -> Option<&[u8]> {
-        self.instance.start.as_ref()?.state.as_deref()
+    /// Takes the state that an earlier process of the child has passed on. Returns `None` if there
+    /// is no such state, or if it was already taken.
+    ///
+    /// A [`Process`](crate::Process) needs this method only if its start function depends on the
+    /// state. A state that was taken does not replace the [declared field](crate::Process::state).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the state is of another type.
+    pub fn take_state<S: DeserializeOwned>(&self) -> Result<Option<S>, WrongType> {
+        self.instance.take_initial_state().map(|state| state.decode()).transpose()
     }
 
     /// Returns the fencing token of the lease that the process runs under; `None` if its supervisor
@@ -149,15 +158,20 @@ impl Context {
     }
 
     /// Waits until the process is told to stop. Use this in a process that reads no messages.
-    /// [`Context::next`] returns the reason to stop.
+    /// [`Context::next`] returns the reason to stop, in a move after any unread one-way messages.
     pub async fn stopped(&self) {
         self.instance.stop_requested().await;
     }
 
-    /// Sets the final state of this process, like the result of
-    /// [`Process::stop`](crate::Process::stop). Repeated calls replace the state.
-    pub fn hand_over(&self, state: impl Into<Blob>) {
-        self.instance.save_state(state.into());
+    /// Sets the state that this process passes on when it stops, like
+    /// [`Process::state`](crate::Process::state). Call this method after [`Incoming::Stop`].
+    /// Repeated calls replace the state.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `state` cannot be encoded.
+    pub fn set_state<S: Serialize>(&self, state: &S) {
+        self.instance.save_state(Some(Blob::from(encode(state))));
     }
 }
 

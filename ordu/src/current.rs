@@ -77,6 +77,11 @@ pub(crate) fn current_call<T>(read: impl FnOnce(&Waiting) -> T) -> Option<T> {
     CURRENT.with_borrow(|caller| Some(read(caller.as_ref()?.waiting.as_ref()?)))
 }
 
+/// Returns the process that runs the method that the current task polls, if any.
+pub(crate) fn current_process() -> Option<PathEntry> {
+    CURRENT.with_borrow(|caller| Some(caller.as_ref()?.process))
+}
+
 /// Returns the processes that wait while the current task calls `process`. Tasks other than the
 /// methods of a process can wait and serve at the same time, so they do not count.
 ///

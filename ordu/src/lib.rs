@@ -6,8 +6,9 @@
 //! * A [`Registry`] finds processes by name on any node.
 //! * [`Groups`] publish messages to all processes that share a name.
 //!
-//! If a node fails, other nodes restart its children. A [`Mode`] defines what happens to children
-//! and names when the network splits. If two processes claim the same child or name, a [conflict
+//! If a node leaves, its children continue on other nodes with their [state](Process::state). If a
+//! node fails, other nodes restart its children. A [`Mode`] defines what happens to children and
+//! names when the network splits. If two processes claim the same child or name, a [conflict
 //! rule](NodeBuilder::conflict_rule) decides which process continues.
 //!
 //! ```
@@ -120,6 +121,7 @@ mod request;
 mod runner;
 mod scopes;
 mod spawn;
+mod state;
 mod store;
 mod supervisor;
 #[cfg(test)]
@@ -152,7 +154,7 @@ pub use ordu_core::{
     LeaveError, LinkView, MemberId, MemberStatus, MemberView, Mode, Name, NameConflict, NameError,
     NameHolder, NodeId, Origin, Outcome, Precedence, ProcessId, Published, Quarantined, Quorum,
     QuorumView, Rank, Replicas, RequestError, Restart, Role, Rule, Scope, Stamp, StartChildError,
-    StartReason, StopReason, Time, UnknownRegistry, VoterRecordError, VoterSet, Voters,
+    StartReason, StateLoss, StopReason, Time, UnknownRegistry, VoterRecordError, VoterSet, Voters,
     VotersError, WaitError, WallTime, WriteError,
 };
 
@@ -160,7 +162,7 @@ pub use ordu_transport_tcp::{Secret, SecretError};
 
 pub use crate::ask::{AnyReply, Returns};
 pub use crate::builder::{NodeBuilder, RegistryConfig, StartNodeError, SupervisorConfig};
-pub use crate::call::{Call, SendMessage};
+pub use crate::call::{Call, CallSettings, SendMessage, SendSettings};
 pub use crate::context::{Clock, Context};
 #[cfg(feature = "dns")]
 pub use crate::discovery::DnsSeeds;
@@ -173,12 +175,13 @@ pub use crate::later::{PendingReply, Timer};
 pub use crate::membership::Evict;
 pub use crate::monitor::ProcessEnd;
 pub use crate::node::Node;
-pub use crate::node::instance::{Incoming, Request, WrongType};
+pub use crate::node::instance::{Incoming, Request};
 pub use crate::operation::{Operation, Write};
 pub use crate::process::{Messages, Process, StartError, Termination};
 pub use crate::recipient::Recipient;
 pub use crate::registry::{NameEvent, Register, Registry, Select, Subscription, ValueChange};
 pub use crate::spawn::Spawn;
+pub use crate::state::{SavedState, State, WrongType};
 pub use crate::store::{FileStore, RecordStore};
 pub use crate::supervisor::{Child, ChildSpec, PlanMoves, StartChild, Supervisor};
 pub use crate::waits::{ReadyError, StopError};

@@ -20,6 +20,15 @@ pub(crate) fn event(event: &Event) {
         Event::Merged { winner, loser } => {
             info!(%winner, loser, "merged a process into the winner of a conflict");
         }
+        Event::StateMoved { child, to, bytes, duration, .. } => {
+            debug!(%child, %to, bytes, ?duration, "a child has moved with its state");
+        }
+        Event::StateLost { child, number, reason } => {
+            warn!(?child, number, %reason, "discarded the final state of a process");
+        }
+        Event::MoveAborted { child, source, next } => {
+            warn!(%child, %source, ?next, "the state of a moving child did not arrive");
+        }
         Event::ChildFailed { child, reason, backoff } => {
             warn!(%child, reason, ?backoff, "a child failed and will be restarted");
         }

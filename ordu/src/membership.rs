@@ -1,11 +1,15 @@
 //! Membership: leaving, evictions, the list of permitted members, voters, quorums and links.
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::io;
+use std::task::Poll;
 
 use ordu_core::{
     ChangeVotersError, Command, EvictError, LeaveError, LinkView, NodeId, Replicas, Reply,
     VoterChange, VoterSet,
 };
+use tokio::select;
 
 use crate::node::Node;
 use crate::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT, Write};
@@ -20,10 +24,10 @@ use crate::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT, Write};
 impl Node {
     /// Hands over all children, and leaves the cluster permanently. Default timeout: 30 s.
     ///
-    /// Each child stops on this node, and then starts on another node from its arguments. The state
-    /// of the child's process is lost. The node runs until all connected members know that it
-    /// leaves, and until another member has a copy of all data that this node stores for stopped
-    /// nodes.
+    /// Each child stops on this node, and then starts on another node with its
+    /// [state](crate::Process::state). The node runs until all states have arrived, until all
+    /// connected members know that it leaves, and until another member has a copy of all data that
+    /// this node stores for stopped nodes. The states of the last member of a cluster are lost.
     ///
     /// The operation completes when the node has stopped. Leaving has no effect if the node had
     /// already stopped. Dropping the future does not cancel the leave.
@@ -34,6 +38,51 @@ impl Node {
             node.stopped().await;
             // There is no reply if the node had already stopped.
             if let Some(Reply::Leave(result)) = reply { result } else { Ok(()) }
+        })
+    }
+
+    /// Returns a future that waits for SIGTERM or SIGINT, and then [leaves](Node::leave). On
+    /// Windows, the future waits for Ctrl-C. It also completes if the node stops earlier.
+    ///
+    /// From this call on, the signals no longer end the program. Await the future at the end of
+    /// `main`:
+    ///
+    /// ```no_run
+    /// # async fn example(node: ordu::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// node.leave_on_signal()?.await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if the signal handlers cannot be installed.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime with I/O enabled.
+    #[cfg(any(unix, windows))]
+    pub fn leave_on_signal(
+        &self,
+    ) -> io::Result<impl Future<Output = Result<(), LeaveError>> + Send + use<>> {
+        #[cfg(unix)]
+        let mut signals = {
+            use tokio::signal::unix::{SignalKind, signal};
+            [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]
+        };
+        #[cfg(windows)]
+        let mut signals = [tokio::signal::windows::ctrl_c()?];
+        let signal = poll_fn(move |context| {
+            let is_raised = signals.iter_mut().any(|signal| signal.poll_recv(context).is_ready());
+            if is_raised { Poll::Ready(()) } else { Poll::Pending }
+        });
+        let node = self.clone();
+        Ok(async move {
+            select! {
+                biased;
+                _ = node.stopped() => Ok(()),
+                () = signal => node.leave().await,
+            }
         })
     }
 

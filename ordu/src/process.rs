@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::context::Context;
 use crate::panics::Contained;
+use crate::state::State;
 
 /// A process: an async task with a mailbox, which handles one message at a time.
 ///
@@ -43,10 +44,13 @@ pub trait Process: Sized + Send + 'static {
     type Reply: Serialize + DeserializeOwned + Send;
 
     /// Starts the process. [`Context::start_reason`] returns why the process starts, and
-    /// [`Context::state`] the state that an earlier process of the child has handed over.
+    /// [`Context::take_state`] the state of a child that has moved.
     ///
     /// The start must finish within [`start_timeout`](crate::Config::start_timeout). If the
     /// child is told to stop during the start, the future of this method is dropped.
+    ///
+    /// Calls to the child wait while it starts. If this method calls a process that may be calling
+    /// the child, use [`Call::fail_fast`](crate::Call::fail_fast) or a short timeout.
     ///
     /// # Errors
     ///
@@ -69,24 +73,63 @@ pub trait Process: Sized + Send + 'static {
         context: &mut Context<Self>,
     ) -> impl Future<Output = Self::Reply> + Send;
 
-    /// Cleans up, and returns the final state of the process. If the process lost a conflict, the
-    /// winner merges this state. If the winner fails before the merge, the child resumes, and its
-    /// next process receives the state ([`Context::state`]).
+    /// Declares the state of the process. By default, a process has no state.
     ///
-    /// The state is discarded if the process stops for any other reason than a conflict. A child
-    /// that restarts or moves to another node starts from its arguments.
+    /// The state follows the child when its node leaves or is evicted, and when rebalancing moves
+    /// the child. On the next node, [`Process::start`] runs first. The state then replaces the
+    /// declared field, before the process handles a message. If the state cannot be decoded, the
+    /// start fails, and the previous node keeps the state for the next attempt.
     ///
-    /// This method is called after the current message has been handled. The message and this
-    /// method must both finish within the grace period of the child.
-    fn stop(&mut self, reason: StopReason) -> impl Future<Output = Option<Vec<u8>>> + Send {
-        let _ = reason;
-        async { None }
+    /// The state is lost if the process or its node fails, or if the current message outlasts the
+    /// grace period. The child then starts from its arguments, and so does a child that is
+    /// restarted on request.
+    ///
+    /// # Example
+    ///
+    /// ```
+    /// use std::collections::BTreeSet;
+    ///
+    /// use ordu::{Context, Process, StartError, State};
+    ///
+    /// struct Cart {
+    ///     items: BTreeSet<String>,
+    /// }
+    ///
+    /// impl Process for Cart {
+    ///     const KIND: &'static str = "cart";
+    ///     type Args = ();
+    ///     type Message = String;
+    ///     type Reply = bool;
+    ///
+    ///     async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+    ///         Ok(Self { items: BTreeSet::new() })
+    ///     }
+    ///
+    ///     async fn handle(&mut self, item: String, _: &mut Context<Self>) -> bool {
+    ///         self.items.insert(item)
+    ///     }
+    ///
+    ///     fn state(&mut self) -> State<'_> {
+    ///         State::with_merge(&mut self.items, |items, other| items.extend(other))
+    ///     }
+    /// }
+    /// ```
+    fn state(&mut self) -> State<'_> {
+        State::NONE
     }
 
-    /// Merges the state of a process that lost a conflict against this process. By default, ignores
-    /// the state.
-    fn merge(&mut self, state: &[u8]) -> impl Future<Output = ()> + Send {
-        let _ = state;
+    /// Cleans up before the process ends. Changes of the [state](Process::state) in this method are
+    /// passed on.
+    ///
+    /// This method is called after the current message has been handled. The message and this
+    /// method must both finish within the grace period of the child. If this method panics or takes
+    /// too long, the state from before the call is passed on.
+    fn stop(
+        &mut self,
+        reason: StopReason,
+        context: &mut Context<Self>,
+    ) -> impl Future<Output = ()> + Send {
+        let _ = (reason, context);
         async {}
     }
 }

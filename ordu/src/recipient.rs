@@ -63,16 +63,16 @@ impl From<&Self> for Recipient {
 
 impl Recipient {
     /// Looks up the process in the node's local view.
-    pub(crate) fn process(self, node: &Node) -> Result<Option<ProcessId>, RequestError> {
+    pub(crate) fn process(&self, node: &Node) -> Result<Option<ProcessId>, RequestError> {
         Ok(match self {
-            Self::Process(process) => Some(process),
+            Self::Process(process) => Some(process.clone()),
             Self::Name { registry, name } => {
-                let scope = node.shared.registries.scope(&registry)?;
+                let scope = node.shared.registries.scope(registry)?;
                 node.shared.view.holder(scope, name.as_bytes()).map(|holder| holder.process)
             }
             Self::Child { scope, child } => {
                 let tables = node.shared.view.read();
-                tables.scope(scope).children.get(&child).and_then(|seen| seen.info.process.clone())
+                tables.scope(*scope).children.get(child).and_then(|seen| seen.info.process.clone())
             }
         })
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ordu_core::message::CallFailure;
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::decode;
-use ordu_core::{Blob, ProcessEvent};
+use ordu_core::{Blob, ProcessEvent, StopReason};
 use tokio::select;
 
 use crate::context::Context;
@@ -56,17 +56,42 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
         Err(error) if error.is_ignored => return ProcessEvent::Ignored,
         Err(error) => return ProcessEvent::StartFailed { reason: error.to_string() },
     };
+    if let Some(state) = instance.take_initial_state()
+        && process.state().replace(&state).is_err()
+    {
+        let reason = "the state of the child is of another type than expected".into();
+        return ProcessEvent::StartFailed { reason };
+    }
     instance.report_started().await;
 
     loop {
         match instance.next().await {
             Ok(Incoming::Message(request)) => {
+                if instance.is_moving() {
+                    // The node passes on this state if the message outlasts the grace period.
+                    instance.save_state(process.state().encode());
+                }
                 handle(&mut *process, &instance, &mut context, request).await;
             }
-            Ok(Incoming::Merge(state)) => run_as(caller(), pin!(process.merge(&state))).await,
+            Ok(Incoming::Merge(state)) => {
+                if process.state().merge(&state).is_err() {
+                    let (process, kind) = (&instance.process, P::KIND);
+                    tracing::error!(%process, kind, "cannot merge a state of another type");
+                }
+            }
             Ok(Incoming::Stop(reason)) => {
-                let state = run_as(caller(), pin!(process.stop(reason))).await;
-                return ProcessEvent::Stopped { state: state.map(Blob::from) };
+                let is_used = matches!(
+                    reason,
+                    StopReason::Leaving | StopReason::Moving | StopReason::Conflict(_)
+                );
+                if is_used {
+                    // The process reads no more messages, so senders must wait for its successor.
+                    instance.reject_messages();
+                    // The node passes on this state if `stop` does not return.
+                    instance.save_state(process.state().encode());
+                }
+                run_as(caller(), pin!(process.stop(reason, &mut context))).await;
+                return ProcessEvent::Stopped { state: process.state().encode() };
             }
             Err(end) => return end,
         }

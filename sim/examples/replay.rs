@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ordu::{ChildSpec, Context, Process, StartError, StopReason};
+use ordu::{ChildSpec, Context, Process, StartError, State};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{N1, N2, N3, Network, World, named};
 
@@ -121,9 +121,8 @@ impl Process for Counter {
     type Message = u64;
     type Reply = u64;
 
-    async fn start(first: u64, context: &mut Context<Self>) -> Result<Self, StartError> {
-        let Some(state) = context.state() else { return Ok(Self(first)) };
-        Ok(Self(u64::from_le_bytes(state.try_into()?)))
+    async fn start(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self(first))
     }
 
     async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
@@ -131,12 +130,7 @@ impl Process for Counter {
         self.0
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
-        Some(self.0.to_le_bytes().to_vec())
-    }
-
-    async fn merge(&mut self, state: &[u8]) {
-        let state = state.try_into().expect("the state has eight bytes");
-        self.0 += u64::from_le_bytes(state);
+    fn state(&mut self) -> State<'_> {
+        State::with_merge(&mut self.0, |total, other| *total += other)
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ordu_core::Blob;
-use ordu_core::limits::{PAYLOAD_BYTES_MAX, STATE_BYTES_MAX};
+use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::message::CallFailure;
 use ordu_core::wire::{decode, encode};
 use serde::Serialize;
@@ -81,7 +81,8 @@ pub trait Model: Sized + Send + 'static {
     /// Handles one message and returns the reply.
     fn handle(&mut self, message: Self::Message) -> Self::Reply;
 
-    /// Stops the process, and returns the state that the winner of a conflict merges.
+    /// Stops the process, and returns its state. After a move, the next process starts from the
+    /// state. After a conflict, the winner merges it.
     fn stop(self) -> Option<Vec<u8>> {
         None
     }
@@ -193,8 +194,7 @@ impl UserModel {
     pub(crate) fn stop(&mut self) -> Option<Blob> {
         let instance = self.instance.take()?;
         // A panic also ends the model, and leaves no state.
-        let state = catch_panic(|| instance.stop()).ok()??;
-        (state.len() <= STATE_BYTES_MAX).then(|| Blob::from(state))
+        catch_panic(|| instance.stop()).ok()?.map(Blob::from)
     }
 
     pub(crate) fn model(&self) -> Option<&dyn Any> {

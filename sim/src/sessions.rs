@@ -97,7 +97,9 @@ fn needs_session(message: &Message) -> bool {
         | Message::LeaseReply(_)
         | Message::VoterSet(_)
         | Message::Proposal(_)
-        | Message::Vote(_) => false,
+        | Message::Vote(_)
+        | Message::ChunkRequest(_)
+        | Message::StateChunk(_) => false,
     }
 }
 

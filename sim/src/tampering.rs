@@ -131,6 +131,8 @@ fn is_periodic(message: &Message) -> bool {
         | Message::LeaseReply(_)
         | Message::VoterSet(_)
         | Message::Proposal(_)
-        | Message::Vote(_) => false,
+        | Message::Vote(_)
+        | Message::ChunkRequest(_)
+        | Message::StateChunk(_) => false,
     }
 }

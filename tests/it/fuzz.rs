@@ -26,7 +26,7 @@ fn messages_are_decoded_or_rejected() {
         fuzz::message(bytes);
     });
 
-    for kind in (0..12).chain([15, 16, 18]).chain(21..24) {
+    for kind in (0..12).chain([15, 16, 18]).chain(21..26) {
         assert!(runs.contains(&MessageRun::Read(kind)), "the corpus has no message of kind {kind}");
     }
     assert!(runs.contains(&MessageRun::Skipped) && runs.contains(&MessageRun::Refused));

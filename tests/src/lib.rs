@@ -14,6 +14,9 @@ mod documents {
     #[doc = include_str!("../../docs/src/getting-started.md")]
     pub struct GettingStarted;
 
+    #[doc = include_str!("../../docs/src/state.md")]
+    pub struct StateOfProcesses;
+
     #[doc = include_str!("../../docs/src/kubernetes.md")]
     pub struct Kubernetes;
 

@@ -60,6 +60,39 @@ pub enum Event {
         /// Local id of the process that lost.
         loser: u64,
     },
+    /// The next process of a moving child has received the state that this node kept for it.
+    StateMoved {
+        /// The child.
+        child: ChildId,
+        /// Local id of the process that left the state.
+        number: u64,
+        /// The node of the next process. It is this node if the child has returned.
+        to: NodeId,
+        /// The length of the state.
+        bytes: usize,
+        /// The time since the old process stopped.
+        duration: Duration,
+    },
+    /// This node has discarded the final state of a process.
+    StateLost {
+        /// The child; `None` if the process was unsupervised.
+        child: Option<ChildId>,
+        /// Local id of the process.
+        number: u64,
+        /// Why no other process receives the state.
+        reason: StateLoss,
+    },
+    /// The state of a moving child did not reach this node. Either this node has no session with
+    /// the source, or no chunk has arrived for the failure timeout.
+    MoveAborted {
+        /// The child.
+        child: ChildId,
+        /// The node that has the state.
+        source: NodeId,
+        /// The node that starts the child instead: the source, or a member that is connected to it.
+        /// With `None`, the child starts on this node without the state.
+        next: Option<NodeId>,
+    },
     /// The process of a child ended or did not start on this node. The node restarts the child
     /// after `backoff`.
     ChildFailed {
@@ -156,4 +189,32 @@ pub enum Event {
         /// Why the message or session was invalid.
         reason: String,
     },
+}
+
+/// Why a node has discarded the final state of a process.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateLoss {
+    /// The state exceeds the limit for a move, or the lower limit for a conflict.
+    #[error("the state has {bytes} bytes, but the limit is {max}")]
+    TooLarge {
+        /// The length of the state.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The child ended during its move.
+    #[error("the child has ended")]
+    ChildEnded,
+    /// The child needs a lease, and already runs under a later lease without the state.
+    #[error("the child already runs under a later lease")]
+    LaterLease,
+    /// The node is leaving, and no other member can run the child.
+    #[error("no other member can run the child")]
+    NoEligibleMember,
+    /// The node is leaving, and its moves have made no progress for the sum of
+    /// [`failure_timeout`](crate::Config::failure_timeout) and
+    /// [`start_timeout`](crate::Config::start_timeout).
+    #[error("no member started the child from the state in time")]
+    TimedOut,
 }

@@ -131,4 +131,6 @@ pub enum Delay {
     NoMemberChosen,
     /// This node sees too few members to run the child ([`Mode`](crate::Mode)).
     NoQuorum,
+    /// The child moves, and its next process has not started from the state yet.
+    AwaitsState,
 }

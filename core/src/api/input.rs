@@ -209,7 +209,7 @@ pub enum Command {
         /// The token.
         token: CausalToken,
     },
-    /// Leave the cluster. Other members take over the children of this node.
+    /// Leave the cluster. Other members take over the children of this node, with their states.
     Leave,
     /// Wait until more than half of the members are up and ready. The majority is computed over all
     /// nodes on the member list. Without a member list, the majority is computed over the members
@@ -301,7 +301,8 @@ pub enum ProcessEvent {
     },
     /// The process was told to stop and has ended, or was stopped by force after its grace period.
     Stopped {
-        /// The last state of the process, which the winner of a conflict receives.
+        /// The final state of the process. After a move, the child's next process receives the
+        /// state. After a conflict, the winner receives it. Otherwise, the node ignores it.
         state: Option<Blob>,
     },
 }

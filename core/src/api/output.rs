@@ -92,11 +92,12 @@ pub enum Output {
         /// The lease; `None` if the name was unregistered.
         lease: Option<Lease>,
     },
-    /// Give the winner of a conflict the state of the losing process.
+    /// Give a running process the final state of another process. The other process has lost a
+    /// conflict, or its state has arrived after the child started again.
     Merge {
-        /// Local id of the winner.
+        /// Local id of the running process.
         number: u64,
-        /// The state of the loser.
+        /// The state of the other process.
         state: Blob,
     },
     /// Answer a request.
@@ -120,11 +121,11 @@ pub enum Output {
 pub enum StopReason {
     /// The child has ended, for example because a user terminated it.
     Terminated,
-    /// The node leaves the cluster. The child continues on another node.
+    /// The node leaves the cluster. The child continues on another node, with its state.
     Leaving,
     /// The child restarts, because a user requested it or its specification was replaced.
     Restarting,
-    /// A rebalance moves the child to another node.
+    /// A rebalance moves the child to another node, with its state.
     Moving,
     /// A nested child of this process is in quarantine. The quarantine
     /// [counts](crate::ChildSpec::escalates) as a failure of this process.

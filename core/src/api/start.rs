@@ -25,7 +25,7 @@ pub struct Start {
     pub args: Blob,
     /// Why the process starts.
     pub reason: StartReason,
-    /// The state of an earlier process that lost a conflict, if the child resumes from that state.
+    /// The final state of an earlier process, if the child has moved or resumes after a conflict.
     pub state: Option<Blob>,
     /// How long the start function may take.
     pub timeout: Duration,

@@ -13,7 +13,7 @@ use bincode::error::EncodeError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::types::limits::FRAME_BYTES_MAX;
+use crate::types::limits::{FRAME_BYTES_MAX, STATE_BYTES_MAX};
 
 pub use crate::codec::file_header::DecodeError;
 pub(crate) use crate::codec::file_header::FileHeader;
@@ -42,10 +42,29 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 ///
 /// Fails if `bytes` exceed the frame limit, do not encode a `T`, or have trailing data.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    if bytes.len() > FRAME_BYTES_MAX {
-        return Err(WireError::TooLong { bytes: bytes.len(), max: FRAME_BYTES_MAX });
+    decode_whole::<T, FRAME_BYTES_MAX>(bytes, FRAME_BYTES_MAX)
+}
+
+/// Like [`decode`], but for the state of a process, which can have up to
+/// [`STATE_BYTES_MAX`] bytes. An invalid length in `bytes` allocates at most 256 MiB.
+///
+/// # Errors
+///
+/// Fails if `bytes` exceed the limit, do not encode a `T`, or have trailing data.
+pub fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
+    // One encoded byte can be an integer of 16 bytes.
+    decode_whole::<T, { 16 * STATE_BYTES_MAX }>(bytes, STATE_BYTES_MAX)
+}
+
+/// Decodes a value that fills `bytes`, if there are at most `max` of them.
+fn decode_whole<T: DeserializeOwned, const MEMORY_MAX: usize>(
+    bytes: &[u8],
+    max: usize,
+) -> Result<T, WireError> {
+    if bytes.len() > max {
+        return Err(WireError::TooLong { bytes: bytes.len(), max });
     }
-    let (value, used) = decode_with_limit::<T, FRAME_BYTES_MAX>(bytes)?;
+    let (value, used) = decode_with_limit::<T, MEMORY_MAX>(bytes)?;
     if used < bytes.len() {
         return Err(WireError::TrailingBytes { bytes: bytes.len() - used });
     }

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Input, ProcessEvent};
+use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, hash64};
-use crate::wire::message::{Envelope, LoserState, Message};
+use crate::wire::message::{Envelope, LoserState, Message, StateChunk};
 
 /// How a recorder stores payloads: the states that processes hand over.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
@@ -27,14 +28,14 @@ pub(super) struct Token {
 impl Token {
     /// Maximum length of a stand-in. This length exceeds all payload limits of a node. The live
     /// node has rejected any longer payload, and a replay also rejects its stand-in.
-    const STAND_IN_MAX: u64 = 16 << 20;
+    const STAND_IN_MAX: u64 = STATE_BYTES_MAX as u64 + 1;
 
     pub(super) fn of(payload: &[u8]) -> Self {
         Self { bytes: payload.len() as u64, hash: hash64(payload) }
     }
 
     /// Returns the bytes that replace the payload in a replay. This stand-in consists of
-    /// repetitions of the hash. The stand-in has the length of the payload, up to 16 MiB.
+    /// repetitions of the hash. The stand-in has the length of the payload, up to a limit.
     pub(super) fn stand_in(self) -> Blob {
         let length = self.bytes.min(Self::STAND_IN_MAX) as usize;
         let mut bytes = self.hash.to_le_bytes().repeat(length.div_ceil(8));
@@ -67,6 +68,7 @@ impl Message {
     fn payload_mut(&mut self) -> Option<&mut Blob> {
         match self {
             Self::LoserState(LoserState { state, .. }) => state.as_mut(),
+            Self::StateChunk(StateChunk { bytes, .. }) => Some(bytes),
             Self::Hello(_)
             | Self::Join
             | Self::Welcome(_)
@@ -85,7 +87,8 @@ impl Message {
             | Self::LeaseReply(_)
             | Self::VoterSet(_)
             | Self::Proposal(_)
-            | Self::Vote(_) => None,
+            | Self::Vote(_)
+            | Self::ChunkRequest(_) => None,
         }
     }
 }

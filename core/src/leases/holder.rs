@@ -192,6 +192,11 @@ impl LeaseHolder {
         self.claims.remove(&key.wire_key());
     }
 
+    /// Returns when the lease on `key` expires, if this node holds it.
+    pub(crate) fn held_until(&self, key: &ClaimKey) -> Option<Time> {
+        self.claims.get(&key.wire_key())?.until()
+    }
+
     /// Drops all claims and leases. Called when this incarnation has stopped.
     pub(crate) fn abandon(&mut self) {
         *self = Self::new(self.voters.clone(), self.next);

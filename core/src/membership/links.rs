@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::LinkView;
 use crate::membership::{IncarnationRecord, Liveness, Membership};
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{Map, MemberId, MemberKey, Time};
+use crate::types::{Map, MemberId, MemberKey, NodeId, Time};
 use crate::wire::message::{Heartbeat, Link};
 
 /// The state of a member's direct links, from its last heartbeat.
@@ -77,6 +77,13 @@ impl Membership {
     pub(crate) fn may_mention(&self, member: &MemberId, member_id: &MemberId) -> bool {
         let link_reports = self.record(member).and_then(|record| record.link_reports.as_ref());
         link_reports.is_none_or(|link_reports| link_reports.heard.contains_key(&member_id.key()))
+    }
+
+    /// Returns whether the last heartbeat of `node` reports an open session with `subject`.
+    pub(crate) fn reaches(&self, node: &NodeId, subject: &MemberId) -> bool {
+        let link_reports = self.present(node).and_then(|record| record.link_reports.as_ref());
+        let report = link_reports.and_then(|link_reports| link_reports.heard.get(&subject.key()));
+        report.is_some_and(|report| report.link == Link::Open)
     }
 
     /// Returns the time since the last frame on a direct session with the node of `record`.

@@ -10,7 +10,9 @@ use crate::node::Node;
 use crate::node::changes::claims;
 use crate::quorum::Domain;
 use crate::types::{Blob, Map, Set, TableSecret};
-use crate::wire::entry::{AssignedEntry, ClaimEntry, DeletionReason, Entry, Key, SharedKey};
+use crate::wire::entry::{
+    AssignedEntry, ClaimEntry, DeletionReason, Entry, HandoverEntry, Key, SharedKey,
+};
 
 impl Node {
     /// Checks that the derived state of this node matches its journals. Intended for tests, because
@@ -97,6 +99,10 @@ impl Node {
                         let entry = AssignedEntry::decode(value).filter(|_| counts);
                         entry.map(|entry| (is_visible, entry.encode()))
                     }
+                    Key::Handover(..) => {
+                        let entry = HandoverEntry::decode(value).filter(|_| counts);
+                        entry.map(|entry| (is_visible, entry.encode()))
+                    }
                     Key::Member
                     | Key::Name(..)
                     | Key::Merged(..)
@@ -121,6 +127,10 @@ impl Node {
                 let state = (by.visible, by.entry.encode());
                 known.insert((Key::Assigned(scope, id), &by.member_id, state));
             }
+            for by in &child.handovers {
+                let state = (by.visible, by.entry.encode());
+                known.insert((Key::Handover(scope, id, by.number), &by.member_id, state));
+            }
             let is_known = child.spec.is_some() || child.spec_journals.is_empty();
             if !is_known || (child.end.is_none() && !child.end_journals.is_empty()) {
                 return Err(format!("an entry of child {id} was not applied"));
@@ -137,7 +147,7 @@ impl Node {
         let Some(me) = &self.me else { return Ok(()) };
         let mut listed = Set::new();
         for (key, value) in self.decoded(me) {
-            if let Key::Group(.., number) = key {
+            if let Key::Group(.., number) | Key::Handover(.., number) = key {
                 listed.insert((key, Some(number)));
             } else if let Key::Claim(..) | Key::Name(..) = key {
                 let claimant = claims(me, &key, value).into_iter().next();
@@ -147,6 +157,9 @@ impl Node {
         let mut local = Set::new();
         for (number, (scope, child)) in self.supervisor.instances() {
             local.insert((Key::Claim(scope, child), Some(number)));
+        }
+        for ((scope, child), number) in self.supervisor.kept_states() {
+            local.insert((Key::Handover(scope, child, number), Some(number)));
         }
         for (scope, name, number) in self.registry.names() {
             let has_quorum = self.quorums.missing(Domain::Registry(scope)).is_none();

@@ -10,7 +10,7 @@ use crate::spec::FencingToken;
 use crate::supervisor::Child;
 use crate::types::{Blob, ChildKey, MemberId, ProcessId};
 use crate::wire::entry::{
-    AssignedEntry, ClaimEntry, DeletionReason, Entry, Key, MemberEntry, NameEntry,
+    AssignedEntry, ClaimEntry, DeletionReason, Entry, HandoverEntry, Key, MemberEntry, NameEntry,
 };
 use crate::wire::message::ClaimKey;
 
@@ -54,7 +54,8 @@ impl Node {
             | Key::Claim(..)
             | Key::Merged(..)
             | Key::Group(..)
-            | Key::Assigned(..) => {
+            | Key::Assigned(..)
+            | Key::Handover(..) => {
                 self.handle_lease_claim(member_id, &key, change);
                 let entries = (change.before.as_ref(), after);
                 let reason = match change.after {
@@ -110,6 +111,16 @@ impl Node {
                 }
                 self.update_child((scope, child), |child| {
                     child.assign(member_id, entry, is_visible);
+                });
+            }
+            Key::Handover(scope, child, number) => {
+                let entry: Option<HandoverEntry> = decode(after);
+                if let Some(entry) = &entry {
+                    // A later state of the child needs a greater timestamp.
+                    self.clock.handle_stamp(entry.stamp);
+                }
+                self.update_child((scope, child), |child| {
+                    child.set_handover((member_id, number), entry, is_visible);
                 });
             }
             Key::Merged(loser, number) => {

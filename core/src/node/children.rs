@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::api::{
     CandidateView, ChildError, ClaimView, Delay, Event, ExitReason, Explanation, Output,
-    Quarantined, RequestError, StartChildError,
+    Quarantined, RequestError, StartChildError, Target,
 };
 use crate::crdt::{CausalToken, Version};
 use crate::messages::shorten;
@@ -145,6 +145,24 @@ impl Node {
         StartChildError::NoEligibleMember { child, members }
     }
 
+    /// Returns the child that `target` refers to, if the child runs or can start again. A message
+    /// that has not reached such a child is worth repeating. Returns `None` for a process id.
+    pub fn expected_child(&self, target: &Target) -> Option<ChildId> {
+        let is_expected = |key: &ChildKey| {
+            let has_owner = |child: &Child| child.owner(key.1, &self.view.candidates).is_some();
+            self.active_child(*key).is_some_and(|child| child.is_claimed() || has_owner(child))
+        };
+        let key = match target {
+            Target::Process(_) => None,
+            Target::Child(scope, child) => Some((*scope, *child)).filter(is_expected),
+            Target::Name(scope, name) => {
+                let name = (*scope, name.clone());
+                self.supervisor.children.reservers(&name).copied().find(is_expected)
+            }
+        };
+        key.map(|(_, child)| child)
+    }
+
     /// Returns the children of the supervisor `scope` that are in quarantine, sorted by id.
     pub fn quarantined(&self, scope: Scope) -> Vec<Quarantined> {
         self.supervisor.quarantined(scope, &self.view.candidates)
@@ -204,7 +222,8 @@ impl Node {
     /// Returns why the node that should run `child` has not started the child yet.
     fn delay(&self, key: ChildKey, child: &Child) -> Option<Delay> {
         if child.is_claimed() {
-            return None;
+            let runs = child.running(&self.config.rule).is_some();
+            return child.open_handovers().next().filter(|_| !runs).map(|_| Delay::AwaitsState);
         }
         if self.quorums.missing(Domain::Supervisor(key.0)).is_some() {
             return Some(Delay::NoQuorum);

@@ -31,6 +31,8 @@ pub struct Tables {
     pub orphans: usize,
     /// Processes of children that are starting, stopping or waiting for a restart.
     pub not_running: usize,
+    /// States of moving children that this node fetches, or keeps although the child runs again.
+    pub handovers: usize,
     /// Journal copies with an update that has arrived only in part.
     pub staged: usize,
     /// Unanswered requests to peers for journals.
@@ -134,6 +136,11 @@ impl Node {
         self.supervisor.views(&self.config.rule)
     }
 
+    /// Iterates over the moving children for which this node keeps a state.
+    pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
+        self.supervisor.kept_states().map(|(key, _)| key)
+    }
+
     /// Returns whether a child is known to have ended.
     pub fn has_ended(&self, scope: Scope, child: ChildId) -> bool {
         self.supervisor.child(&(scope, child)).is_some_and(|known| known.end.is_some())
@@ -185,6 +192,7 @@ impl Node {
             contested: self.view.claims.contested.len(),
             orphans: self.retention.adoption.pending(),
             not_running: self.supervisor.not_running(),
+            handovers: self.supervisor.pending_handovers(),
             staged,
             journal_requests,
             queued: self.outputs.len()

@@ -26,17 +26,22 @@ impl Node {
         }
     }
 
-    /// Continues to leave the cluster. The node announces that it has left once it runs no
-    /// children. The node exits once the other members have received this announcement and all
-    /// entries that they need.
+    /// Continues to leave the cluster. The node announces that it has left once it has handed over
+    /// all children. The node exits once the other members have received this announcement and
+    /// all entries that they need.
     pub(super) fn check_leave(&mut self) {
-        if self.own.presence == Presence::Leaving && self.supervisor.instances().len() == 0 {
+        if self.own.presence == Presence::Leaving && self.remaining_children() == 0 {
             self.write_member(Presence::Left);
         }
         let is_acknowledged = || self.unaware().is_empty() && self.unshared().next().is_none();
         if self.own.presence == Presence::Left && (self.me.is_none() || is_acknowledged()) {
             self.exit(self.own.exit_reason.clone().unwrap_or(ExitReason::Left));
         }
+    }
+
+    /// Returns how many children run on this node, or have their state here.
+    fn remaining_children(&self) -> usize {
+        self.supervisor.instances().len() + self.supervisor.kept_states().len()
     }
 
     /// Returns the connected members that have not acknowledged this node's member entry.
@@ -92,11 +97,15 @@ impl Node {
         if self.me.is_none() {
             return Reply::Leave(Ok(()));
         }
-        let remaining = self.supervisor.instances().len();
+        let remaining = self.remaining_children();
         let unaware = self.unaware();
         let unshared: Vec<NodeId> = self.unshared().map(|writer| writer.node().clone()).collect();
         let has_left = self.own.presence == Presence::Left;
         let is_complete = has_left && remaining == 0 && unaware.is_empty() && unshared.is_empty();
+        let children = self.supervisor.lost_on_leave();
+        if is_complete && 0 < children && self.membership.staying().next().is_some() {
+            return Reply::Leave(Err(LeaveError::StateLost { children }));
+        }
         let error = LeaveError::TimedOut { remaining, unaware, unshared };
         Reply::Leave(if is_complete { Ok(()) } else { Err(error) })
     }

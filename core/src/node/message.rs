@@ -158,6 +158,16 @@ impl Node {
                     conflicts.handle_loser_state(own, from, offer)
                 });
             }
+            Message::ChunkRequest(id) => {
+                self.with_supervisor(|supervisor, context| {
+                    supervisor.handle_chunk_request(context, from, id);
+                });
+            }
+            Message::StateChunk(chunk) => {
+                self.with_supervisor(|supervisor, context| {
+                    supervisor.handle_chunk(context, from, chunk);
+                });
+            }
             Message::Forward(forward) => self.handle_forward(from, forward),
             Message::Forwarded(forwarded) => self.handle_forwarded(from, forwarded),
             Message::Probe(probe) => self.handle_probe(from, &probe),

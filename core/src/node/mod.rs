@@ -365,6 +365,8 @@ impl Node {
             claim_index: &self.view.claims,
             candidate_set: &self.view.candidates,
             visible: &self.view.visible,
+            membership: &self.membership,
+            leases: &self.leasing.holder,
             quorums: &self.quorums,
             shared_entries: &self.view.shared_entries,
             clock: &mut self.clock,

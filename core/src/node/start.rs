@@ -222,7 +222,8 @@ mod tests {
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
         let value = Blob::default();
         let (epoch, running, name, failure) = (u64::MAX, false, None, None);
-        let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure };
+        let claim =
+            ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes: [].into() };
         let reason = DeletionReason::Ended;
         node.update_child(key, |child| child.set_claim(&peer, Some(claim), false, reason));
 

@@ -79,6 +79,7 @@ impl Node {
         self.supervisor.escalate(&self.view.candidates);
         self.check_fitness();
         self.supervisor.handle_heartbeat();
+        self.with_supervisor(|supervisor, context| supervisor.check_handovers(context));
         if self.own.bootstrap.is_none() && self.view.candidates.cluster_health().is_informed {
             self.with_supervisor(|supervisor, context| supervisor.rebalance(context));
         }

@@ -9,11 +9,13 @@ use crate::api::{ChildMove, ChildView, GivenUp, StartReason};
 use crate::placement::candidates::CandidateSet;
 use crate::spec::{ChildSpec, Exclusion, Outcome, Rank, Rule};
 use crate::supervisor::Context;
+use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{
     Blob, ChildId, ChildKey, Map, MemberId, Name, NodeId, ProcessId, Scope, Set, Table, TableSecret,
 };
 use crate::wire::entry::{
-    AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, RankInputs, SpecEntry,
+    AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, HandoverEntry, HandoverId, RankInputs,
+    SpecEntry,
 };
 
 /// The maximum number of steps in a lookup along a chain of merged children. The chain can be a
@@ -48,6 +50,22 @@ impl ChildClaim {
     }
 }
 
+/// The announcement of a state that a member keeps for the next process of a child.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Handover {
+    pub(crate) member_id: MemberId,
+    /// The local id of the process that left the state.
+    pub(crate) number: u64,
+    pub(crate) entry: HandoverEntry,
+    pub(crate) visible: bool,
+}
+
+impl Handover {
+    pub(super) fn id(&self) -> HandoverId {
+        (self.member_id.key(), self.number)
+    }
+}
+
 /// The last deleted claim on a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DeletedClaim {
@@ -71,6 +89,7 @@ pub(crate) struct Child {
     pub(crate) claims: Vec<ChildClaim>,
     /// The members that the child's placement strategy has chosen.
     pub(crate) assigned: Vec<Assigned>,
+    pub(crate) handovers: Vec<Handover>,
     pub(crate) deleted_claim: Option<DeletedClaim>,
     /// The highest ballot of all claims on the child so far. 0 if the child needs no lease.
     pub(crate) ballot: u64,
@@ -96,6 +115,42 @@ impl Child {
 
     pub(crate) fn is_claimed(&self) -> bool {
         self.visible_claims().next().is_some()
+    }
+
+    /// Returns the member with a process that has received the state `id`, if any.
+    pub(super) fn recipient_of(&self, id: HandoverId) -> Option<&MemberId> {
+        let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
+        let handovers = self.handovers.iter().filter(|handover| handover.visible);
+        let mut lists = claims.chain(handovers.map(|of| (&of.member_id, &of.entry.includes)));
+        lists.find(|(_, includes)| includes.contains(&id)).map(|(member_id, _)| member_id)
+    }
+
+    /// Iterates over the visible states that no process has received.
+    pub(crate) fn open_handovers(&self) -> impl Iterator<Item = &Handover> {
+        self.handovers.iter().filter(|handover| {
+            let is_valid = handover.entry.bytes <= STATE_BYTES_MAX as u64;
+            handover.visible && is_valid && self.recipient_of(handover.id()).is_none()
+        })
+    }
+
+    /// Returns whether the child runs in its first process since `node` deleted its claim.
+    pub(super) fn has_just_moved_from(&self, node: &NodeId) -> bool {
+        let last = self.deleted_claim.as_ref().filter(|last| last.node == *node);
+        let epoch = last.and_then(|last| last.epoch.checked_add(1));
+        self.visible_claims().any(|claim| claim.entry.running && Some(claim.entry.epoch) == epoch)
+    }
+
+    /// Returns whether the child was moving, and only a member that is down has its state.
+    fn has_lost_state(&self) -> bool {
+        let mut hidden = self.handovers.iter().filter(|handover| !handover.visible);
+        hidden.any(|handover| self.recipient_of(handover.id()).is_none())
+            && self.open_handovers().next().is_none()
+    }
+
+    /// Returns whether this node knows the handover `id`, or the claim that precedes it.
+    pub(super) fn may_hand_over(&self, id: HandoverId) -> bool {
+        let is_source = |of: &ChildClaim| (of.member_id.key(), of.entry.rank_inputs.number) == id;
+        self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
     }
 
     /// Returns the specification of the child, unless the child has ended.
@@ -173,7 +228,9 @@ impl Child {
     /// process. The counts include the next start. A takeover resets the move count.
     pub(super) fn succession(&self) -> (StartReason, u32, u64) {
         let Some(last) = self.last_claim() else { return (StartReason::Fresh, 0, 0) };
-        if matches!(last.released, DeletionReason::NodeLost | DeletionReason::LeaseExpired) {
+        let is_lost =
+            matches!(last.released, DeletionReason::NodeLost | DeletionReason::LeaseExpired);
+        if is_lost || self.has_lost_state() {
             (StartReason::FailedOver, last.takeovers.saturating_add(1), 0)
         } else {
             (StartReason::Moved, last.takeovers, last.moves.saturating_add(1))
@@ -218,7 +275,11 @@ impl Child {
         nodes.map(|node| (node, self.exclusion(node, candidate_set)))
     }
 
-    fn exclusion(&self, node: &NodeId, candidate_set: &CandidateSet) -> Option<Exclusion> {
+    pub(super) fn exclusion(
+        &self,
+        node: &NodeId,
+        candidate_set: &CandidateSet,
+    ) -> Option<Exclusion> {
         let Some(entry) = &self.spec else { return Some(Exclusion::Kind) };
         let exclusion = candidate_set.exclusion(node, &entry.spec);
         let could_run = matches!(exclusion, None | Some(Exclusion::Full));
@@ -315,6 +376,7 @@ impl Child {
             && self.end_journals.is_empty()
             && self.claims.is_empty()
             && self.assigned.is_empty()
+            && self.handovers.is_empty()
             && self.given_up.is_empty()
     }
 }

@@ -74,7 +74,7 @@ impl Supervisor {
         let since = self.lease_retries.waits_since(key, now);
         let steps = u32::try_from(place).unwrap_or(u32::MAX);
         let mut delay = STEP.saturating_mul(steps);
-        if 0 < place && !self.is_placed_by_ring(&key) {
+        if 0 < place && (!child.assigned.is_empty() || !self.is_placed_by_ring(&key)) {
             delay = delay.saturating_add(self.lease_retries.period);
         }
         let not_before = self.lease_retries.not_before(&key);
@@ -116,7 +116,7 @@ impl Supervisor {
         self.insert(number, instance);
         self.write_claim(number);
         if !needs_lease {
-            self.emit_start(context, number, None);
+            self.start_or_fetch(context, number, None);
         }
     }
 
@@ -138,7 +138,7 @@ impl Supervisor {
         let (key, is_first) = (instance.key, !instance.has_run_here());
         self.lease_retries.forget(&key);
         self.set_phase(number, RunPhase::Starting);
-        self.emit_start(context, number, Some(until));
+        self.start_or_fetch(context, number, Some(until));
         let child = self.children.child(&key).expect("claimed children are known");
         // Do not treat a child with a placement strategy as misplaced, because the choice of the
         // strategy may already be deleted.
@@ -160,6 +160,8 @@ impl Supervisor {
             self.effects.push_back(Effect::Emit(Output::Stop { number, reason, grace }));
             let event = Event::LeaseExpired(ClaimKey::Child(scope, child));
             self.effects.push_back(Effect::event(event));
+        } else if instance.phase == RunPhase::Fetching {
+            self.withdraw_request(number);
         } else {
             self.drop_instance(number, DeletionReason::LeaseExpired);
         }
@@ -211,8 +213,13 @@ impl Supervisor {
         }
     }
 
+    /// Deletes the claim of the process `number`, which waits for its lease or its state.
     pub(super) fn withdraw_request(&mut self, number: u64) {
-        let has_run = self.instances[&number].has_run_here();
+        let instance = &self.instances[&number];
+        let has_run = instance.has_run_here();
+        if has_run && instance.claim.rank_inputs.ballot.is_none() {
+            return self.drop_instance(number, DeletionReason::Moved);
+        }
         let reason = if has_run { DeletionReason::LeaseExpired } else { DeletionReason::Ungranted };
         self.drop_instance(number, reason);
     }

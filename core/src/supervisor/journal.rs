@@ -5,12 +5,13 @@ use alloc::vec::Vec;
 use crate::api::{ChildMove, GivenUp, Output, StopReason, ViewChange};
 use crate::effect::Effect;
 use crate::spec::Outcome;
-use crate::supervisor::children::{Assigned, Child, ChildClaim, DeletedClaim};
+use crate::supervisor::children::{Assigned, Child, ChildClaim, DeletedClaim, Handover};
 use crate::supervisor::runs::AfterStop;
 use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, MemberId, Name, NodeId, Scope};
 use crate::wire::entry::{
-    AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry, GivenUpEntry, Key, SpecEntry,
+    AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry, GivenUpEntry, HandoverEntry, Key,
+    SpecEntry,
 };
 
 /// The maximum number of moves in the history of a child.
@@ -93,6 +94,7 @@ impl Supervisor {
         if let Some(number) = parent.and_then(|parent| self.process_of(&(key.0, parent))) {
             self.check_deferred_stop(context.now, number);
         }
+        self.reconcile_handovers(context, key);
         let Some(child) = self.children.child(&key) else { return self.lease_retries.forget(&key) };
         let shown = child.shown_process(&context.config.rule);
         let end = child.end.clone();
@@ -200,6 +202,20 @@ impl Child {
     pub(crate) fn assign(&mut self, by: &MemberId, entry: Option<AssignedEntry>, visible: bool) {
         self.assigned.retain(|assigned| assigned.member_id != *by);
         self.assigned.extend(entry.map(|entry| Assigned { member_id: by.clone(), entry, visible }));
+    }
+
+    /// Handles a change of the entry that announces the state of a process. The process ran on
+    /// `member_id`, with the local id `number`. `entry` is `None` if the entry was deleted.
+    pub(crate) fn set_handover(
+        &mut self,
+        (member_id, number): (&MemberId, u64),
+        entry: Option<HandoverEntry>,
+        visible: bool,
+    ) {
+        self.handovers.retain(|known| (&known.member_id, known.number) != (member_id, number));
+        let member_id = member_id.clone();
+        self.handovers.extend(entry.map(|entry| Handover { member_id, number, entry, visible }));
+        self.handovers.shrink_to_fit();
     }
 
     /// Records that `node` has given up the child. If `entry` is `None`, `node` may run the child

@@ -14,12 +14,14 @@
 
 mod children;
 mod contention;
+mod handover;
 mod journal;
 mod moves;
 mod nested;
 mod place;
 mod quarantine;
 mod runs;
+mod transfers;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -32,7 +34,9 @@ use serde::{Deserialize, Serialize};
 use crate::api::{ChildView, Config, NameConflict, Output, StartReason, StopReason};
 use crate::claims::ClaimIndex;
 use crate::effect::Effect;
+use crate::leases::LeaseHolder;
 use crate::leases::retries::LeaseRetries;
+use crate::membership::Membership;
 use crate::placement::Rebalance;
 use crate::placement::candidates::CandidateSet;
 use crate::quorum::{Quorums, Tally};
@@ -46,9 +50,11 @@ use crate::wire::message::ClaimKey;
 
 pub(crate) use crate::supervisor::children::Child;
 use crate::supervisor::children::Children;
+use crate::supervisor::handover::KeptStates;
 pub(crate) use crate::supervisor::place::describe_candidates;
 use crate::supervisor::place::name_conflict_outcome;
 use crate::supervisor::runs::{AfterStop, Instance, InstanceIndex, RunPhase};
+use crate::supervisor::transfers::Transfers;
 pub(crate) use crate::types::ChildKey;
 
 /// The parts of the node's state that the supervisor uses while it handles an input.
@@ -60,6 +66,8 @@ pub(crate) struct Context<'a> {
     pub(crate) candidate_set: &'a CandidateSet,
     /// The incarnations that are up. Claims of other incarnations are hidden.
     pub(crate) visible: &'a Set<MemberId>,
+    pub(crate) membership: &'a Membership,
+    pub(crate) leases: &'a LeaseHolder,
     pub(crate) quorums: &'a Quorums,
     pub(crate) shared_entries: &'a SharedEntries,
     pub(crate) config: &'a Config,
@@ -99,6 +107,8 @@ pub(crate) struct Supervisor {
     /// The instances are boxed, because up to about half of the map's allocated slots are empty.
     instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
+    kept: KeptStates,
+    transfers: Transfers,
     /// Processes of earlier incarnations of this node that were told to stop, but may still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
     /// Unclaimed children that cannot start, because another process holds their name. Each child
@@ -134,6 +144,8 @@ impl Supervisor {
             stranded: Set::new(),
             instances: Map::new(),
             instance_index: InstanceIndex::default(),
+            kept: KeptStates::default(),
+            transfers: Transfers::default(),
             previous_processes: Map::new(),
             blocked_by_name: Map::new(),
             replacement_runs: Map::new(),
@@ -146,8 +158,11 @@ impl Supervisor {
     }
 
     #[cfg(feature = "flight")]
-    pub(crate) fn visit_payloads(&mut self, visit: impl FnMut(&mut Blob)) {
-        self.instances.values_mut().filter_map(|instance| instance.state.as_mut()).for_each(visit);
+    pub(crate) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut Blob)) {
+        let states = self.instances.values_mut().filter_map(|instance| instance.state.as_mut());
+        let kept = self.kept.states.values_mut().map(|state| &mut state.bytes);
+        states.chain(kept).for_each(&mut visit);
+        self.transfers.visit_payloads(visit);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
@@ -196,6 +211,9 @@ impl Supervisor {
         self.replacement_runs.clear();
         self.instance_index = InstanceIndex::default();
         self.postponed.clear();
+        self.kept.lost_on_leave += if self.is_leaving { self.kept.states.len() } else { 0 };
+        self.kept.states.clear();
+        self.transfers = Transfers::default();
         let instances = core::mem::take(&mut self.instances);
         let living = instances.iter().filter(|(_, instance)| instance.phase.has_process());
         self.previous_processes.extend(living.map(|(&number, instance)| (instance.key, number)));
@@ -274,6 +292,7 @@ impl Supervisor {
         let Some(instance) = self.instances.get_mut(&number) else { return };
         let known = self.children.child(&instance.key).map_or(0, Child::epoch);
         instance.claim.epoch = instance.claim.epoch.max(known).saturating_add(1);
+        self.include_rivals(number);
         self.write_claim(number);
     }
 
@@ -348,6 +367,7 @@ impl Supervisor {
         });
         let may_move = config.rebalance != Rebalance::Passive && self.misplaced_since.is_some();
         (self.not_running()
+            + self.pending_handovers()
             + self.previous_processes.len()
             + self.blocked_by_name.len()
             + unplaced.count()
@@ -372,9 +392,13 @@ impl Supervisor {
         let is_not_running =
             |own: &Instance| own.phase != RunPhase::Running || own.deferred_stop.is_some();
         let not_running = self.instances.values().filter(|own| is_not_running(own)).count();
+        let fetching = self.instances.values().filter(|own| own.phase == RunPhase::Fetching);
+        let starting = count(RunPhase::Starting) + count(RunPhase::Fetching);
+        let mut transfers = fetching.map(|own| self.transfers.get(&own.key));
         let checks = [
+            (transfers.all(|transfer| transfer.is_some()), "a child waits for no transfer"),
             (instance_index == *index, "the index of processes is wrong"),
-            (index.starting.len() == count(RunPhase::Starting), "a starting process is missing"),
+            (index.starting.len() == starting, "a starting process is missing"),
             (index.awaiting_lease.len() == count(RunPhase::AwaitingLease), "a request is missing"),
             (index.not_running.len() == not_running, "a process that does not run is missing"),
             (halted.all(|own| may_be_halted(own.phase)), "a child runs without a quorum"),
@@ -407,6 +431,7 @@ impl Supervisor {
     fn take(&mut self, number: u64) -> Option<Instance> {
         let instance = self.instances.remove(&number)?;
         self.instance_index.set(number, &instance, false);
+        self.transfers.remove(&instance.key, &mut self.effects);
         self.place_postponed();
         Some(*instance)
     }
@@ -452,12 +477,17 @@ impl Supervisor {
                 self.set_phase(number, RunPhase::Stopping { then });
             }
             (RunPhase::Waiting { .. }, AfterStop::Removed(why)) => self.drop_instance(number, why),
-            (RunPhase::AwaitingLease, AfterStop::Removed(_)) => self.withdraw_request(number),
+            (RunPhase::AwaitingLease | RunPhase::Fetching, AfterStop::Removed(_)) => {
+                self.withdraw_request(number);
+            }
             (RunPhase::Frozen, AfterStop::Removed(_)) => {
                 self.drop_instance(number, DeletionReason::LostConflict);
             }
             (RunPhase::Waiting { .. }, AfterStop::Restarted) => self.restart_now(number),
-            (RunPhase::AwaitingLease | RunPhase::Waiting { .. }, AfterStop::Frozen) => {
+            (
+                RunPhase::AwaitingLease | RunPhase::Fetching | RunPhase::Waiting { .. },
+                AfterStop::Frozen,
+            ) => {
                 // A resumed process that still waits for its lease has not received its state yet.
                 let state = instance.state.take();
                 self.set_frozen(number, state);

@@ -66,26 +66,29 @@ impl Supervisor {
         let then = AfterStop::Removed(DeletionReason::Moved);
         let is_moving = |instance: &Instance| instance.phase == RunPhase::Stopping { then };
         let moving = self.instances.values().filter(|instance| is_moving(instance)).count();
+        let moving = moving + self.recent_handovers(context);
         let (children, without) = (&self.children, None);
         let (candidate_set, config) = (context.candidate_set, context.config);
         let mut planner = MovePlanner { children, candidate_set, config, without, loads: None };
         let is_paused = |scope| context.shared_entries.has_value(&SharedKey::MovesPaused(scope));
         let instances = self.instances.iter().filter(|(_, instance)| !is_paused(instance.key.0));
-        let misplaced = instances.filter(|(_, instance)| {
-            planner.preferred_node(instance.key, context.me.node()).is_some()
+        let misplaced = instances.filter_map(|(&number, instance)| {
+            Some((number, instance, planner.preferred_node(instance.key, context.me.node())?))
         });
         let mut misplaced = misplaced.peekable();
         if misplaced.peek().is_none() {
             self.misplaced_since = None;
         }
         // Do not move a child that is starting, stopping or in a conflict. If a child moved during
-        // a conflict, its state would be lost instead of merged.
+        // a conflict, its state would be lost instead of merged. The target needs a session to
+        // fetch the state.
         let contested = &context.claim_index.contested;
-        let next = misplaced.filter(|(number, instance)| {
+        let next = misplaced.filter(|(number, instance, to)| {
             matches!(instance.phase, RunPhase::Running | RunPhase::Waiting { .. })
-                && !self.claim_keys(**number).any(|claim_key| contested.contains(&claim_key))
+                && context.membership.is_open(to)
+                && !self.claim_keys(*number).any(|claim_key| contested.contains(&claim_key))
         });
-        let next = next.map(|(&number, _)| number);
+        let next = next.map(|(number, ..)| number);
         let next: Vec<u64> = next.take(at_once.saturating_sub(moving)).collect();
         for number in next {
             self.stop(number, StopReason::Moving, then);

@@ -3,6 +3,7 @@
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +11,9 @@ use crate::api::{Event, Lease, Output, ProcessEvent, Start, StartReason, StopRea
 use crate::effect::Effect;
 use crate::spec::{ChildSpec, FencingToken, Origin, Outcome, Restart};
 use crate::supervisor::{Context, Supervisor};
+use crate::types::limits::LOSER_STATE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Map, Set, Time};
-use crate::wire::entry::{ClaimEntry, DeletionReason, RankInputs};
+use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId, RankInputs};
 
 /// A child that this node has claimed, with its current process.
 ///
@@ -29,6 +31,8 @@ pub(crate) struct Instance {
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
+    /// The handover that the process starts from, until the claim includes it.
+    pub(crate) initial_state: Option<HandoverId>,
     /// The number of failed runs in a row. A run that lasts for the maximum back-off resets this
     /// number.
     pub(crate) failures: u32,
@@ -47,6 +51,8 @@ pub(crate) struct Instance {
 pub(crate) enum RunPhase {
     /// The instance waits for its lease, and no process runs.
     AwaitingLease,
+    /// The instance waits for the state of the child's previous process, and no process runs.
+    Fetching,
     /// The start function of the process runs.
     Starting,
     Running,
@@ -99,6 +105,7 @@ pub(super) struct InstanceIndex {
     pub(super) by_child: Map<ChildKey, u64>,
     /// The instances that do not run, or that wait for nested children before they stop.
     pub(super) not_running: Set<u64>,
+    /// The instances that start, or that fetch their state.
     pub(super) starting: Set<u64>,
     pub(super) awaiting_lease: Set<ChildKey>,
     /// The deadlines of restart back-offs and of waits for nested children.
@@ -124,7 +131,7 @@ impl InstanceIndex {
         if phase != RunPhase::Running || instance.deferred_stop.is_some() {
             self.not_running.set(number, is_present);
         }
-        if phase == RunPhase::Starting {
+        if matches!(phase, RunPhase::Fetching | RunPhase::Starting) {
             self.starting.set(number, is_present);
         }
         if phase == RunPhase::AwaitingLease {
@@ -152,7 +159,12 @@ impl Supervisor {
         match (instance.phase, event) {
             // The process started just before it was told to stop.
             (RunPhase::Stopping { .. }, ProcessEvent::Started) => {}
-            (RunPhase::Stopping { then: AfterStop::Removed(reason) }, _) => {
+            (RunPhase::Stopping { then: AfterStop::Removed(reason) }, event) => {
+                if let ProcessEvent::Stopped { state: Some(state) } = event
+                    && matches!(reason, DeletionReason::Moved | DeletionReason::Left)
+                {
+                    self.keep_state(context, number, state);
+                }
                 self.drop_instance(number, reason);
             }
             (RunPhase::Stopping { then: AfterStop::Failed }, _) => {
@@ -166,6 +178,11 @@ impl Supervisor {
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
                 let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
+                // The winner receives the initial state from this loser, and must not fetch it too.
+                let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
+                if fits && self.include_initial_state(number) {
+                    self.write_claim(number);
+                }
                 self.set_frozen(number, state);
             }
             (RunPhase::Starting, ProcessEvent::Started) => self.handle_started(context, number),
@@ -175,7 +192,13 @@ impl Supervisor {
                 }
             }
             // No process runs, so this event is outdated.
-            (RunPhase::AwaitingLease | RunPhase::Waiting { .. } | RunPhase::Frozen, _) => (),
+            (
+                RunPhase::AwaitingLease
+                | RunPhase::Fetching
+                | RunPhase::Waiting { .. }
+                | RunPhase::Frozen,
+                _,
+            ) => (),
         }
     }
 
@@ -220,7 +243,12 @@ impl Supervisor {
             RankInputs { number, stamp, origin, takeovers, ballot: None, moves, precedence };
         let (epoch, running, failure) = (child.epoch().saturating_add(1), false, None);
         let (name, value) = (entry.spec.name.clone(), entry.spec.value.clone());
-        let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure };
+        let includes = Vec::new();
+        let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
+        if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
+            // Another member has passed on the child, so the child may belong elsewhere.
+            self.misplaced_since = Some(context.now);
+        }
         let instance = Instance {
             key,
             spec: Arc::clone(&entry.spec),
@@ -228,6 +256,7 @@ impl Supervisor {
             phase: RunPhase::Starting,
             reason,
             state: None,
+            initial_state: None,
             failures: 0,
             failed_at: VecDeque::new(),
             has_run: reason != StartReason::Fresh,
@@ -266,6 +295,7 @@ impl Supervisor {
             instance.claim.failure = None;
             instance.since = context.now;
         });
+        self.include_initial_state(number);
         self.write_claim(number);
         self.effects.push_back(Effect::Running { number });
     }

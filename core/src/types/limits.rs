@@ -31,8 +31,12 @@ pub const REQUEST_KEY_BYTES_MAX: usize = 256;
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Maximum bytes of a message to a process, or of its reply.
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - (4 << 10);
+/// Maximum bytes of the state that a moving child takes to its next node.
+pub const STATE_BYTES_MAX: usize = 16 << 20;
+/// Maximum bytes of a moving child's state in one frame.
+pub const CHUNK_BYTES_MAX: usize = 128 << 10;
 /// Maximum bytes of the state that the loser of a conflict hands to the winner.
-pub const STATE_BYTES_MAX: usize = 512 << 10;
+pub const LOSER_STATE_BYTES_MAX: usize = 512 << 10;
 /// Maximum bytes of the entries in one delta. An entry that exceeds this limit is sent in a
 /// separate delta.
 pub const DELTA_BYTES_MAX: usize = 256 << 10;

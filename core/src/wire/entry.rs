@@ -46,6 +46,8 @@ pub(crate) enum Key {
     SharedEntry(SharedKey, Dot),
     /// A child that the node has assigned to a member.
     Assigned(Scope, ChildId),
+    /// The state of a moving child, with the local id of the process that left the state.
+    Handover(Scope, ChildId, u64),
 }
 
 /// The key of a shared entry that any member may write.
@@ -98,6 +100,9 @@ impl Key {
                 key.encode(dot.as_flattened())
             }
             Self::Assigned(scope, child) => concat(11, &[&scope.to_bytes(), &child.to_bytes()]),
+            Self::Handover(scope, child, number) => {
+                concat(13, &[&scope.to_bytes(), &child.to_bytes(), &number.to_be_bytes()])
+            }
         }
     }
 
@@ -131,6 +136,7 @@ impl Key {
             }
             11 => Self::Assigned(rest.scope()?, rest.child()?),
             12 => Self::SharedEntry(SharedKey::MovesPaused(rest.scope()?), rest.dot()?),
+            13 => Self::Handover(rest.scope()?, rest.child()?, rest.number()?),
             _ => return None,
         };
         rest.0.is_empty().then_some(key)
@@ -233,6 +239,8 @@ pub(crate) struct ClaimEntry {
     pub(crate) value: Blob,
     /// Why the last start of the child failed; `None` once the child has run.
     pub(crate) failure: Option<String>,
+    /// The states of earlier processes that this run of the child has received.
+    pub(crate) includes: Vec<HandoverId>,
 }
 
 impl ClaimEntry {
@@ -316,7 +324,26 @@ pub(crate) struct MergedEntry {
     pub(crate) round: u64,
 }
 
-/// The member that a placement strategy has chosen to run a child.
+/// Identifies the state of a moving child by the process that left it: the incarnation, and the
+/// local id.
+pub(crate) type HandoverId = (MemberKey, u64);
+
+/// Announces that the writer keeps the state of a moving child. The journal does not contain the
+/// state, because only the child's next node needs it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct HandoverEntry {
+    /// When the process stopped.
+    pub(crate) stamp: Stamp,
+    /// The ballot of the lease that the process ran under.
+    pub(crate) ballot: Option<u64>,
+    /// The length of the state.
+    pub(crate) bytes: u64,
+    /// The states of earlier processes that this state replaces.
+    pub(crate) includes: Vec<HandoverId>,
+}
+
+/// The member that must run a child. Either a placement strategy has chosen the member, or the
+/// writer could not fetch the state of the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AssignedEntry {
     /// When the member was chosen. The latest choice for a child applies.
@@ -361,8 +388,8 @@ pub enum DeletionReason {
     Left,
     /// The child exceeded its restart budget on this node.
     GivenUp,
-    /// The node withdrew its request for a lease, usually because no majority of voters granted it.
-    /// No process ran under the lease.
+    /// The node withdrew its claim before a process started. Usually, no majority of the voters
+    /// granted the lease, or the state of a moving child did not arrive.
     Ungranted,
     /// The lease of the process expired.
     LeaseExpired,
@@ -440,6 +467,7 @@ mod tests {
             Key::SharedEntry(SharedKey::GivenUp(scope, child, NodeId::new("b").unwrap()), dot),
             Key::SharedEntry(SharedKey::MovesPaused(scope), dot),
             Key::Assigned(scope, child),
+            Key::Handover(scope, child, 4),
         ];
         for key in keys {
             let bytes = key.encode();

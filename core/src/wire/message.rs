@@ -77,6 +77,10 @@ pub enum Message {
     Proposal(Proposal),
     /// Answers [`Message::Proposal`].
     Vote(Vote),
+    /// Requests a part of the state of a moving child.
+    ChunkRequest(ChunkId),
+    /// Answers [`Message::ChunkRequest`].
+    StateChunk(StateChunk),
 }
 
 /// A greeting: the sender's clocks, and the settings that must be the same on all nodes.
@@ -293,6 +297,28 @@ pub struct LoserState {
     pub round: u64,
     /// The final state of the loser; `None` if the loser returned no state.
     pub state: Option<Blob>,
+}
+
+/// Identifies a part of the state of a moving child.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct ChunkId {
+    /// The supervisor of the child.
+    pub scope: Scope,
+    /// The moving child.
+    pub child: ChildId,
+    /// The local id of the process that left the state.
+    pub number: u64,
+    /// The position of the chunk in the state, counted from 0.
+    pub index: u64,
+}
+
+/// A part of the state of a moving child.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct StateChunk {
+    /// The chunk that the receiver has requested.
+    pub id: ChunkId,
+    /// Each chunk except the last has [`CHUNK_BYTES_MAX`](crate::limits::CHUNK_BYTES_MAX) bytes.
+    pub bytes: Blob,
 }
 
 /// A request for a change that only the receiver can make.

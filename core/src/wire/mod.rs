@@ -8,7 +8,7 @@ mod frame;
 mod greeting;
 pub mod message;
 
-pub use crate::codec::{WireError, decode, decode_first_text, encode, encode_onto};
+pub use crate::codec::{WireError, decode, decode_first_text, decode_state, encode, encode_onto};
 pub(crate) use crate::wire::frame::decode_frame_with;
 pub use crate::wire::frame::{Plane, decode_frame, encode_frame, plane_of};
 pub use crate::wire::greeting::{Greeting, GreetingError, PROTOCOL_MAX, PROTOCOL_MIN};

@@ -80,11 +80,10 @@ impl Process for Worker {
         }
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
+    async fn stop(&mut self, _: StopReason, _: &mut Context<Self>) {
         if self.task == Task::IgnoreStop {
             std::future::pending().await
         }
-        None
     }
 }
 

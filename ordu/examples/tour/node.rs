@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ordu::{ChildSpec, Context, MemberStatus, Node, NodeId, Process, StartError, StopReason};
+use ordu::{ChildSpec, Context, MemberStatus, Node, NodeId, Process, StartError, State};
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Secret, Tcp, TokioNet};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, Stdin, Stdout};
@@ -47,9 +47,8 @@ impl Process for Child {
     type Message = ();
     type Reply = Called;
 
-    async fn start(place: u32, context: &mut Context<Self>) -> Result<Self, StartError> {
-        let calls = context.state().map_or(0, read_count);
-        Ok(Self { calls, _instance: Instance::new(place) })
+    async fn start(place: u32, _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self { calls: 0, _instance: Instance::new(place) })
     }
 
     async fn handle(&mut self, (): (), context: &mut Context<Self>) -> Called {
@@ -57,18 +56,10 @@ impl Process for Child {
         Called { process: context.process_id().to_string(), calls: self.calls }
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
-        Some(self.calls.to_le_bytes().to_vec())
-    }
-
     /// Adds the calls that the other side of a network partition has counted.
-    async fn merge(&mut self, state: &[u8]) {
-        self.calls += read_count(state);
+    fn state(&mut self) -> State<'_> {
+        State::with_merge(&mut self.calls, |calls, other| *calls += other)
     }
-}
-
-fn read_count(state: &[u8]) -> u64 {
-    state.try_into().map_or(0, u64::from_le_bytes)
 }
 
 /// The number of instances of each child in this process, as counted by constructors and

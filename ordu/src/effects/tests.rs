@@ -5,6 +5,7 @@ mod leases;
 mod messages;
 mod panics;
 mod shutdown;
+mod states;
 
 use std::future::{pending, poll_fn};
 use std::sync::Mutex;
@@ -57,15 +58,14 @@ impl Process for Puppet {
     type Message = Do;
     type Reply = u64;
 
-    async fn start(how: StartBehavior, context: &mut Context<Self>) -> Result<Self, StartError> {
+    async fn start(how: StartBehavior, _: &mut Context<Self>) -> Result<Self, StartError> {
         match how {
             StartBehavior::Succeeds => (),
             StartBehavior::Fails => return Err("seven".parse::<u8>().unwrap_err().into()),
             StartBehavior::Hangs => pending().await,
             StartBehavior::Panics => panic!("no legs"),
         }
-        let total = context.state().map_or(Ok(0), decode)?;
-        Ok(Self { total })
+        Ok(Self { total: 0 })
     }
 
     async fn handle(&mut self, message: Do, context: &mut Context<Self>) -> u64 {
@@ -80,13 +80,12 @@ impl Process for Puppet {
         self.total
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
+    async fn stop(&mut self, _: StopReason, _: &mut Context<Self>) {
         assert!(self.total != 13, "unlucky");
-        Some(encode(&self.total))
     }
 
-    async fn merge(&mut self, state: &[u8]) {
-        self.total += decode::<u64>(state).unwrap();
+    fn state(&mut self) -> crate::State<'_> {
+        crate::State::with_merge(&mut self.total, |total, other| *total += other)
     }
 }
 

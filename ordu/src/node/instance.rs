@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::message::CallFailure;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::wire::encode;
@@ -27,21 +26,23 @@ use crate::node::instance::delivery::{Delivery, Progress, Rejected};
 use crate::node::instance::lease_guard::Expiry;
 use crate::node::instance::watchers::Watcher;
 use crate::node::mail::Mail;
+use crate::state::SavedState;
 use crate::typed_message::message_offset;
 
-pub use crate::node::instance::incoming::{Incoming, Request, WrongType};
+pub use crate::node::instance::incoming::{Incoming, Request};
 
 /// One run of a process. Senders and the node add messages and instructions to the inbox without
 /// waiting, and the process takes them from the inbox.
 pub(crate) struct Instance {
     pub(crate) node: Node,
     pub(crate) process: ProcessId,
-    /// The output that started the process; `None` if the process is unsupervised.
+    /// The output that started the process, without its state; `None` if the process is
+    /// unsupervised.
     pub(crate) start: Option<Start>,
     /// The encoded kind of the process, which rejects messages for another kind. With `None`, the
     /// process accepts messages for all kinds.
     kind: Option<Blob>,
-    state: Mutex<State>,
+    state: Mutex<InstanceState>,
     /// Whether the process may have a deadline or a lease. Changes only while `state` is locked. If
     /// not set, the lease guard does not lock the state for each poll.
     is_limited: AtomicBool,
@@ -58,7 +59,7 @@ pub(crate) struct Instance {
 
 /// The part of an [`Instance`] that changes.
 #[derive(Debug, Default)]
-struct State {
+struct InstanceState {
     phase: ProcessPhase,
     /// The deadline for the start, if there is one.
     start_by: Option<Time>,
@@ -81,13 +82,17 @@ struct State {
     /// The state that the process hands over when it is stopped. Before the process has started,
     /// this is the state that it received from an earlier process.
     saved_state: Option<Blob>,
+    /// The state from an earlier process, until this process takes it.
+    initial_state: Option<Blob>,
+    /// Until this time, a moving process handles its unread one-way messages before it stops.
+    drains_until: Option<Time>,
     /// States of losers of conflicts, which this process has not merged yet.
     loser_states: VecDeque<Blob>,
     messages: VecDeque<Delivery>,
     /// The task that waits for the next message or instruction.
     reader: Option<Waker>,
-    /// Whether the process must not receive further messages, because another process may have
-    /// taken over its child or a name.
+    /// Whether the process must not receive further messages, because it reads no more of them, or
+    /// because another process may have taken over its child or a name.
     rejects_messages: bool,
     /// The tasks that wait for the end of the process.
     watchers: Vec<Watcher>,
@@ -113,14 +118,15 @@ impl Instance {
         node: Node,
         process: ProcessId,
         kind: Option<String>,
-        start: Option<Start>,
+        mut start: Option<Start>,
     ) -> Arc<Self> {
         assert!(0 < node.shared.messages_max, "the capacity of an inbox must not be zero");
-        let mut state = State::default();
-        if let Some(start) = &start {
+        let mut state = InstanceState::default();
+        if let Some(start) = &mut start {
             state.start_by = Some(node.shared.runtime.now() + start.timeout);
             state.lease = Expiry(start.lease.map(|lease| lease.until));
             state.saved_state.clone_from(&start.state);
+            state.initial_state = start.state.take();
         }
         let is_limited = AtomicBool::new(start.is_some());
         Arc::new(Self {
@@ -165,15 +171,12 @@ impl Instance {
             tracing::warn!(%process, states, "states of losers were not merged");
         }
         // This fails the calls that the process has not read.
-        last.messages.clear();
-        let watchers = std::mem::take(&mut last.watchers);
-        let mut event = self.final_event(last, outcome);
-        if let ProcessEvent::Stopped { state } = &mut event
-            && let Some(state) = state.take_if(|state| STATE_BYTES_MAX < state.len())
-        {
-            let bytes = state.len();
-            tracing::error!(%process, bytes, max = STATE_BYTES_MAX, "the final state is too long");
+        let one_way = last.messages.drain(..).filter(|unread| unread.reply.is_none()).count();
+        for _ in 0..last.drains_until.map_or(0, |_| one_way) {
+            self.node.record_dropped_message(process.number, CallFailure::NoProcess);
         }
+        let watchers = std::mem::take(&mut last.watchers);
+        let event = self.final_event(last, outcome);
         let reason = event.end_reason().expect("the last event of a process is its end");
         self.report(event).await;
         if !watchers.is_empty() {
@@ -187,7 +190,7 @@ impl Instance {
     /// process, and `outcome` the result of [`Instance::guarded`].
     fn final_event(
         &self,
-        last: State,
+        last: InstanceState,
         outcome: Option<Result<ProcessEvent, String>>,
     ) -> ProcessEvent {
         let (process, has_started) = (&self.process, last.phase == ProcessPhase::Running);
@@ -308,6 +311,11 @@ impl Instance {
             state.lease = Expiry::PASSED;
         }
         state.rejects_messages |= reason.rejects_messages();
+        let is_move = matches!(reason, StopReason::Leaving | StopReason::Moving);
+        state.drains_until = (is_move && state.stop_by.is_none()).then(|| {
+            let now = self.runtime().now();
+            now + stop_by.since(now) / 2
+        });
         if state.stop_by.is_none() {
             state.drops_on_name_expiry = reason != StopReason::NameLeaseExpired;
             state.stop = Some(reason);
@@ -328,7 +336,7 @@ impl Instance {
 
     /// Unlocks the state after an instruction to the process, and wakes all tasks that wait for
     /// one.
-    fn notify(&self, mut state: MutexGuard<'_, State>) {
+    fn notify(&self, mut state: MutexGuard<'_, InstanceState>) {
         let reader = state.reader.take();
         drop(state);
         reader.into_iter().for_each(Waker::wake);
@@ -336,8 +344,22 @@ impl Instance {
     }
 
     /// Saves the state that the process hands over when it is told to stop.
-    pub(crate) fn save_state(&self, state: Blob) {
-        lock(&self.state).saved_state = Some(state);
+    pub(crate) fn save_state(&self, state: Option<Blob>) {
+        lock(&self.state).saved_state = state;
+    }
+
+    /// Returns whether the process was told to stop because its child moves.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.is_limited.load(Ordering::Acquire) && lock(&self.state).drains_until.is_some()
+    }
+
+    pub(crate) fn reject_messages(&self) {
+        lock(&self.state).rejects_messages = true;
+    }
+
+    /// Takes the state that an earlier process of the child has passed on.
+    pub(crate) fn take_initial_state(&self) -> Option<SavedState> {
+        lock(&self.state).initial_state.take().map(SavedState)
     }
 
     /// Waits for the next message or instruction. Only one task can wait at a time. Never completes
@@ -345,7 +367,9 @@ impl Instance {
     /// the current poll.
     ///
     /// Returns the states of losers first, so that the final state of the process includes them.
-    /// Returns a request to stop before all messages.
+    /// Returns a request to stop before all messages, with one exception. Senders do not repeat
+    /// one-way messages, so a moving process handles them first, for at most half of its grace
+    /// period.
     ///
     /// # Errors
     ///
@@ -371,16 +395,18 @@ impl Instance {
     }
 
     /// Takes what [`Instance::next`] returns. Returns `None` if the process has to wait.
-    fn take_next(&self, state: &mut State) -> Option<Result<Incoming, ProcessEvent>> {
+    fn take_next(&self, state: &mut InstanceState) -> Option<Result<Incoming, ProcessEvent>> {
         if state.is_closed(self.runtime()) {
             return None;
         }
         if let Some(end) = &state.end {
             return Some(Err(end.clone()));
         }
+        let is_draining = state.drains_until.is_some_and(|until| self.runtime().now() < until)
+            && state.messages.iter().any(|unread| unread.reply.is_none());
         let incoming = if let Some(loser) = state.loser_states.pop_front() {
-            Incoming::Merge(loser)
-        } else if let Some(reason) = state.stop.take() {
+            Incoming::Merge(SavedState(loser))
+        } else if let Some(reason) = state.stop.take_if(|_| !is_draining) {
             Incoming::Stop(reason)
         } else if let Some(mut delivery) = state.messages.pop_front() {
             if let Some(reply) = &mut delivery.reply {
@@ -412,19 +438,22 @@ impl Instance {
     }
 
     /// Waits until `find` returns a value for the state.
-    async fn wait_for<T>(&self, find: impl Fn(&mut State) -> Option<T>) -> T {
+    async fn wait_for<T>(&self, find: impl Fn(&mut InstanceState) -> Option<T>) -> T {
         wait_for(&self.state, &self.instructed, find).await
     }
 
     /// Marks the process as ended, and returns its last state. The inbox of an ended process
     /// rejects all messages.
-    fn close(&self) -> State {
+    fn close(&self) -> InstanceState {
         let mut state = lock(&self.state);
         assert!(state.phase != ProcessPhase::Ended, "a process ends once");
         // Keep the lease for the watchdog, because a task of the process can still block within a
         // poll.
         let (phase, lease) = (ProcessPhase::Ended, state.lease);
-        let last = std::mem::replace(&mut *state, State { phase, lease, ..State::default() });
+        let last = std::mem::replace(
+            &mut *state,
+            InstanceState { phase, lease, ..InstanceState::default() },
+        );
         self.is_limited.store(true, Ordering::Release);
         self.notify(state);
         self.deadline_changed.notify_waiters();

@@ -47,9 +47,8 @@ impl Process for Till {
         (context.process_id().node().to_string(), self.calls)
     }
 
-    async fn stop(&mut self, reason: StopReason) -> Option<Vec<u8>> {
+    async fn stop(&mut self, reason: StopReason, _: &mut Context<Self>) {
         assert_ne!(reason, StopReason::NodeDown, "the process must not be stopped with its node");
-        None
     }
 }
 

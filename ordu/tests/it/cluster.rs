@@ -5,7 +5,7 @@ use std::time::Duration;
 use ordu::{
     CallError, CallFailure, ChildSpec, Context, Event, ExitReason, Incoming, MemberStatus,
     NameEvent, Node, NodeBuilder, Process, Replicas, RequestError, Restart, Role, StartChildError,
-    StartError, StartReason, StopReason, ValueChange, WriteError,
+    StartError, StartReason, State, ValueChange, WriteError,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,8 +38,7 @@ impl Process for Counter {
     type Reply = CounterReply;
 
     async fn start(first: Option<u64>, context: &mut Context<Self>) -> Result<Self, StartError> {
-        let first = first.ok_or_else(|| StartError::new("missing initial value"))?;
-        let total = context.state().map_or(first, read_total);
+        let total = first.ok_or_else(|| StartError::new("missing initial value"))?;
         Ok(Self { total, reason: context.start_reason() })
     }
 
@@ -54,17 +53,9 @@ impl Process for Counter {
         CounterReply::Total(self.total)
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
-        Some(self.total.to_le_bytes().to_vec())
+    fn state(&mut self) -> State<'_> {
+        State::with_merge(&mut self.total, |total, other| *total += other)
     }
-
-    async fn merge(&mut self, state: &[u8]) {
-        self.total += read_total(state);
-    }
-}
-
-fn read_total(state: &[u8]) -> u64 {
-    u64::from_le_bytes(state.try_into().expect("the state is eight bytes long"))
 }
 
 fn node_builder(id: &str) -> NodeBuilder {

@@ -50,12 +50,11 @@ impl Process for Guest {
         self.name.clone()
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
+    async fn stop(&mut self, _: StopReason, _: &mut Context<Self>) {
         let registry = self.node.registry("default");
         let change = registry.update(self.name.as_str(), &self.process, |_| "leaves").await;
         let is_done = change.is_ok() && self.register_and_join("door").await.is_ok();
         STOP_RESULTS.lock().unwrap().push((self.name.clone(), is_done));
-        None
     }
 }
 

@@ -25,4 +25,6 @@ mod not_ready;
 mod placements;
 mod queries;
 mod refusals;
+#[cfg(unix)]
+mod signals;
 mod threads;

@@ -27,10 +27,9 @@ impl Process for Cart {
 
     async fn handle(&mut self, (): (), _: &mut Context<Self>) {}
 
-    async fn stop(&mut self, reason: StopReason) -> Option<Vec<u8>> {
+    async fn stop(&mut self, reason: StopReason, _: &mut Context<Self>) {
         let is_expected = matches!(reason, StopReason::NoQuorum | StopReason::NodeDown);
         assert!(is_expected, "unexpected stop reason: {reason:?}");
-        None
     }
 }
 

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::{
-    ChildId, ChildSpec, Context, Node, Process, Restart, StartChildError, StartError, StopReason,
-};
+use ordu::{ChildId, ChildSpec, Context, Node, Process, Restart, StartChildError, StartError};
 
 use crate::cluster::started;
 
@@ -37,10 +35,6 @@ impl Process for Team {
     }
 
     async fn handle(&mut self, (): (), _: &mut Context<Self>) {}
-
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
-        None
-    }
 }
 
 impl Process for Worker {
@@ -55,10 +49,6 @@ impl Process for Worker {
 
     async fn handle(&mut self, (): (), context: &mut Context<Self>) {
         context.stop();
-    }
-
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
-        None
     }
 }
 

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ordu::placement::{Candidate, Choice, Exclusion, Placement, PlacementStrategy, Weight};
-use ordu::{
-    Child, ChildSpec, Context, DeletionReason, Node, NodeBuilder, Process, StartError, StopReason,
-};
+use ordu::{Child, ChildSpec, Context, DeletionReason, Node, NodeBuilder, Process, StartError};
 
 use crate::cluster::started;
 
@@ -25,10 +23,6 @@ impl Process for Scout {
 
     async fn handle(&mut self, (): (), context: &mut Context<Self>) -> String {
         context.process_id().node().to_string()
-    }
-
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
-        None
     }
 }
 

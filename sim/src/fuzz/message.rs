@@ -57,7 +57,7 @@ const HEADER_BYTES: usize = 2;
 
 /// Returns whether there are messages of `kind`.
 const fn is_known(kind: u8) -> bool {
-    matches!(kind, 0..=11 | 15 | 16 | 18..=23)
+    matches!(kind, 0..=11 | 15 | 16 | 18..=25)
 }
 
 fn check_read(bytes: &[u8], envelope: Envelope) {
@@ -122,5 +122,7 @@ fn kind(message: &Message) -> u8 {
         Message::VoterSet(_) => 21,
         Message::Proposal(_) => 22,
         Message::Vote(_) => 23,
+        Message::ChunkRequest(_) => 24,
+        Message::StateChunk(_) => 25,
     }
 }

@@ -34,6 +34,7 @@ mod s38_silent_members_are_remembered;
 mod s39_restart_budgets_are_kept;
 mod s40_max_children_is_respected;
 pub(crate) mod s45_messages_arrive_once_in_order;
+mod s48_moved_states_arrive;
 mod visible_incarnations;
 
 pub(crate) mod convergence;
@@ -398,5 +399,6 @@ fn all_invariants() -> Vec<Box<dyn Invariant>> {
         Box::new(s39_restart_budgets_are_kept::RestartBudgetsAreKept::default()),
         Box::new(s40_max_children_is_respected::MaxChildrenIsRespected::default()),
         Box::new(s45_messages_arrive_once_in_order::MessagesArriveOnceInOrder::default()),
+        Box::new(s48_moved_states_arrive::MovedStatesArrive::default()),
     ]
 }

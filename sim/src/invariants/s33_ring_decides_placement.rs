@@ -1,11 +1,13 @@
 //! S33. The hash ring places a child on its first candidate that can run it. Any other strategy may
 //! choose any such candidate.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use ordu_core::message::Message;
 use ordu_core::placement::{Ring, Weight};
-use ordu_core::{MemberStatus, MemberView, NodeId, Output, Start, StartReason};
+use ordu_core::{ChildId, Event, MemberStatus, MemberView, NodeId, Output, Start, StartReason};
 
+use crate::host::Host;
 use crate::invariants::{CheckResult, Invariant, NodeContext, Promise};
 use crate::verdict::Class;
 
@@ -14,6 +16,9 @@ use crate::verdict::Class;
 pub(crate) struct RingDecidesPlacement {
     /// The last ring. It is reused while the members stay the same.
     ring: Ring,
+    /// The machines that fetch the state of a child, or take over such a fetch. The members can
+    /// change between the claim and the start of such a child.
+    moves: BTreeSet<(Host, ChildId)>,
 }
 
 impl RingDecidesPlacement {
@@ -62,7 +67,18 @@ impl Invariant for RingDecidesPlacement {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        if let Output::Send { envelope, .. } = output
+            && let Message::ChunkRequest(chunk) = &envelope.message
+        {
+            self.moves.insert((context.host, chunk.child));
+        } else if let Output::Event(Event::MoveAborted { child, next: Some(next), .. }) = output {
+            self.moves.extend(Host::of(next).map(|next| (next, *child)));
+        }
         let Output::Start(start) = output else { return Ok(()) };
+        let has_moved = self.moves.remove(&(context.host, start.child));
+        if has_moved || start.state.is_some() {
+            return Ok(());
+        }
         let is_placed = matches!(
             start.reason,
             StartReason::Fresh | StartReason::Moved | StartReason::FailedOver

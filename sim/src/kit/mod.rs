@@ -68,9 +68,9 @@
 //! without such faults, or [once the cluster has converged](Expectation::once_converged).
 //! [`at_most_one_per_side`] holds during partitions, and [`eventually_one`] after them.
 //!
-//! The memory of a process is lost with its machine. After a planned leave, a child restarts from
-//! its arguments on another node. Expect "nothing is lost" during partitions and freezes, but not
-//! after crashes and leaves.
+//! The memory of a process is lost with its machine. After a planned leave, a child continues with
+//! its state, if another node is reachable. Expect "nothing is lost" during partitions and freezes,
+//! but not after crashes.
 //!
 //! The conflict rule of the cluster selects the winner of a conflict. By default the oldest process
 //! wins; see [`Simulation::conflict_rule`]. The winner merges the loser's state by

@@ -45,11 +45,13 @@ pub enum Protocol {
     Lease,
     /// A voter is removed while a child runs under a lease that it granted.
     Voters,
+    /// A node leaves, and its children move with their states and their leases.
+    Move,
 }
 
 impl Protocol {
     /// Every protocol.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Start,
         Self::Register,
         Self::Terminate,
@@ -58,6 +60,7 @@ impl Protocol {
         Self::Conflict,
         Self::Lease,
         Self::Voters,
+        Self::Move,
     ];
 
     /// Returns the plan of the protocol without any fault.
@@ -126,6 +129,10 @@ impl Protocol {
                 let change = ClientRequest::ChangeVoters { voter: N3, adds: false };
                 (7_000, vec![(6_000, start(N1, 1, None)), (7_000, client_request(N1, change))])
             }
+            Self::Move => {
+                let starts = (1..=8).map(|child| (6_000, start(N1, child, None)));
+                (7_000, starts.chain([(7_000, client_request(N2, ClientRequest::Leave))]).collect())
+            }
             Self::Conflict => {
                 let split = Topology::Split { left: vec![N1], right: vec![N2, N3] };
                 (
@@ -149,9 +156,10 @@ impl Protocol {
             | Self::Terminate
             | Self::Leave
             | Self::Rejoin
-            | Self::Voters => WINDOW_MS,
+            | Self::Voters
+            | Self::Move => WINDOW_MS,
         };
-        let leases = matches!(self, Self::Lease | Self::Voters).then(Leases::usual);
+        let leases = matches!(self, Self::Lease | Self::Voters | Self::Move).then(Leases::usual);
         let ends_ms = steps.last().map_or(0, |step| step.at_ms) + window_ms;
         let hosts = 3;
         let setup = Setup {
@@ -199,6 +207,7 @@ impl fmt::Display for Protocol {
             Self::Conflict => "conflict",
             Self::Lease => "lease",
             Self::Voters => "voters",
+            Self::Move => "move",
         })
     }
 }

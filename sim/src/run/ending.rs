@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::{ChildId, Command, ExitReason, Reply};
+use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Reply};
 
 use crate::World;
 use crate::host::Host;
@@ -20,7 +20,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long children that never converge may take to stop, once they are terminated.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a node may take to leave after its last child has stopped. This is less than a
+/// How long a node may take to leave after it has handed over its last child. This is less than a
 /// heartbeat interval.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The name that a node unregisters after it has announced that it leaves.
@@ -181,12 +181,14 @@ impl PlanRun<'_> {
         if self.world.register(host, LATE_NAME, &process).is_err() {
             return;
         }
-        let leave = self.world.request(host, Command::Leave);
+        let earlier_events = self.world.events().len();
+        let leave = self.world.request_within(host, Command::Leave, CONVERGENCE_TIMEOUT);
         let is_emptied = |world: &World| {
             let mut children = world.processes.running().filter(|run| run.child.is_some());
-            world.reply(leave).is_some() || children.all(|run| run.host != host)
+            let keeps_state = world.node(host).is_some_and(|node| 0 < node.kept_states().count());
+            world.reply(leave).is_some() || !keeps_state && children.all(|run| run.host != host)
         };
-        self.world.run_until(REQUEST_TIMEOUT, is_emptied);
+        self.world.run_until(CONVERGENCE_TIMEOUT, is_emptied);
         // By now the node has sent its announcement, and no peer has received it.
         self.world.run_for(Duration::from_micros(100));
         if self.world.reply(leave).is_none() {
@@ -198,7 +200,14 @@ impl PlanRun<'_> {
         let most = if is_pushed { LEAVE_TIMEOUT } else { REQUEST_TIMEOUT };
         self.world.run_until(most, |world| world.reply(leave).is_some());
         let reply = self.world.reply(leave);
-        if reply != Some(&Reply::Leave(Ok(()))) {
+        // Only a child that cannot run on another node may lose its state.
+        let runs_without_state = self.world.events()[earlier_events..].iter().any(|(.., event)| {
+            let Event::StateLost { child: Some(child), .. } = event else { return false };
+            self.world.running_child(*child).iter().any(|host| core.hosts.contains(host))
+        });
+        let has_left =
+            matches!(reply, Some(Reply::Leave(Ok(()) | Err(LeaveError::StateLost { .. }))));
+        if !has_left || runs_without_state {
             let reason = format!("{host} cannot leave, although nothing prevents it: {reply:?}");
             self.world.violate(Class::Liveness, "L16", reason);
         }

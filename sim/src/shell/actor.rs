@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::{Context, Messages, NodeBuilder, Process, StartError, StopReason};
+use ordu::{Context, Messages, NodeBuilder, Process, StartError, State, StopReason};
 use serde::{Deserialize, Serialize};
 
 use crate::Host;
@@ -44,7 +44,6 @@ pub(crate) enum Message {
 pub(crate) struct Actor<const KIND: usize> {
     presence: ProcessRecorder,
     behaviour: Behaviour,
-    clock: ordu::Clock,
     total: u64,
 }
 
@@ -81,8 +80,7 @@ impl<const KIND: usize> Process for Actor<KIND> {
                 let _ = node.send::<Self>(&process, &Message::End(failure)).await;
             });
         }
-        let total = context.state().map_or(args, read_total);
-        Ok(Self { presence, behaviour, clock: context.clock(), total })
+        Ok(Self { presence, behaviour, total: args })
     }
 
     async fn handle(&mut self, message: Message, context: &mut Context<Self>) -> u64 {
@@ -105,19 +103,14 @@ impl<const KIND: usize> Process for Actor<KIND> {
         self.total
     }
 
-    async fn stop(&mut self, reason: StopReason) -> Option<Vec<u8>> {
+    fn state(&mut self) -> State<'_> {
+        State::with_merge(&mut self.total, |total, other| *total = total.saturating_add(other))
+    }
+
+    async fn stop(&mut self, reason: StopReason, context: &mut Context<Self>) {
         self.presence.stop(&reason);
-        self.clock.sleep(self.behaviour.stop).await;
-        Some(self.total.to_le_bytes().to_vec())
+        context.sleep(self.behaviour.stop).await;
     }
-
-    async fn merge(&mut self, state: &[u8]) {
-        self.total = self.total.saturating_add(read_total(state));
-    }
-}
-
-fn read_total(state: &[u8]) -> u64 {
-    u64::from_le_bytes(state.try_into().expect("states have eight bytes"))
 }
 
 /// Registers all kinds with a node.

@@ -40,7 +40,7 @@ impl Machine for DroppingNode {
     }
 }
 
-fn dropping_nodes(drops: fn(&Message) -> bool) -> MachineMaker {
+pub(crate) fn dropping_nodes(drops: fn(&Message) -> bool) -> MachineMaker {
     Box::new(move |config, seed, now| {
         Box::new(DroppingNode { node: Node::new(config, seed, now), drops })
     })

@@ -15,6 +15,7 @@ mod exports;
 mod failovers;
 mod faults;
 mod groups;
+mod handovers;
 mod joins;
 mod leased_names;
 mod leases;

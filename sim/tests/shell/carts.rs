@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::{ChildSpec, Context, Process, StartError, StopReason};
+use ordu::{ChildSpec, Context, Process, StartError, State};
 use ordu_sim::shell::{Cluster, Log, Medium, Presence, simulate};
 use ordu_sim::{Host, N1, N2, N3, seeds};
 
@@ -25,9 +25,7 @@ impl<const MERGES: bool> Process for Cart<MERGES> {
     type Reply = Vec<u64>;
 
     async fn start((): (), context: &mut Context<Self>) -> Result<Self, StartError> {
-        let items = Items::from_bytes(context.state().unwrap_or_default());
-        let items = items.map_err(StartError::new)?;
-        Ok(Self { items, _presence: Presence::new(NAME, context.process_id()) })
+        Ok(Self { items: Items::default(), _presence: Presence::new(NAME, context.process_id()) })
     }
 
     async fn handle(&mut self, order: u64, _: &mut Context<Self>) -> Vec<u64> {
@@ -35,14 +33,12 @@ impl<const MERGES: bool> Process for Cart<MERGES> {
         self.items.0.iter().copied().collect()
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
-        Some(self.items.to_bytes())
-    }
-
-    async fn merge(&mut self, state: &[u8]) {
-        if MERGES {
-            self.items.merge(&Items::from_bytes(state).expect("the state is valid"));
-        }
+    fn state(&mut self) -> State<'_> {
+        State::with_merge(&mut self.items.0, |own, other| {
+            if MERGES {
+                own.extend(other);
+            }
+        })
     }
 }
 

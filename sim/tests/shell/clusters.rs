@@ -178,15 +178,14 @@ fn children_of_leaving_node_restart_at_once() {
         for number in 0..CHILD_COUNT {
             assert_eq!(add(&cluster, N2, number, 5).await, Ok(5));
         }
-        let moved = children_on_n3(&children);
+        children_on_n3(&children);
 
-        // The children restart elsewhere without waiting for failure detection. Their counts do not
-        // move with them.
+        // The children continue elsewhere with their counts, without waiting for failure detection.
         let before = cluster.now();
         cluster.leave(N3).await;
         cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
         assert!(cluster.now().since(before) < Duration::from_secs(1), "{}", cluster.now());
-        let total = |child| if moved.contains(&child) { 0 } else { 5 };
+        let total = |_| 5;
         assert_each_runs_once(&cluster, &children, total).await;
         assert_eq!(cluster.members(N1).get("n3"), None, "n3 is still a member");
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ordu::{
-    CallError, ChildId, ChildSpec, Context, NodeBuilder, Process, ProcessId, StartError, StopReason,
+    CallError, ChildId, ChildSpec, Context, NodeBuilder, Process, ProcessId, StartError, State,
 };
 use ordu_sim::Host;
 use ordu_sim::shell::{Cluster, Log, Medium};
@@ -38,7 +38,7 @@ impl Process for Counter {
         let process = context.process_id().clone();
         let child = context.child_id().expect("a counter is always a child");
         RUNNING.with_borrow_mut(|running| running.insert(process.clone(), child));
-        Ok(Self { process, total: context.state().map_or(0, read_total) })
+        Ok(Self { process, total: 0 })
     }
 
     async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
@@ -46,12 +46,8 @@ impl Process for Counter {
         self.total
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
-        Some(self.total.to_le_bytes().to_vec())
-    }
-
-    async fn merge(&mut self, state: &[u8]) {
-        self.total += read_total(state);
+    fn state(&mut self) -> State<'_> {
+        State::with_merge(&mut self.total, |total, other| *total += other)
     }
 }
 
@@ -60,10 +56,6 @@ impl Drop for Counter {
         // At the end of a simulation the thread-local variable may already be destroyed.
         let _ = RUNNING.try_with(|running| running.borrow_mut().remove(&self.process));
     }
-}
-
-fn read_total(state: &[u8]) -> u64 {
-    u64::from_le_bytes(state.try_into().expect("the state has eight bytes"))
 }
 
 /// Returns the machines that really run `child`, regardless of what the nodes report.

@@ -5,7 +5,9 @@
 mod carts;
 mod clusters;
 mod counter;
+mod deploys;
 mod discovery;
+#[allow(dead_code, reason = "a real process needs no encoding of its own")]
 #[path = "../kit/cart.rs"]
 mod items;
 mod plans;

@@ -22,13 +22,21 @@ pub enum LeaveError {
         unfinished_steps(*remaining, unaware, unshared)
     )]
     TimedOut {
-        /// Number of children that had not stopped.
+        /// Number of children that had not stopped, or had not handed over their state.
         remaining: usize,
         /// The connected members that had not acknowledged this node's latest status.
         unaware: Vec<NodeId>,
         /// Stopped nodes that made writes of which this node holds the only known copy. These
         /// writes may be lost.
         unshared: Vec<NodeId>,
+    },
+    /// The node has left, but the remaining members did not receive the states of some children.
+    /// [`Event::StateLost`](crate::Event::StateLost) gives the reason for each child. The last
+    /// member of a cluster does not return this error.
+    #[error("the node has left, but {children} children lost their state; the log has the reasons")]
+    StateLost {
+        /// Number of lost states.
+        children: usize,
     },
 }
 

@@ -16,7 +16,7 @@ async fn function_runs_as_a_process() {
                 Incoming::Merge(_) => return Err("enough".to_owned()),
                 Incoming::Stop(reason) => {
                     assert_eq!(reason, StopReason::Terminated);
-                    context.hand_over(encode(&total));
+                    context.set_state(&total);
                     return Ok(());
                 }
             }
@@ -50,7 +50,7 @@ async fn function_runs_as_a_process() {
 #[tokio::test(start_paused = true)]
 async fn failure_while_stopping_keeps_the_saved_state() {
     let code = function_code(async |context: Context| {
-        context.hand_over(encode(&7_u64));
+        context.set_state(&7_u64);
         context.sleep(Duration::from_secs(1)).await;
         Err::<(), _>("locked out")
     });

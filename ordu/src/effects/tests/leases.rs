@@ -75,7 +75,7 @@ async fn renewal_extends_all_leases_except_listed_ones() {
 async fn process_with_expired_lease_is_dropped_at_once() {
     static STOP_REQUESTS: AtomicUsize = AtomicUsize::new(0);
     let code = function_code(async |mut context: Context| {
-        context.hand_over(encode(&1_u64));
+        context.set_state(&1_u64);
         while let Incoming::Stop(_) = context.next().await {
             STOP_REQUESTS.fetch_add(1, Ordering::SeqCst);
         }

@@ -69,7 +69,7 @@ impl Process for Ledger {
         }
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
+    async fn stop(&mut self, _: StopReason, _: &mut Context<Self>) {
         let _total = self.0.lock().unwrap();
         panic!("the books do not balance");
     }

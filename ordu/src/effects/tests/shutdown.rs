@@ -28,11 +28,10 @@ impl Process for Member {
         pending().await
     }
 
-    async fn stop(&mut self, _: StopReason) -> Option<Vec<u8>> {
+    async fn stop(&mut self, _: StopReason, _: &mut Context<Self>) {
         STOPS.lock().unwrap().push((self.id, "stops"));
         self.clock.sleep(Duration::from_millis(100)).await;
         STOPS.lock().unwrap().push((self.id, "has stopped"));
-        None
     }
 }
 

@@ -4,11 +4,12 @@ use std::fmt;
 
 use ordu_core::messages::TraceContext;
 use ordu_core::wire::decode;
-use ordu_core::{Blob, StopReason, Time};
+use ordu_core::{StopReason, Time};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::node::instance::delivery::Delivery;
+use crate::state::{SavedState, WrongType};
 
 /// A message or an instruction to a process that is an `async fn`, from
 /// [`Context::next`](crate::Context::next).
@@ -17,8 +18,9 @@ use crate::node::instance::delivery::Delivery;
 pub enum Incoming {
     /// Handle a message.
     Message(Request),
-    /// Merge the state of a process that lost a conflict against this process.
-    Merge(Blob),
+    /// Merge the state of another process. The other process has lost a conflict against this one,
+    /// or its state has arrived after this process started.
+    Merge(SavedState),
     /// Clean up and return. A process that still runs at the end of its grace period is dropped.
     Stop(StopReason),
 }
@@ -77,8 +79,3 @@ impl fmt::Debug for Request {
         fmt::Debug::fmt(&self.0, f)
     }
 }
-
-/// The bytes do not encode a value of the expected type.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the bytes do not encode a value of the expected type")]
-pub struct WrongType;

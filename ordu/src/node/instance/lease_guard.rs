@@ -12,7 +12,7 @@ use ordu_core::{Name, Scope, StopReason, Time};
 use tokio::select;
 
 use crate::locks::{lock, read};
-use crate::node::instance::{Instance, ProcessPhase, State};
+use crate::node::instance::{Instance, InstanceState, ProcessPhase};
 use crate::panics::{Contained, catch};
 
 /// When a lease expires; `None` if there is no lease.
@@ -46,7 +46,7 @@ impl Expiry {
     }
 }
 
-impl State {
+impl InstanceState {
     /// Returns whether the process must not be polled any more. Reads the clock only if there is a
     /// deadline or a lease.
     pub(super) fn is_closed(&mut self, runtime: &dyn Runtime) -> bool {

@@ -22,7 +22,7 @@ enum Next {
 async fn next(instance: &Instance) -> Next {
     match instance.next().await.unwrap() {
         Incoming::Message(request) => Next::Message(request.payload()[0]),
-        Incoming::Merge(state) => Next::Merge(state),
+        Incoming::Merge(state) => Next::Merge(state.0),
         Incoming::Stop(reason) => Next::Stop(reason),
     }
 }
@@ -184,7 +184,7 @@ fn dropped_waits_do_not_block_the_inbox() {
 #[tokio::test]
 async fn process_that_was_replaced_receives_no_new_messages() {
     for (reason, is_open) in [
-        (StopReason::Leaving, true),
+        (StopReason::Terminated, true),
         (StopReason::NameLeaseExpired, false),
         (StopReason::NoQuorum, false),
     ] {

@@ -43,6 +43,7 @@ fn pending_work(tables: &Tables, has_failing_children: bool, open: usize) -> Tab
         unmerged_losers: unless_failing(tables.unmerged_losers),
         notices: unless_failing(tables.notices),
         merged_losers: unless_failing(tables.merged_losers),
+        handovers: unless_failing(tables.handovers),
         requests: tables.requests.saturating_sub(open),
         ..*tables
     }

@@ -1,0 +1,404 @@
+//! Carries the state of a moving child from its last process to its next one.
+//!
+//! ```text
+//!   source                                          target
+//!     │ stops the process, and keeps its state        │
+//!     │──── journal: handover, no claim ─────────────▶│ claims the child, with a lease if needed
+//!     │◀─── requests for chunks ──────────────────────│
+//!     │──── chunks ──────────────────────────────────▶│ starts a process from the state
+//!     │◀─── journal: the claim includes the state ────│
+//!     │ deletes the state and the handover            │
+//! ```
+//!
+//! The source does not choose the target. It announces the state in a journal entry, the
+//! *handover*, and the next member that claims the child fetches the state. The old process has
+//! ended before the new one starts, so the two never run at the same time.
+//!
+//! The source keeps the state until a process has received it. Faults have these results:
+//!
+//! * If the target fails, the next target fetches the state.
+//! * If the source fails, the child starts without the state.
+//! * If the target has no session with the source, it assigns the child back to the source, or else
+//!   to a member that has a session.
+//! * If no chunk arrives for the failure timeout, the target assigns the child back to the source.
+//!   If the source cannot run the child, the target starts the child without the state.
+//! * If the child already runs without the state, its process fetches and merges the state. Under a
+//!   lease, the source discards the state instead, because the later owner takes precedence.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::{Config, Event, Output, StateLoss};
+use crate::effect::Effect;
+use crate::supervisor::children::Child;
+use crate::supervisor::runs::RunPhase;
+use crate::supervisor::{Context, Supervisor};
+use crate::types::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
+use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Time};
+use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, HandoverId, Key};
+use crate::wire::message::{ChunkId, ClaimKey, Message, StateChunk};
+
+/// The states that this node keeps for the next processes of their children.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct KeptStates {
+    /// By child, and by the local id of the process that left the state.
+    pub(super) states: Map<(ChildKey, u64), KeptState>,
+    /// When this node last added a state, sent a new chunk, or saw the end of one of its moves.
+    progress_at: Time,
+    /// The number of states that this node has discarded while it was leaving.
+    pub(super) lost_on_leave: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct KeptState {
+    pub(super) bytes: Blob,
+    since: Time,
+    /// The ballot of the lease under which the state was written.
+    ballot: Option<u64>,
+    /// The member that last received a chunk, and the time of its request.
+    target: Option<(MemberId, Time)>,
+    /// The number of chunks that were sent at least once.
+    chunks_sent: u64,
+}
+
+/// Returns how long a move may make no progress before the source stops waiting for it.
+fn move_timeout(config: &Config) -> Duration {
+    config.failure_timeout.saturating_add(config.start_timeout)
+}
+
+/// The source of a move.
+impl Supervisor {
+    /// Keeps and announces the state of the process `number`, which has stopped for a move. Call
+    /// this before deleting the claim, so that every member sees the claim or the handover.
+    pub(super) fn keep_state(&mut self, context: &mut Context<'_>, number: u64, bytes: Blob) {
+        self.include_initial_state(number);
+        let instance = &self.instances[&number];
+        let (key, ballot) = (instance.key, instance.claim.rank_inputs.ballot);
+        if self.children.child(&key).and_then(Child::active_spec) != Some(&instance.spec) {
+            // The child has ended, or must restart from another specification.
+            return;
+        }
+        if STATE_BYTES_MAX < bytes.len() {
+            let reason = StateLoss::TooLarge { bytes: bytes.len(), max: STATE_BYTES_MAX };
+            return self.report_loss(key, number, reason);
+        }
+        let (stamp, includes) = (context.clock.stamp(), instance.claim.includes.clone());
+        let entry = HandoverEntry { stamp, ballot, bytes: bytes.len() as u64, includes };
+        self.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), &entry));
+        let state = KeptState { bytes, since: context.now, ballot, target: None, chunks_sent: 0 };
+        self.kept.states.insert((key, number), state);
+        self.kept.progress_at = context.now;
+    }
+
+    /// Sends the requested chunk, unless another member is about to start the child from the same
+    /// state.
+    pub(crate) fn handle_chunk_request(
+        &mut self,
+        context: &Context<'_>,
+        from: &MemberId,
+        id: ChunkId,
+    ) {
+        let key = (id.scope, id.child);
+        let state = self.kept.states.get_mut(&(key, id.number));
+        let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
+        let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
+            // A request can arrive before the claim of its sender.
+            let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
+            let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
+            target != from && (is_recent || has_claim())
+        });
+        let start = usize::try_from(id.index).ok().and_then(|at| at.checked_mul(CHUNK_BYTES_MAX));
+        let rest = start.and_then(|start| state.bytes.get(start..));
+        let Some(rest) = rest.filter(|_| !is_reserved) else { return };
+        let bytes = Blob::from(&rest[..rest.len().min(CHUNK_BYTES_MAX)]);
+        state.target = Some((from.clone(), context.now));
+        if state.chunks_sent <= id.index {
+            (state.chunks_sent, self.kept.progress_at) = (id.index.saturating_add(1), context.now);
+        }
+        let message = Message::StateChunk(StateChunk { id, bytes });
+        self.effects.push_back(Effect::SendToIncarnation { to: from.clone(), message });
+    }
+
+    /// Deletes the state that the process `number` has left, if another process has received the
+    /// state or no process will receive it.
+    fn check_kept_state(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
+        let (Some(state), Some(child)) = (self.kept.states.get(&(key, number)), self.child(&key))
+        else {
+            return;
+        };
+        let (bytes, id) = (state.bytes.len(), (context.me.key(), number));
+        if let Some(to) = child.recipient_of(id) {
+            let (to, duration) = (to.node().clone(), context.now.since(state.since));
+            let event = Event::StateMoved { child: key.1, number, to, bytes, duration };
+            self.effects.push_back(Effect::event(event));
+            self.kept.progress_at = context.now;
+        } else if let Some(reason) = self.loss_of(context, key, child, state) {
+            self.report_loss(key, number, reason);
+        } else {
+            return;
+        }
+        self.kept.states.remove(&(key, number));
+        let handover = Key::Handover(key.0, key.1, number);
+        self.effects.push_back(Effect::delete(&handover, DeletionReason::Ended));
+    }
+
+    /// Returns why no process will receive `state`, or `None` if a process still can.
+    fn loss_of(
+        &self,
+        context: &Context<'_>,
+        key: ChildKey,
+        child: &Child,
+        state: &KeptState,
+    ) -> Option<StateLoss> {
+        let mut running = child.visible_claims().filter(|claim| claim.entry.running);
+        if child.active_spec().is_none() {
+            Some(StateLoss::ChildEnded)
+        } else if running.any(|claim| state.ballot < claim.entry.rank_inputs.ballot) {
+            Some(StateLoss::LaterLease)
+        } else if !self.is_leaving {
+            None
+        } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
+            // A remaining member may be about to announce that it is ready, or that it has room.
+            let has_waited = context.config.failure_timeout <= context.now.since(state.since);
+            let is_last = context.membership.staying().next().is_none();
+            (has_waited || is_last).then_some(StateLoss::NoEligibleMember)
+        } else {
+            let waited = context.now.since(self.kept.progress_at);
+            (move_timeout(context.config) <= waited).then_some(StateLoss::TimedOut)
+        }
+    }
+
+    fn report_loss(&mut self, key: ChildKey, number: u64, reason: StateLoss) {
+        self.kept.lost_on_leave += usize::from(self.is_leaving && reason != StateLoss::ChildEnded);
+        self.effects.push_back(Effect::event(Event::StateLost {
+            child: Some(key.1),
+            number,
+            reason,
+        }));
+    }
+
+    /// Iterates over the children of the kept states, each with the process that left the state.
+    pub(crate) fn kept_states(&self) -> impl ExactSizeIterator<Item = (ChildKey, u64)> {
+        self.kept.states.iter().map(|(key, _)| *key)
+    }
+
+    pub(crate) fn lost_on_leave(&self) -> usize {
+        self.kept.lost_on_leave
+    }
+
+    /// Counts the kept states that are younger than the timeout of a move.
+    pub(super) fn recent_handovers(&self, context: &Context<'_>) -> usize {
+        let timeout = move_timeout(context.config);
+        self.kept.states.values().filter(|state| context.now.since(state.since) < timeout).count()
+    }
+
+    /// Counts the states that this node fetches, and the states that it keeps for running children.
+    pub(crate) fn pending_handovers(&self) -> usize {
+        let runs = |child: &Child| child.visible_claims().any(|claim| claim.entry.running);
+        let kept = self.kept_states().filter(|(key, _)| self.child(key).is_some_and(runs));
+        self.transfers.len() + kept.count()
+    }
+}
+
+/// The target of a move.
+impl Supervisor {
+    /// Starts the process `number`, or first fetches the state that an earlier process has left.
+    /// `until` is the expiry time of the lease, if the process needs one.
+    pub(super) fn start_or_fetch(
+        &mut self,
+        context: &Context<'_>,
+        number: u64,
+        until: Option<Time>,
+    ) {
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        instance.initial_state = None;
+        if instance.state.is_none() && self.fetch(context.now, number) {
+            self.set_phase(number, RunPhase::Fetching);
+        } else {
+            self.emit_start(context, number, until);
+        }
+    }
+
+    /// Starts to fetch the latest state that no process has received. Returns `false` if the child
+    /// of the process `number` has no such state.
+    fn fetch(&mut self, now: Time, number: u64) -> bool {
+        let instance = &self.instances[&number];
+        let Some(child) = self.children.child(&instance.key) else { return false };
+        let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
+        let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
+            return false;
+        };
+        let (from, bytes) =
+            ((latest.member_id.clone(), latest.number), latest.entry.bytes as usize);
+        self.transfers.begin(now, instance.key, from, bytes, &mut self.effects);
+        true
+    }
+
+    /// Handles a chunk of a state. After the last chunk, the child starts from the state, or its
+    /// running process merges the state.
+    pub(crate) fn handle_chunk(
+        &mut self,
+        context: &Context<'_>,
+        from: &MemberId,
+        chunk: StateChunk,
+    ) {
+        let key = (chunk.id.scope, chunk.id.child);
+        let fetched = self.transfers.handle_chunk(context.now, from, chunk, &mut self.effects);
+        let (Some((id, state)), Some(number)) = (fetched, self.process_of(&key)) else { return };
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        if instance.phase == RunPhase::Fetching {
+            (instance.state, instance.initial_state) = (Some(state), Some(id));
+            self.end_fetch(context, key, number);
+        } else if instance.phase == RunPhase::Running {
+            self.effects.push_back(Effect::Emit(Output::Merge { number, state }));
+            self.include(number, id);
+            self.write_claim(number);
+        }
+    }
+
+    fn end_fetch(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
+        let until = context.leases.held_until(&ClaimKey::Child(key.0, key.1));
+        if until.is_none() && context.config.is_exclusive(key.0) {
+            // The lease has expired in this input, and the node is about to withdraw the claim.
+            return;
+        }
+        self.set_phase(number, RunPhase::Starting);
+        self.emit_start(context, number, until);
+    }
+
+    /// Records in the claim of the process `number` that the process has the state from which it
+    /// started. Returns `false` if it started from no handover, or if the claim has the record.
+    pub(super) fn include_initial_state(&mut self, number: u64) -> bool {
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        instance.initial_state.take().map(|id| self.include(number, id)).is_some()
+    }
+
+    /// Records in the claim of the process `number` that the process has the state `id`, and all
+    /// states which that state includes. Forgets the states that their sources have deleted.
+    fn include(&mut self, number: u64, id: HandoverId) {
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        let Some(child) = self.children.child(&instance.key) else { return };
+        let handover = child.handovers.iter().filter(|handover| handover.id() == id);
+        let includes = &mut instance.claim.includes;
+        includes.extend(handover.flat_map(|handover| &handover.entry.includes).chain([&id]));
+        includes.retain(|id| child.may_hand_over(*id));
+        includes.sort_unstable();
+        includes.dedup();
+    }
+
+    /// Records that the process `number` has merged a rival, and with it the rival's states.
+    pub(super) fn include_rivals(&mut self, number: u64) {
+        let Some(child) = self.child(&self.instances[&number].key) else { return };
+        let ids = child.visible_claims().flat_map(|claim| &claim.entry.includes);
+        for id in ids.copied().collect::<Vec<HandoverId>>() {
+            self.include(number, id);
+        }
+    }
+
+    /// Starts or ends a transfer for the process `number`, after its child has changed.
+    fn check_transfer(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
+        let Some(child) = self.children.child(&key) else { return };
+        let rivals = || child.visible_claims().filter(|claim| claim.member_id != *context.me);
+        let has_rival = rivals().next().is_some();
+        let has_running_rival = rivals().any(|claim| claim.entry.running);
+        let transfer = self.transfers.get(&key);
+        let is_open =
+            transfer.is_some_and(|own| child.open_handovers().any(|of| of.id() == own.id()));
+        let phase = self.instances[&number].phase;
+        if phase == RunPhase::Fetching {
+            // Place the child again, because another member may have received the state.
+            if !is_open || has_running_rival {
+                self.withdraw_request(number);
+            }
+        } else if !is_open {
+            self.transfers.remove(&key, &mut self.effects);
+            // Wait until a conflict is resolved, so that only the winner merges the state.
+            let may_merge = !context.config.is_exclusive(key.0) && !has_rival;
+            if phase == RunPhase::Running && may_merge {
+                self.fetch(context.now, number);
+            }
+        }
+    }
+
+    /// Stops waiting for the state of the child `key`, because its `source` does not answer. Passes
+    /// the child to a member that can get the state. If there is none and `is_overdue` is set,
+    /// starts the child without the state.
+    fn abort_fetch(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ChildKey,
+        source: &MemberId,
+        is_overdue: bool,
+    ) {
+        let (Some(number), Some(child)) = (self.process_of(&key), self.child(&key)) else { return };
+        let is_cut_off = source != context.me && !context.membership.is_open(source.node());
+        if self.instances[&number].phase != RunPhase::Fetching || !(is_overdue || is_cut_off) {
+            return;
+        }
+        if child.visible_claims().any(|claim| claim.member_id != *context.me) {
+            return self.withdraw_request(number);
+        }
+        let able: Vec<&NodeId> = child
+            .checked_candidates(key.1, context.candidate_set)
+            .filter(|(node, exclusion)| exclusion.is_none() && *node != context.me.node())
+            .map(|(node, _)| node)
+            .collect();
+        let is_connected = |node: &&&NodeId| is_cut_off && context.membership.reaches(node, source);
+        let next = able.iter().find(|node| **node == source.node());
+        let next = next.or_else(|| able.iter().find(is_connected)).map(|&node| node.clone());
+        if next.is_none() && !is_overdue {
+            return;
+        }
+        let (child, source) = (key.1, source.node().clone());
+        let event = Event::MoveAborted { child, source, next: next.clone() };
+        self.effects.push_back(Effect::event(event));
+        if let Some(to) = next {
+            self.withdraw_request(number);
+            let choice = AssignedEntry { stamp: context.clock.stamp(), to };
+            self.effects.push_back(Effect::put(&Key::Assigned(key.0, key.1), &choice));
+        } else {
+            self.transfers.remove(&key, &mut self.effects);
+            self.end_fetch(context, key, number);
+        }
+    }
+}
+
+/// Both ends of a move.
+impl Supervisor {
+    /// Continues the moves of the child `key`, after the child has changed.
+    pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
+        let Some(child) = self.children.child(&key) else { return };
+        if self.is_leaving && child.has_just_moved_from(context.me.node()) {
+            // A target starts few children at once, so a state can wait behind stateless children.
+            self.kept.progress_at = context.now;
+        }
+        if child.handovers.is_empty() && self.transfers.get(&key).is_none() {
+            return;
+        }
+        let own = child.handovers.iter().filter(|handover| handover.member_id == *context.me);
+        for number in own.map(|handover| handover.number).collect::<Vec<u64>>() {
+            self.check_kept_state(context, key, number);
+        }
+        if let Some(number) = self.process_of(&key) {
+            self.check_transfer(context, key, number);
+        }
+    }
+
+    /// Repeats lost requests, and ends the moves that take too long. Runs at every heartbeat.
+    pub(crate) fn check_handovers(&mut self, context: &mut Context<'_>) {
+        let (now, config) = (context.now, context.config);
+        let stalled = self.transfers.stalled(now, config.heartbeat_interval);
+        let stalled: Vec<_> = stalled.map(|(key, of, time)| (key, of.from.clone(), time)).collect();
+        for (key, source, silence) in stalled {
+            self.abort_fetch(context, key, &source, config.failure_timeout <= silence);
+        }
+        self.transfers.retry(now, config.heartbeat_interval / 2, &mut self.effects);
+        if self.is_leaving {
+            for (key, number) in self.kept_states().collect::<Vec<_>>() {
+                self.check_kept_state(context, key, number);
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The state that a process passes on when its child moves, or when it loses a conflict.
+
+use std::fmt;
+
+use ordu_core::Blob;
+use ordu_core::wire::{decode_state, encode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The part of a process that outlives it, as returned by
+/// [`Process::state`](crate::Process::state).
+///
+/// The encoded state can have 16 MiB in a move, and 512 KiB in a conflict. The node discards a
+/// larger state, and reports [`Event::StateLost`](crate::Event::StateLost).
+///
+/// The encoding contains no names of fields, so all nodes must use the same type for one
+/// [kind](crate::Process::KIND). An enum can gain variants at its end.
+pub struct State<'a>(Option<Box<dyn ErasedField + 'a>>);
+
+impl<'a> State<'a> {
+    /// Declares that the process has no state.
+    pub const NONE: Self = Self(None);
+
+    /// Declares `field` as the state. If two processes ran the child, the winner of the conflict
+    /// keeps its own state, and the other state is discarded.
+    pub fn new<S: Serialize + DeserializeOwned>(field: &'a mut S) -> Self {
+        Self::with_merge(field, |_, _| ())
+    }
+
+    /// Declares `field` as the state. If two processes ran the child, `merge` adds the state of the
+    /// loser to the state of the winner.
+    ///
+    /// Both processes can have started from the same state, if the network split during a move. So
+    /// `merge` should not count the common part twice. The union of two sets has this property, and
+    /// the sum of two counters does not.
+    pub fn with_merge<S: Serialize + DeserializeOwned>(
+        field: &'a mut S,
+        merge: impl FnOnce(&mut S, S) + 'a,
+    ) -> Self {
+        Self(Some(Box::new(Field { field, merge })))
+    }
+
+    pub(crate) fn encode(self) -> Option<Blob> {
+        self.0.map(|field| field.encode())
+    }
+
+    pub(crate) fn replace(self, state: &SavedState) -> Result<(), WrongType> {
+        self.0.map_or(Ok(()), |field| field.replace(state))
+    }
+
+    pub(crate) fn merge(self, state: &SavedState) -> Result<(), WrongType> {
+        self.0.map_or(Ok(()), |field| field.merge(state))
+    }
+}
+
+impl fmt::Debug for State<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("State").finish_non_exhaustive()
+    }
+}
+
+struct Field<'a, S, M> {
+    field: &'a mut S,
+    merge: M,
+}
+
+/// A [`Field`] without its type parameters.
+trait ErasedField {
+    fn encode(&self) -> Blob;
+    fn replace(self: Box<Self>, state: &SavedState) -> Result<(), WrongType>;
+    fn merge(self: Box<Self>, state: &SavedState) -> Result<(), WrongType>;
+}
+
+impl<S: Serialize + DeserializeOwned, M: FnOnce(&mut S, S)> ErasedField for Field<'_, S, M> {
+    fn encode(&self) -> Blob {
+        Blob::from(encode(&*self.field))
+    }
+
+    fn replace(self: Box<Self>, state: &SavedState) -> Result<(), WrongType> {
+        *self.field = state.decode()?;
+        Ok(())
+    }
+
+    fn merge(self: Box<Self>, state: &SavedState) -> Result<(), WrongType> {
+        (self.merge)(self.field, state.decode()?);
+        Ok(())
+    }
+}
+
+/// The final state of another process, see [`Incoming::Merge`](crate::Incoming::Merge).
+#[derive(Clone, Eq, PartialEq)]
+pub struct SavedState(pub(crate) Blob);
+
+impl SavedState {
+    /// Returns the state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the state is of another type.
+    pub fn decode<S: DeserializeOwned>(&self) -> Result<S, WrongType> {
+        decode_state(&self.0).map_err(|_| WrongType)
+    }
+}
+
+impl fmt::Debug for SavedState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SavedState({} bytes)", self.0.len())
+    }
+}
+
+/// The bytes do not encode a value of the expected type.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the bytes do not encode a value of the expected type")]
+pub struct WrongType;
