@@ -87,7 +87,7 @@ fn name(number: u64) -> Name {
     Name::new(format!("cart/{number}").as_str()).expect("short")
 }
 
-/// Replays `recorded` into a fresh node. Returns the time taken from the input at index `from` on.
+/// Replays `recorded` into a fresh node. Returns the time spent on `recorded[from..]`.
 fn replay(recorded: &[(Time, Input)], from: usize, settings: Option<RecorderSettings>) -> Duration {
     let mut node = Node::new(config(0), 0, Time::ZERO);
     let mut recorder = settings.map(|settings| Recorder::new(config(0), 0, Time::ZERO, settings));

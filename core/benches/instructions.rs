@@ -27,7 +27,8 @@ type Cluster = cluster::Cluster<Counter>;
 /// The number of names, the number of children, and the number of entries in the delta.
 const COUNT: usize = 1_000;
 
-/// Makes the first node carry out an operation. The process runs on this node, and holds all names.
+/// Makes the first node carry out an operation. The second argument is a process on that node,
+/// which holds all names.
 type Act = fn(&mut Cluster, &ProcessId);
 
 static OPERATIONS: [(&str, Act); 10] = [
@@ -40,7 +41,7 @@ static OPERATIONS: [(&str, Act); 10] = [
         cluster.probe.count(1, |_| true);
         cluster.request(0, Command::Unregister { scope, name, process });
     }),
-    // A name that is taken is only looked up in the claim index.
+    // Registering a name that is already taken costs only a lookup in the claim index.
     ("lookup", |cluster, holder| {
         cluster.probe.count(1, |_| true);
         cluster.request(0, register("name/7", holder));
@@ -84,7 +85,7 @@ static OPERATIONS: [(&str, Act); 10] = [
         cluster.probe.count(1, |input| matches!(message(input), Some(Message::Heartbeat(_))));
         cluster.run_for(Duration::from_secs(10));
     }),
-    // Includes the starts of half of its children.
+    // The count includes starting half of the failed member's children.
     ("member-down", |cluster, _| {
         cluster.fail(&id(2));
         cluster.probe.count(usize::MAX, |_| true);
@@ -94,14 +95,14 @@ static OPERATIONS: [(&str, Act); 10] = [
 
 /// Counts the instructions of the first node, but only for selected inputs.
 struct Counter {
-    /// How many more inputs count.
+    /// The number of inputs that remain to be measured.
     left: usize,
-    /// Returns whether an input counts.
+    /// Returns whether to measure an input.
     selects: fn(&Input) -> bool,
 }
 
 impl Counter {
-    /// Counts the instructions for the next `inputs` inputs that `selects` selects.
+    /// Counts the instructions of the next inputs that match `selects`, at most `inputs` of them.
     fn count(&mut self, inputs: usize, selects: fn(&Input) -> bool) {
         *self = Self { left: inputs, selects };
     }

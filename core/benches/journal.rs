@@ -41,7 +41,7 @@ fn journal(keys: impl IntoIterator<Item = u64>) -> Journal {
     journal
 }
 
-/// Returns a copy at the state of `journal`, with spare capacity as if it had grown by deltas.
+/// Returns a copy of `journal`, with spare capacity as if the copy had been built from deltas.
 fn copy(journal: &Journal) -> JournalCopy {
     let mut copy = JournalCopy::from(journal.clone());
     let mut ahead = journal.clone();
@@ -53,7 +53,7 @@ fn copy(journal: &Journal) -> JournalCopy {
 
 /// Measures how long a copy of `before` takes to apply `delta`.
 ///
-/// The copies are made beforehand, so that the next one is not in the processor's caches.
+/// All copies are made in advance, so that each sample uses a copy that is not in the CPU caches.
 fn bench_apply(bencher: Bencher<'_, '_>, before: &Journal, delta: &Delta) {
     let mut copies: Vec<JournalCopy> = (0..SAMPLES).map(|_| copy(before)).collect();
     bencher

@@ -26,7 +26,7 @@ const MEMBERS: usize = 20;
 const CHILDREN: u64 = 100_000;
 const NAMES: u64 = 100_000;
 
-/// The node that is measured alone, by replaying its inputs.
+/// The number of the node that is measured alone, by replaying its inputs.
 const MEASURED: usize = 7;
 
 /// Measures how long each node takes.
@@ -34,7 +34,7 @@ const MEASURED: usize = 7;
 struct Times {
     spent: BTreeMap<NodeId, Duration>,
     slowest: BTreeMap<NodeId, Duration>,
-    /// All inputs of [`MEASURED`].
+    /// All inputs of node number [`MEASURED`].
     recorded: Vec<(Time, Input)>,
 }
 
@@ -83,7 +83,8 @@ fn print(what: &str, count: u64, longest: Duration, slowest: Duration) {
     );
 }
 
-/// Replays `recorded` into a fresh [`MEASURED`]. Prints the time from the input at `first` on.
+/// Replays `recorded` into a fresh node with number [`MEASURED`]. Prints the time spent on
+/// `recorded[first..]`.
 fn replay(what: &str, recorded: Vec<(Time, Input)>, first: usize) {
     let mut node = Node::new(config(MEASURED), MEASURED as u64, Time::ZERO);
     let (mut all, mut slowest) = (Duration::ZERO, Duration::ZERO);

@@ -69,7 +69,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Connects to a peer, and sends each packet after its length.
+/// Connects to a peer, and sends each packet with a length prefix.
 async fn write(to: Address, packets: Receiver<Vec<u8>>) -> io::Result<()> {
     let mut stream = TcpStream::connect(to.as_str()).await?;
     stream.set_nodelay(true)?;

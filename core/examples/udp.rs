@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let timeout = member.next_timer().since(Time::ZERO + start.elapsed());
         // The socket does not accept a timeout of zero.
         socket.set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
-        // An error is a timeout. On some systems, it can also mean that a peer has stopped.
+        // An error means a timeout or, on some systems, that a peer has stopped.
         length = socket.recv_from(&mut buffer).map_or(0, |(length, _)| length);
     }
 }

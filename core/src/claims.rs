@@ -35,15 +35,15 @@ pub(crate) struct Claimant {
 }
 
 impl Claimant {
-    /// Returns a claimant of a name. The claimant has no value, no lease and no precedence. `stamp`
-    /// tells when the unsupervised `process` was spawned.
+    /// Returns a claimant of a name. The claimant has no value, no lease and no precedence. The
+    /// process is unsupervised, and `stamp` is the time at which it was spawned.
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
         let inputs = RankInputs::unsupervised(process.number, stamp, Precedence::default());
         let (rank, value) = (inputs.rank(&process.member_id), Blob::default());
         Self { rank, child: None, running: true, has_run: true, value, token: None }
     }
 
-    /// Returns how a child ends if this claimant wins the conflict over the child's name.
+    /// Returns the outcome of a child that loses its name to this claimant.
     pub(crate) fn outcome_of_loser(&self) -> Outcome {
         match self.child {
             Some((_, winner)) => Outcome::MergedInto { winner },
@@ -60,8 +60,8 @@ impl Claimant {
 
 /// The stored claimants of one key, best first.
 ///
-/// Most names have a single claimant without special properties. Such a claimant takes 24 bytes
-/// instead of 200.
+/// Most names have a single unsupervised claimant with no value, lease or precedence. The `Plain`
+/// variant stores such a claimant in 24 bytes instead of 200.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Vec<Claimant>", into = "Vec<Claimant>")]
 enum Claimants {
@@ -117,8 +117,8 @@ impl ClaimIndex {
 
     /// Replaces a claim on `claim_key`. `before` is the process of the old claim, and `after` is
     /// the new claim. If the holder of a name changes, returns the new holder, and the reason why
-    /// the previous holder lost the name. The reason is `loss` if the previous holder no longer
-    /// claims the name.
+    /// the previous holder lost the name. The `loss` argument is returned as the reason if the
+    /// previous holder no longer runs or no longer claims the name.
     pub(crate) fn replace(
         &mut self,
         config: &Config,
@@ -150,10 +150,10 @@ impl ClaimIndex {
         change
     }
 
-    /// Returns whether `winner` continues and `loser` stops, if both claim `claim_key`.
+    /// Returns whether `winner` ranks ahead of `loser` among the claimants of `claim_key`.
     ///
     /// Reads the sorted order of the claimants instead of comparing `winner` with `loser`, because
-    /// a user-defined conflict rule may be cyclic.
+    /// a direct comparison can contradict that order if a user-defined rule is cyclic.
     pub(crate) fn beats(&self, claim_key: &ClaimKey, winner: &Claimant, loser: &Claimant) -> bool {
         let claimants = self.claimants(claim_key);
         let better = claimants.iter().find(|&other| other == winner || other == loser);

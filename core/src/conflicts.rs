@@ -4,10 +4,10 @@
 //! ```text
 //!   winner                                   loser
 //!     │ sees a claim that it beats             │
-//!     │──── notice, each heartbeat ───────────▶│ sees the winner's claim in a closed copy: freezes
+//!     │──── notice, each heartbeat ───────────▶│ sees the winner's claim: stops
 //!     │◀─── state, each heartbeat ─────────────│
-//!     │ merges the state, and records that     │
-//!     │──── journal ──────────────────────────▶│ sees the record of the merge: is dropped
+//!     │ merges the state, records the merge    │
+//!     │──── journal ──────────────────────────▶│ sees the record of the merge: is removed
 //! ```
 //!
 //! The loser stops only when it receives a notice from the winner. A better claim alone is not
@@ -58,16 +58,16 @@ pub(crate) struct FrozenLoser {
     /// run the same child, the winner continues to run the child.
     outcome: Option<Outcome>,
     round: u64,
-    /// The state that the loser left when it stopped. The outer `None` means that the loser has not
-    /// stopped yet.
+    /// The state that the loser handed over when it stopped. The outer `None` means that the loser
+    /// has not stopped yet.
     state: Option<Option<Blob>>,
 }
 
 /// The record that a winner on this node has merged the state of a loser.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MergedLoser {
-    /// The number of the conflict in which the loser was merged. A loser that resumes can lose
-    /// another conflict, with a higher number.
+    /// The sequence number of the conflict in which the loser's state was merged. A loser that
+    /// resumes can lose another conflict, with a higher number.
     round: u64,
     pub(crate) winner: u64,
     /// The journal key of the loser's claim.
@@ -117,7 +117,7 @@ impl Conflicts {
     /// Resends unanswered messages: conflict notices to losers, and the states of losers to
     /// winners.
     pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>) {
-        // Drop the stored notices, because winners that are still running repeat them.
+        // Drop the stored notices, because running winners resend their notices at each heartbeat.
         self.notices.clear();
         for claim_key in &own.claim_index.contested {
             self.notify(own, claim_key);

@@ -76,7 +76,7 @@ impl Cluster {
         cluster
     }
 
-    /// Lets `node` do some work, and carries out all outputs.
+    /// Passes `work` to `node`, and carries out all outputs.
     fn feed(&mut self, node: &NodeId, work: Work) {
         let driver = self.members.get_mut(node).unwrap();
         match work {
@@ -93,7 +93,7 @@ impl Cluster {
         self.planned.push_back((self.now + DELAY, node.clone(), work));
     }
 
-    /// Each process replies with the message that it has received.
+    /// Carries out `output`. Each simulated process replies with the message that it has received.
     fn carry_out(&mut self, node: &NodeId, output: DriverOutput<u64>) {
         match output {
             DriverOutput::Send { to, frame, .. } => {
@@ -265,7 +265,7 @@ fn invalid_frame_ends_the_session() {
     let mut cluster = Cluster::new(&["a", "b"]);
     cluster.run_for(Duration::from_secs(3));
     let driver = cluster.members.get_mut(&id("a")).unwrap();
-    // An unknown type of message to processes, and one of message to the node.
+    // Both message types are unknown: 250 is in the data plane, and 50 in the control plane.
     for kind in [250_u8, 50] {
         driver.handle_frame(cluster.now, id("b"), Blob::from([kind, 0, 1]));
         let disconnect = Output::Disconnect { peer: id("b") };

@@ -33,8 +33,8 @@ fn put(key: &str, value: &str) -> JournalStep {
 struct Journals(BTreeMap<MemberId, Journal>);
 
 impl Journals {
-    /// Returns the later state of each journal: the one with the higher head or, for equal heads,
-    /// with the higher floor.
+    /// Returns the later state of each journal: the state with the higher version. For equal
+    /// versions, the state that has dropped tombstones up to a higher version is later.
     fn joined(&self, other: &Self) -> Self {
         let mut joined = self.clone();
         for (member_id, journal) in &other.0 {
@@ -93,8 +93,9 @@ fn journals() -> impl Strategy<Value = Journal> {
     vec(writes(), 0..40).prop_map(|writes| write(Journal::new(), &writes))
 }
 
-/// Returns three states of the journal of each of up to four incarnations. An incarnation writes
-/// each version only once, so all states in one test must come from one call.
+/// Returns three states of the journal of each of up to four incarnations. All states in one test
+/// must come from one call, because two calls could give different contents to the same version of
+/// a journal.
 fn states() -> impl Strategy<Value = BTreeMap<MemberId, [Journal; 3]>> {
     let states =
         (vec(writes(), 0..20), any::<[prop::sample::Index; 3]>()).prop_map(|(writes, picks)| {
@@ -310,7 +311,8 @@ fn partial_journal_is_never_visible() {
     assert_eq!(fresh.journal(), follower.owner());
 }
 
-/// A copy from before the floor would keep deleted keys, so it is replaced as a whole.
+/// A copy that has missed a dropped tombstone would keep the deleted key, so the whole copy is
+/// replaced.
 #[test]
 fn outdated_copy_is_replaced_as_a_whole() {
     let mut follower = Follower::new(member_id());
@@ -331,7 +333,8 @@ fn outdated_copy_is_replaced_as_a_whole() {
     let rest = follower.owner().delta(&member_id(), 2, ONE_ENTRY).unwrap();
     assert_eq!(copy.apply(rest), Ok(Applied::Missing(0)));
 
-    // Deltas from version 0 replace the whole content in one step, together with its floor.
+    // Deltas from version 0 replace the whole content in one step. They also set the version up to
+    // which tombstones are dropped.
     let whole = |from| follower.owner().delta(&member_id(), from, ONE_ENTRY).unwrap();
     assert_eq!(copy.apply(whole(0)), Ok(Applied::Staged(2)));
     assert_eq!(copy.journal().get(b"x"), Some(&blob("1")), "the old content stays visible");
@@ -343,7 +346,7 @@ fn outdated_copy_is_replaced_as_a_whole() {
     assert_eq!(changes.len(), 2, "x was removed, z was added, y is unchanged");
 }
 
-/// Late deltas can look like a replacement that ends before the head of the copy.
+/// Late deltas can look like a complete replacement that is older than the copy.
 #[test]
 fn late_deltas_do_not_take_a_copy_back() {
     let mut owner = Journal::new();
@@ -368,8 +371,8 @@ fn late_deltas_do_not_take_a_copy_back() {
     assert_eq!(copy.journal(), &owner);
 }
 
-/// If the sender drops a tombstone between two parts, the second part does not connect to the
-/// first.
+/// If the sender drops a tombstone between two parts of a journal, the copy does not apply the
+/// second part.
 #[test]
 fn tombstone_dropped_between_parts_forces_refetch() {
     let mut owner = Journal::new();
@@ -378,7 +381,8 @@ fn tombstone_dropped_between_parts_forces_refetch() {
     let mut copy = JournalCopy::new();
     let _ = copy.apply(owner.delta(&member_id(), 0, DeltaLimits::default()).unwrap()).unwrap();
 
-    // The first part ends before a is deleted. The second part no longer contains the tombstone.
+    // The first part ends before the deletion of `a`. The second part no longer contains the
+    // tombstone.
     owner.put(blob("c"), blob("1"));
     owner.delete(b"a", 7);
     owner.put(blob("d"), blob("1"));
@@ -407,8 +411,8 @@ fn tombstone_dropped_during_replacement_forces_refetch() {
     let part = |owner: &Journal, from| owner.delta(&member_id(), from, ONE_ENTRY).unwrap();
     assert_eq!(copy.apply(part(&owner, 0)), Ok(Applied::Staged(1)));
 
-    // The owner deletes a, which was in the first part. It sends the second part before it drops
-    // the tombstone.
+    // The owner deletes `a`, which was in the first part. The owner sends the second part before it
+    // drops the tombstone.
     owner.delete(b"a", 7);
     owner.put(blob("f"), blob("1"));
     assert_eq!(copy.apply(part(&owner, 1)), Ok(Applied::Staged(2)));
@@ -420,7 +424,7 @@ fn tombstone_dropped_during_replacement_forces_refetch() {
     assert_eq!(copy.journal(), &owner);
 }
 
-/// If a key is written twice before the copy closes, readers see one change.
+/// If a key is written twice before the copy is complete, readers see one change.
 #[test]
 fn intermediate_values_are_not_reported() {
     let mut owner = Journal::new();
@@ -442,7 +446,8 @@ fn intermediate_values_are_not_reported() {
     assert!(changes.iter().all(|change| change.before.is_none()));
 }
 
-/// A delta from an older head does not close a copy that has data from a later head.
+/// A delta from an older version of the journal does not complete a copy that has received a part
+/// of a later version.
 #[test]
 fn older_delta_does_not_close_a_newer_copy() {
     let mut owner = Journal::new();
@@ -460,8 +465,8 @@ fn older_delta_does_not_close_a_newer_copy() {
     assert_eq!(copy.head(), 0, "an incomplete journal is not visible");
 }
 
-/// Content that is not trusted stays visible until its replacement is complete. Until then, deltas
-/// that build on it are not applied.
+/// After `refetch`, the old content stays visible until its replacement is complete. Until then,
+/// deltas that build on the old content are not applied.
 #[test]
 fn refetch_replaces_content_in_one_step() {
     let mut owner = Journal::new();

@@ -49,7 +49,8 @@ fn rules() -> [Rule; 3] {
     [Rule::oldest(), Rule::newest(), Rule::from(LARGEST)]
 }
 
-/// Returns the smallest ranks for which `rule` breaks a law, with the message, if there are any.
+/// Returns the failure message and the smallest ranks for which `rule` breaks a law. Returns `None`
+/// if the search finds no such ranks.
 fn counterexample(rule: &dyn ConflictRule) -> Option<(String, [Rank; 3])> {
     let runs = Runs { failure_persistence: None, cases: 2_000, ..Runs::default() };
     let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
@@ -111,7 +112,7 @@ proptest! {
         }
     }
 
-    /// This holds under every custom rule, even under an unlawful one.
+    /// The process with more moves wins under every custom rule, even under an unlawful one.
     #[test]
     fn process_with_more_moves_wins(a in ranks(), moves in 1..5_u64, b in ranks()) {
         let mut moved = a.clone();
@@ -121,7 +122,7 @@ proptest! {
         }
     }
 
-    /// This holds even if the rule contradicts itself.
+    /// Exactly one contender wins, even if the rule contradicts itself.
     #[test]
     fn exactly_one_contender_wins_under_any_rule(a in ranks(), b in ranks()) {
         prop_assume!(a.process != b.process);
@@ -173,7 +174,8 @@ fn intransitive_rule_is_detected() {
     assert_eq!(hands, [0, 1, 2], "one of each hand");
 }
 
-/// Depends on the number of earlier calls, like a rule that prefers the first contender to arrive.
+/// A rule that depends on the number of earlier calls, like a rule that prefers the first contender
+/// to arrive.
 struct ByArrival(AtomicU64);
 
 impl ConflictRule for ByArrival {

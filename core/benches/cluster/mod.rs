@@ -61,15 +61,15 @@ impl<P: Probe> Cluster<P> {
         self.inputs.push_back((id(number), Input::WallTime(WallTime::from_millis(1_000_000))));
     }
 
-    /// Lets a node fail without notice.
+    /// Simulates a crash of `node`. The other nodes lose their sessions with it.
     pub(crate) fn fail(&mut self, node: &NodeId) {
-        // To free its memory would take long, and push the other nodes out of the caches.
+        // Leak the node: dropping it is slow, and evicts the other nodes from the CPU caches.
         std::mem::forget(self.nodes.remove(node));
         let lost = |peer: &NodeId| (peer.clone(), Input::Disconnected { peer: node.clone() });
         self.inputs.extend(self.nodes.keys().map(lost));
     }
 
-    /// Passes a request to a node, and handles all that follows from it.
+    /// Passes a request to a node, and handles all resulting inputs.
     pub(crate) fn request(&mut self, node: usize, command: Command) {
         let input = self.new_request(command);
         self.inputs.push_back((id(node), input));

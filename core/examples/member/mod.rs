@@ -25,7 +25,7 @@ struct Packet {
     from: NodeId,
     /// The address of the sender.
     address: Address,
-    /// The id of the session: when it was dialled, in milliseconds since 1970.
+    /// The id of the session: the time at which it was dialled, in milliseconds since 1970.
     session: u64,
     /// `None` opens the session, or confirms that it is open.
     frame: Option<Blob>,
@@ -62,7 +62,7 @@ impl Member {
         }
     }
 
-    /// Returns when to call [`Member::handle`], if no packet arrives before.
+    /// Returns the time at which to call [`Member::handle`] if no packet arrives earlier.
     pub(crate) fn next_timer(&self) -> Time {
         self.driver.poll_timeout().map_or(self.next_round, |at| at.min(self.next_round))
     }
@@ -71,7 +71,7 @@ impl Member {
     /// Returns the packets to send, each with the address of the receiver and the session.
     pub(crate) fn handle(&mut self, now: Time, packet: &[u8]) -> Vec<(Address, u64, Vec<u8>)> {
         self.now = now;
-        // Any input handles the expired timers.
+        // The driver handles expired timers on every input.
         self.driver.handle(now, Input::WallTime(wall_time()));
         if let Ok(packet) = decode(packet) {
             self.receive(packet);
@@ -127,7 +127,7 @@ impl Member {
                 let request_id = self.now.as_micros();
                 self.driver.handle(self.now, Input::Request { request_id, timeout, command });
             }
-            // Start a task here. A greeter only replies to calls, so it needs none.
+            // A real application starts a task here. A greeter only replies, so it needs no task.
             DriverOutput::Node(Output::Start(start)) => {
                 let (number, event) = (start.number, ProcessEvent::Started);
                 self.driver.handle(self.now, Input::Process { number, event });
@@ -155,7 +155,7 @@ impl Member {
         let names: Vec<_> = self.driver.router().view().names.keys().cloned().collect();
         for (scope, name) in names {
             let (tag, to, payload) = (name.clone(), Target::Name(scope, name), Blob::default());
-            // The call ends before the next one with this tag.
+            // The call times out before the next round reuses its tag.
             let info = CallInfo { remaining: ROUND / 2, ..CallInfo::default() };
             self.driver.route(self.now, RouterInput::Call { tag, to, info, payload });
         }

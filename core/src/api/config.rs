@@ -97,14 +97,14 @@ pub struct Config {
     /// 1,000.
     pub starts_at_once: usize,
     /// The maximum number of children on this node, including those that are starting, stopping, or
-    /// waiting for a restart. Default: no limit. Further children run on other members.
+    /// waiting for a restart. Default: no limit. Children beyond the limit run on other members.
     pub max_children: Option<usize>,
     /// How many members must be ready before this node starts children. Clients do not
     /// [count](Role::counts). Default: 1.
     ///
     /// In a new cluster, a higher value prevents the first members from starting all children. Once
-    /// this number has been reached, the node keeps starting children even if the number of members
-    /// drops.
+    /// enough members have been ready, the node keeps starting children even if the number of
+    /// members drops.
     pub min_members: usize,
     /// How long a newly started node waits for `min_members` members to be ready. Default: 30 s.
     pub min_members_wait: Duration,
@@ -213,7 +213,8 @@ impl Config {
         let registries: Vec<Scope> = self.metadata.keys().map(|(scope, _)| *scope).collect();
         let metadata_keys = registries.chunk_by(|a, b| a == b).map(<[_]>::len).max();
         let metadata_bytes = self.metadata.values().map(|value| value.len().max(1)).max();
-        // The name, value and limit of each setting. Settings that may be 0 are checked as 1.
+        // The name, value and limit of each setting. `max(1)` exempts a setting from the zero
+        // check.
         let settings = [
             ("heartbeat_interval", ms(self.heartbeat_interval), usize::MAX),
             ("digest_interval", ms(self.digest_interval), usize::MAX),
@@ -308,8 +309,8 @@ impl Config {
         self.mode(Domain::Registry(scope)).is_exclusive()
     }
 
-    /// Returns whether the registry `scope` denies names to supervised children. A registry does so
-    /// if its mode can revoke the names of running processes.
+    /// Returns whether the registry `scope` forbids supervised children to hold names. This is the
+    /// case if the registry's mode can revoke the names of running processes.
     pub(crate) fn excludes_children(&self, scope: Scope) -> bool {
         self.mode(Domain::Registry(scope)) != Mode::default()
     }

@@ -108,9 +108,9 @@ pub enum WriteError {
         of: usize,
     },
     /// No majority of the voters granted the lease on the name in time, so the request is
-    /// withdrawn. A voter refuses the lease while its promise of the name to another process is
-    /// valid, even if that process has stopped. A voter that has just started refuses all leases.
-    /// Retry after the duration of a lease, or with a longer deadline.
+    /// withdrawn. A voter refuses the lease while the name is still promised to another process,
+    /// even if that process has stopped. A voter that has just started refuses all leases. Retry
+    /// after the duration of a lease, or with a longer deadline.
     #[error("no majority of the voters granted the lease on name {name} in time")]
     NotGranted {
         /// The requested name.
@@ -131,7 +131,7 @@ pub enum WriteError {
         /// The name.
         name: Name,
     },
-    /// The mode of this registry requires that the node that runs the process registers the name.
+    /// In the mode of this registry, only the node that runs the process can register the name.
     /// Send the request to that node.
     #[error("register the name on the node of process {process}, as this registry requires")]
     OtherNode {
@@ -162,7 +162,8 @@ pub enum WriteError {
     },
     /// The deadline passed before enough members confirmed the change, or while other users kept
     /// changing the value. The change may still take effect. If the request changed metadata or the
-    /// list of members, this node has stored the change. Repeat that request to keep waiting.
+    /// list of members, this node has stored the change. Repeat such a request to keep waiting for
+    /// the confirmations.
     #[error("the deadline passed before {wanted} members confirmed the change")]
     TimedOut {
         /// The required number of members.
@@ -222,7 +223,7 @@ pub enum CallError {
 }
 
 impl CallFailure {
-    /// Returns the error for a caller of `process`.
+    /// Converts this failure into the error of a call to `process`.
     pub fn at(self, process: ProcessId) -> CallError {
         CallError::Failed { process, failure: self }
     }

@@ -64,9 +64,9 @@ pub enum Event {
     StateMoved {
         /// The child.
         child: ChildId,
-        /// Local id of the process that left the state.
+        /// Local id of the stopped process that produced the state.
         number: u64,
-        /// The node of the next process. It is this node if the child has returned.
+        /// The node of the next process. It is this node if the child has moved back here.
         to: NodeId,
         /// The length of the state.
         bytes: usize,
@@ -83,7 +83,7 @@ pub enum Event {
         reason: StateLoss,
     },
     /// The state of a moving child did not reach this node. Either this node has no session with
-    /// the source, or no chunk has arrived for the failure timeout.
+    /// `source`, or no chunk of the state has arrived within the failure timeout.
     MoveAborted {
         /// The child.
         child: ChildId,
@@ -195,7 +195,7 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateLoss {
-    /// The state exceeds the limit for a move, or the lower limit for a conflict.
+    /// The state exceeds the size limit. The limit is smaller after a conflict than for a move.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The length of the state.
@@ -206,7 +206,7 @@ pub enum StateLoss {
     /// The child ended during its move.
     #[error("the child has ended")]
     ChildEnded,
-    /// The child needs a lease, and already runs under a later lease without the state.
+    /// The child has already started again under a later lease, without the state.
     #[error("the child already runs under a later lease")]
     LaterLease,
     /// The node is leaving, and no other member can run the child.

@@ -60,7 +60,7 @@ pub struct CandidateView {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChildMove {
-    /// When the process on the new node was created, by the clock of that node.
+    /// The time at which the process on the new node was created, by the clock of that node.
     pub at: WallTime,
     /// The previous node.
     pub from: NodeId,
@@ -85,8 +85,8 @@ pub struct Explanation {
     /// strategy chooses the owner. Until the strategy has chosen, the owner is the first member in
     /// `candidates` that can run the child. That member calls the strategy.
     pub owner: Option<NodeId>,
-    /// The member on which a misplaced child should run. [`Rebalance`](crate::placement::Rebalance)
-    /// determines whether misplaced children move.
+    /// The member on which the child should run, if the child is misplaced on another member.
+    /// [`Rebalance`](crate::placement::Rebalance) determines whether misplaced children move.
     pub preferred_node: Option<NodeId>,
     /// The last moves of the child that this node has seen, at most 8, oldest first.
     pub history: Vec<ChildMove>,
@@ -131,6 +131,6 @@ pub enum Delay {
     NoMemberChosen,
     /// This node sees too few members to run the child ([`Mode`](crate::Mode)).
     NoQuorum,
-    /// The child moves, and its next process has not started from the state yet.
+    /// The child is moving, and its next process has not yet started with the transferred state.
     AwaitsState,
 }

@@ -92,8 +92,8 @@ pub enum Output {
         /// The lease; `None` if the name was unregistered.
         lease: Option<Lease>,
     },
-    /// Give a running process the final state of another process. The other process has lost a
-    /// conflict, or its state has arrived after the child started again.
+    /// Give a running process the final state of another process. Either the other process has lost
+    /// a conflict, or it ran the same child earlier and its state arrived late.
     Merge {
         /// Local id of the running process.
         number: u64,
@@ -227,8 +227,8 @@ pub struct StartedChild {
     pub child: ChildId,
     /// The process that runs the child.
     pub process: ProcessId,
-    /// Whether a second live member held the child's specification at the time of the reply.
-    /// Without a second copy, the child can be lost if this node fails.
+    /// Whether a second live member had a copy of the child's specification at the time of the
+    /// reply. Without a second copy, the child can be lost if this node fails.
     pub replicated: bool,
     /// Whether the child existed before the request.
     pub found: bool,
@@ -322,9 +322,10 @@ pub struct MemberView {
     /// The member's share of the children, relative to other members
     /// ([`Config::weight`](crate::Config)).
     pub weight: Weight,
-    /// When the current incarnation joined, by the member's hybrid clock; `None` until known. The
-    /// join time is later than the clock readings of the peers that admitted this member. The
-    /// oldest member has the lowest join time ([`Quorum::KeepOldest`](crate::Quorum::KeepOldest)).
+    /// The time at which the current incarnation joined, by the member's hybrid clock; `None` until
+    /// known. The join time is later than the clock readings of the peers that admitted this
+    /// member. The oldest member has the lowest join time
+    /// ([`Quorum::KeepOldest`](crate::Quorum::KeepOldest)).
     pub joined: Option<Stamp>,
 }
 
@@ -357,7 +358,7 @@ pub enum MemberStatus {
     /// The member has been silent for the whole failure timeout. The names that its processes hold
     /// are hidden from lookups. Its children start on other members.
     Down,
-    /// The member stops its children, and will leave.
+    /// The member is stopping its children, and will then leave.
     Leaving,
     /// The member has joined, but is still copying the state of the cluster. The member runs no
     /// children yet.

@@ -11,7 +11,7 @@ use crate::types::{Blob, ChildId, Scope, Time};
 /// A process to start.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Start {
-    /// Local id of the process. Only a resumed process reuses its id.
+    /// Local id of the process. An id is reused only if the process resumes after a conflict.
     pub number: u64,
     /// The supervisor.
     pub scope: Scope,
@@ -19,7 +19,7 @@ pub struct Start {
     pub child: ChildId,
     /// The parent of the child, if it has one.
     pub parent: Option<ChildId>,
-    /// The kind under which the process's code is registered.
+    /// The name under which the process's code is registered.
     pub kind: String,
     /// The arguments of the start function.
     pub args: Blob,
@@ -43,7 +43,7 @@ pub struct Start {
 pub struct Lease {
     /// The fencing token, with which a store can reject writes of earlier holders.
     pub token: FencingToken,
-    /// When the lease expires, unless it is renewed.
+    /// The time at which the lease expires, unless it is renewed.
     pub until: Time,
 }
 

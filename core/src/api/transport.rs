@@ -38,7 +38,8 @@ pub trait Runtime: Send + Sync + 'static {
     ///
     /// A node handles requests in the tasks of its callers. Only a simulation of several machines
     /// returns `false`, for callers on another machine. A task of the node then handles the
-    /// requests of such callers, so that a frozen machine does no work.
+    /// requests of such callers, so that the node does no work while the simulation pauses its
+    /// machine.
     fn is_same_machine(&self) -> bool {
         true
     }

@@ -56,7 +56,7 @@ pub fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     decode_whole::<T, { 16 * STATE_BYTES_MAX }>(bytes, STATE_BYTES_MAX)
 }
 
-/// Decodes a value that fills `bytes`, if there are at most `max` of them.
+/// Decodes all of `bytes` as one value. Fails if the input is longer than `max` bytes.
 fn decode_whole<T: DeserializeOwned, const MEMORY_MAX: usize>(
     bytes: &[u8],
     max: usize,
@@ -99,8 +99,8 @@ pub(crate) const FILE_BYTES_MAX: usize = 128 << 20;
 ///
 /// Fails if `bytes` do not start with a `T`, or exceed 128 MiB.
 pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
-    // The memory limit has only two values, because the compiler generates the decoder of `T` once
-    // for each value.
+    // Use only two different memory limits, because the compiler generates a separate decoder of
+    // `T` for each limit.
     if bytes.len() < 0x10_0000 {
         decode_with_limit::<T, 0x100_0000>(bytes)
     } else {

@@ -15,9 +15,9 @@ use crate::types::{Blob, Map};
 /// A delta omits entries that the sender has already overwritten, even if the newer write is only
 /// in a later delta. A copy with only some of the deltas can therefore be in a state that the
 /// original journal never had. To hide this state from readers, a copy first *stages* received
-/// entries. The copy *closes* when it reaches the highest head among the senders of its staged
-/// entries. Closing makes the staged entries visible. Staged entries are neither acknowledged nor
-/// relayed.
+/// entries. Each delta contains its sender's *head*: the latest version of the journal that the
+/// sender has. The copy *closes* when it has received all entries up to the highest of these heads.
+/// Closing makes the staged entries visible. Staged entries are neither acknowledged nor relayed.
 ///
 /// If a sender has dropped tombstones that the copy lacks, the sender sends the whole journal as a
 /// *replacement*. The replacement is staged too, and replaces the earlier content when the copy
@@ -27,20 +27,20 @@ use crate::types::{Blob, Map};
 /// already has.
 ///
 /// Invariants: `staged.to` is below `staged.until`. Unless the staged entries are a replacement,
-/// `staged.to` is above the closed head.
+/// `staged.to` is above the latest visible version.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct JournalCopy {
     closed: Journal,
     staged: Option<Staged>,
-    /// Set while the copy waits for a replacement, because its closed content may be incorrect. The
-    /// replacement must close at this version or above.
+    /// Set while the copy waits for a replacement, because its visible content may be incorrect.
+    /// The replacement must reach at least this version.
     refetch: Option<Version>,
 }
 
 /// Received entries that readers do not see yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Staged {
-    /// Whether the staged entries replace the closed content instead of extending it.
+    /// Whether the staged entries replace the visible content instead of extending it.
     replaces: bool,
     /// The copy has received all entries up to this version.
     to: Version,
@@ -60,14 +60,14 @@ struct Staged {
 pub enum Applied {
     /// The copy already had all entries of the delta.
     Known,
-    /// The delta was staged, because the copy has not reached the sender's head yet. The next delta
-    /// must start at this version or below.
+    /// The delta was staged, because the copy has not reached the sender's latest version yet. The
+    /// next delta must start at this version or below.
     Staged(Version),
     /// The delta was not applied, because the copy lacks earlier entries. The sender's next delta
     /// must start at this version or below.
     Missing(Version),
-    /// The copy closed at a new head, and readers see these changes. The keys that a replacement
-    /// has removed come first. The other changes follow in the order of their versions.
+    /// The received entries became visible, and readers see these changes. The keys that a
+    /// replacement has removed come first. The other changes follow in the order of their versions.
     Closed(Vec<Change>),
 }
 
@@ -77,12 +77,12 @@ impl JournalCopy {
         Self::default()
     }
 
-    /// Returns the closed content, which is a state that the original journal has had.
+    /// Returns the content that readers see, which is a state that the original journal has had.
     pub const fn journal(&self) -> &Journal {
         &self.closed
     }
 
-    /// Returns the head of the closed content.
+    /// Returns the latest version that readers see.
     pub const fn head(&self) -> Version {
         self.closed.head()
     }
@@ -93,13 +93,14 @@ impl JournalCopy {
         self.staged.as_ref().map(|staged| staged.until)
     }
 
-    /// Returns the minimum head of the replacement that the copy waits for, or `None` if the copy
+    /// Returns the version that the awaited replacement must reach, or `None` if the copy
     /// waits for no replacement.
     pub const fn refetching(&self) -> Option<Version> {
         self.refetch
     }
 
-    /// Returns the highest [`Delta::from`] that the copy accepts from a sender with this `floor`.
+    /// Returns the highest [`Delta::from`] that the copy accepts from a sender that has dropped its
+    /// tombstones up to version `floor`.
     pub fn need(&self, floor: Version) -> Version {
         let (reach, floor_max) = self.reach();
         if floor <= floor_max { reach } else { 0 }
@@ -107,8 +108,8 @@ impl JournalCopy {
 
     /// Applies the entries of `delta` that the copy lacks.
     ///
-    /// Takes O(e log n) time for e entries and a journal of n entries, or O(n log n) time if a
-    /// replacement closes.
+    /// Takes O(e log n) time for e entries and a journal of n entries, or O(n log n) time if the
+    /// delta completes a replacement.
     ///
     /// # Errors
     ///
@@ -155,22 +156,22 @@ impl JournalCopy {
         self.staged = None;
     }
 
-    /// Marks the closed content as possibly incorrect, so that the whole journal is fetched again.
+    /// Marks the visible content as possibly incorrect, so that the whole journal is fetched again.
     ///
-    /// The closed content stays visible until a replacement closes. `least` is the lowest version
-    /// at which the replacement may close.
+    /// The content stays visible until a replacement is complete. `least` is the version that the
+    /// replacement must reach.
     pub fn refetch(&mut self, least: Version) {
         self.staged = None;
         self.refetch = Some(least);
     }
 
-    /// Returns the version up to which the copy has all entries, and the highest floor that the
-    /// sender of the next delta may have.
+    /// Returns the version up to which the copy has all entries, and the highest version up to
+    /// which the next sender may have dropped tombstones (its floor).
     ///
     /// A delta omits dropped tombstones. With a higher floor, the copy could therefore miss a
     /// deletion and keep the deleted entry. For a staged replacement, the floor may rise to
-    /// `until_min`. The senders of the replacement have omitted all entries that were deleted up to
-    /// that version.
+    /// `until_min`. No deletion up to that version is needed, because the senders of the
+    /// replacement have omitted the deleted entries.
     fn reach(&self) -> (Version, Version) {
         match &self.staged {
             Some(staged) if staged.replaces => (staged.to, staged.to.max(staged.until_min)),
@@ -180,7 +181,8 @@ impl JournalCopy {
         }
     }
 
-    /// Adds the entries of `delta` that the copy lacks, and closes the copy if possible.
+    /// Adds the entries of `delta` that the copy lacks, and makes the staged entries visible if
+    /// they are complete.
     fn extend(&mut self, delta: Delta) -> Applied {
         let (reach, _) = self.reach();
         assert!(delta.from <= reach, "there is no gap before the delta");
@@ -250,7 +252,7 @@ impl JournalCopy {
 }
 
 impl From<Journal> for JournalCopy {
-    /// Returns a copy that is closed at the head of the journal.
+    /// Returns a copy in which the whole journal is visible.
     fn from(closed: Journal) -> Self {
         Self { closed, ..Self::default() }
     }

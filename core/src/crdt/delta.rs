@@ -22,9 +22,9 @@ pub struct Delta {
     pub from: Version,
     /// The delta contains the entries up to and including this version.
     pub to: Version,
-    /// The head of the journal on the sender. The delta omits entries that were overwritten at this
-    /// version or earlier. A copy therefore hides the delta from readers until the copy has reached
-    /// this version.
+    /// The latest version of the journal that the sender has. The delta omits entries that were
+    /// overwritten at this version or earlier. A copy therefore hides the delta from readers until
+    /// the copy has reached this version.
     pub until: Version,
     /// The sender has dropped its tombstones up to and including this version.
     pub floor: Version,
@@ -129,7 +129,7 @@ impl Default for DeltaLimits {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     /// The version of the write. If the key vanished because a copy was removed or replaced, this
-    /// is the head of the journal.
+    /// is the latest version of the journal.
     pub version: Version,
     /// The key.
     pub key: Blob,

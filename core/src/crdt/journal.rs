@@ -60,14 +60,15 @@ impl Journal {
         self.head
     }
 
-    /// Returns the version up to which tombstones were dropped. The floor is never above the head.
+    /// Returns the version up to which tombstones were dropped. It is never above the version of
+    /// the last write.
     pub const fn floor(&self) -> Version {
         self.floor
     }
 
     /// Returns the sum, modulo 2⁶⁴, of `hash64_seeded(key, version)` over the live entries.
     ///
-    /// Correct copies with the same head have the same fingerprint. The fingerprint does not cover
+    /// Correct copies at the same version have the same fingerprint. The fingerprint does not cover
     /// the values, because the version of an entry identifies its value. Takes O(1) time.
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
@@ -135,8 +136,8 @@ impl Journal {
 
     /// Sets the value of `key`, at the next version.
     ///
-    /// Only the owner of the journal may call this method, because a copy would diverge from the
-    /// original.
+    /// Only the owner of the journal may call this method, because a write to a copy would make the
+    /// copy diverge from the original.
     pub fn put(&mut self, key: Blob, value: Blob) -> Change {
         self.write_next(key, Written::Value(value))
     }
@@ -155,7 +156,8 @@ impl Journal {
         Change { version, key, before: replaced.and_then(|(_, before)| before), after }
     }
 
-    /// Drops the tombstones up to and including version `up_to`, but none above the head.
+    /// Drops the tombstones up to and including version `up_to`, which is capped at the journal's
+    /// latest version.
     ///
     /// Deltas do not contain dropped tombstones. A copy that has not reached version `up_to`
     /// therefore needs the whole journal as a replacement. Takes O(t log n) time for t dropped
@@ -172,7 +174,7 @@ impl Journal {
         self.check();
     }
 
-    /// Returns a delta with the entries that have a version greater than `from`. The delta has as
+    /// Returns a delta with the entries after version `from`. The delta has as
     /// many entries as `budget` allows, but at least one. Returns `None` if there is no version
     /// above `from`.
     ///
@@ -230,8 +232,8 @@ impl Journal {
         replaced
     }
 
-    /// Sets the head of a copy that has all entries up to version `head`. The last entry has a
-    /// lower version if the tombstone of a later deletion was dropped.
+    /// Sets the head of a copy that has all entries up to version `head`. The head can exceed the
+    /// version of the last entry, because later tombstones may have been dropped.
     pub(crate) fn advance(&mut self, head: Version) {
         assert!(self.head <= head, "the head never decreases");
         self.head = head;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::{Blob, MemberId, MemberKey, Stamp};
 
 /// Identifies a write of a shared entry. The dot stays the same when another member adopts the
-/// write.
+/// write by copying it into its own journal.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Dot {
     /// The time of the write. Each later write of the same writer has a higher stamp.
@@ -21,8 +21,8 @@ pub struct Dot {
 pub struct Write {
     /// The value, or `None` for a delete.
     pub value: Option<Blob>,
-    /// For each other writer, the stamp of its latest write that this write supersedes. A write
-    /// also supersedes all earlier writes of the listed writers, and of its own writer.
+    /// For each other writer, the stamp of its latest write that this write supersedes. This write
+    /// also supersedes all earlier writes of the listed writers and of its own writer.
     pub seen: Vec<(MemberKey, Stamp)>,
 }
 
@@ -153,7 +153,7 @@ impl SharedEntry {
         self.of(me).filter(is_outdated).map(|held| held.dot)
     }
 
-    /// Returns whether no journal contains a write that the given write supersedes.
+    /// Returns whether all writes that the given write supersedes are gone from all journals.
     pub fn has_outlived(&self, held: &HeldWrite) -> bool {
         !self.writes.iter().any(|other| held.write.supersedes(held.dot, other.dot))
     }

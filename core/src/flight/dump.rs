@@ -25,7 +25,7 @@ pub struct Dump {
     pub config: Config,
     /// The seed that the node was created with.
     pub seed: u64,
-    /// The time when the node was created, on its monotonic clock.
+    /// The time at which the node was created, on its monotonic clock.
     pub created_at: Time,
     /// The number of earlier inputs that are not in the dump. If this number is 0, the dump starts
     /// with the creation of the node.
@@ -44,8 +44,8 @@ pub struct Dump {
     pub state_hash: Option<u64>,
 }
 
-/// A recorded input: the [`Token`] of the payload, the arrival time, and the input itself. If there
-/// is a token, the payload in the input is empty.
+/// A recorded input: the length and hash of the payload ([`Token`]), the arrival time, and the
+/// input itself. If there is a token, the payload in the input is empty.
 type RecordedInput = (Option<Token>, Time, Input);
 
 /// Why a dump was taken.
@@ -71,8 +71,8 @@ impl fmt::Display for DumpReason {
 }
 
 impl Dump {
-    /// The file header of a dump. `VERSION` determines the encoding of states and inputs. The
-    /// format version in this header does not.
+    /// The file header of a dump. Its format version does not cover the encoding of states and
+    /// inputs, which depends on `VERSION`.
     const FILE_HEADER: FileHeader =
         FileHeader { magic: *b"ordu\0fly", format: 1, kind: "dump of a flight recorder" };
 
@@ -80,7 +80,7 @@ impl Dump {
     const VERSION: &str = env!("CARGO_PKG_VERSION");
 
     /// Iterates over the inputs in order, each with its time. Decodes the inputs one by one, and
-    /// replaces hashed payloads by stand-ins of the same length.
+    /// replaces hashed payloads by placeholders of the same length.
     pub fn inputs(&self) -> impl Iterator<Item = (Time, Input)> {
         let mut rest = self.inputs.as_bytes();
         iter::from_fn(move || {

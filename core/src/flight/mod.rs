@@ -22,8 +22,8 @@
 //! A dump contains no messages to processes, because they do not enter the state machine. A dump
 //! contains no payloads either. A payload is the state that a process hands over when it stops.
 //! Only the length and the hash of a payload are recorded, unless [`Payloads::Kept`] is set. A
-//! replay replaces each payload by a stand-in of the same length. Equal payloads have equal
-//! stand-ins. An attacker that guesses a payload can check the guess against the recorded hash.
+//! replay replaces each payload by a placeholder of the same length. Equal payloads have equal
+//! placeholders. An attacker that guesses a payload can check the guess against the recorded hash.
 //!
 //! # Cost
 //!

@@ -26,16 +26,17 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// Maximum length of a stand-in. This length exceeds all payload limits of a node. The live
-    /// node has rejected any longer payload, and a replay also rejects its stand-in.
+    /// Maximum length of the placeholder that replaces a payload in a replay. This length exceeds
+    /// all payload limits of a node. The live node has rejected any longer payload, and a replay
+    /// also rejects the truncated placeholder.
     const STAND_IN_MAX: u64 = STATE_BYTES_MAX as u64 + 1;
 
     pub(super) fn of(payload: &[u8]) -> Self {
         Self { bytes: payload.len() as u64, hash: hash64(payload) }
     }
 
-    /// Returns the bytes that replace the payload in a replay. This stand-in consists of
-    /// repetitions of the hash. The stand-in has the length of the payload, up to a limit.
+    /// Returns the bytes that replace the payload in a replay. This placeholder consists of
+    /// repetitions of the hash. The placeholder has the length of the payload, up to a limit.
     pub(super) fn stand_in(self) -> Blob {
         let length = self.bytes.min(Self::STAND_IN_MAX) as usize;
         let mut bytes = self.hash.to_le_bytes().repeat(length.div_ceil(8));

@@ -22,7 +22,7 @@ pub struct RecorderSettings {
     /// exceed the limit. Encoding a state blocks the node for about 3 ms per MiB, so the limit also
     /// bounds this pause.
     pub bytes_max: usize,
-    /// How payloads are stored. Default: [`Payloads::Hashed`], which hashes about 10 GB/s. With
+    /// How payloads are stored. Default: [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With
     /// [`Payloads::Kept`], payloads are copied, and count towards `bytes_max`.
     pub payloads: Payloads,
 }
@@ -40,7 +40,7 @@ impl Default for RecorderSettings {
 ///
 /// [`RecorderSettings::bytes_max`] limits the memory. A replay needs the state before the first
 /// input. If the state of the node is too large to be recorded, the recorder therefore becomes
-/// empty when its memory is full. An input that is larger than the whole memory also empties the
+/// empty when its memory is full. An input that is larger than the memory limit also empties the
 /// recorder.
 ///
 /// # Example
@@ -134,10 +134,11 @@ impl Recorder {
     /// recorded state. The memory limit can shorten this interval.
     const INPUTS_PER_STATE: usize = 4;
 
-    /// A recorded state may take up to `1 / STATE_DIVISOR` of the memory.
+    /// A recorded state may take up to `1 / STATE_DIVISOR` of the memory limit.
     const STATE_DIVISOR: usize = 8;
 
-    /// If a state is too large to be recorded, the next attempt follows after this many intervals.
+    /// If a state is too large to be recorded, the recorder waits this many times the usual
+    /// interval before it tries again.
     const RETRY_INTERVALS: usize = 8;
 
     /// The assumed size of an input that is not stored. The recorder uses this size to schedule the
@@ -229,7 +230,7 @@ impl Recorder {
         self.bytes
     }
 
-    /// Removes the pending outputs from an encoded state. Replaces the payloads by stand-ins if
+    /// Removes the pending outputs from an encoded state. Replaces the payloads by placeholders if
     /// [`Payloads::Hashed`] is set.
     fn redacted(&self, state: &[u8]) -> Vec<u8> {
         let decoded = codec::decode_large::<Node>(state);

@@ -32,7 +32,7 @@ pub(crate) struct LeaseHolder {
     attempts: Map<u64, LeaseAttempt>,
     /// The claims of this node, by the short form of their keys ([`ClaimKey::wire_key`]).
     claims: Map<ChildKey, HolderClaim>,
-    /// When to send the next lease request.
+    /// The time at which the next lease request is due.
     next: Time,
     /// Whether there are claims that were made after the last request.
     has_unsent_claims: bool,
@@ -44,9 +44,10 @@ pub(crate) struct LeaseHolder {
 /// A lease request, and the answers of the voters.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LeaseAttempt {
-    /// When the request was sent. All leases granted for this request start at this time.
+    /// The time at which the request was sent. All leases granted for this request start at this
+    /// time.
     sent: Time,
-    /// The head of this node's journal when the request was sent.
+    /// The latest version of this node's journal at the time of the request.
     head: Version,
     replies: Map<NodeId, VoterReply>,
 }
@@ -85,7 +86,7 @@ enum ClaimState {
     /// The lease is granted. `until` is its expiry time. `by` is the number of the last request
     /// that obtained or renewed the lease.
     Held { until: Time, by: u64 },
-    /// The lease expired, or the claim was given up. The journal still contains the claim.
+    /// The lease expired, or the holder abandoned the claim. The journal still contains the claim.
     Ended,
 }
 
@@ -97,7 +98,7 @@ impl HolderClaim {
         }
     }
 
-    /// Gives up the claim, because no majority has granted it.
+    /// Abandons the claim, because no majority has granted it.
     fn give_up(&mut self, is_outbid: bool) -> LeaseOutput {
         self.state = ClaimState::Ended;
         let (key, number, ballot) = (self.key.clone(), self.number, self.outbid);
@@ -114,8 +115,8 @@ impl VoterReply {
 /// A report or request of a [`LeaseHolder`] to its node. `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum LeaseOutput {
-    /// A majority granted a lease. `until` is the expiry time. The process may run, or holds the
-    /// name.
+    /// A majority granted a lease. `until` is the expiry time. The process may now run, or now
+    /// holds the claimed name.
     Granted { key: ClaimKey, number: u64, until: Time },
     /// All leases of this node were renewed, apart from the leases of the processes listed in
     /// `except`. `until` is the new expiry time.
@@ -156,7 +157,7 @@ impl LeaseHolder {
         }
     }
 
-    /// Returns when the next lease may expire, or the next request is due.
+    /// Returns the earliest time at which a lease may expire or a request is due.
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let asks = self.has_active_claims().then_some(self.next);
         asks.into_iter().chain(self.earliest).min()
@@ -192,7 +193,7 @@ impl LeaseHolder {
         self.claims.remove(&key.wire_key());
     }
 
-    /// Returns when the lease on `key` expires, if this node holds it.
+    /// Returns the expiry time of the lease on `key`, if this node holds the lease.
     pub(crate) fn held_until(&self, key: &ClaimKey) -> Option<Time> {
         self.claims.get(&key.wire_key())?.until()
     }
@@ -202,7 +203,8 @@ impl LeaseHolder {
         *self = Self::new(self.voters.clone(), self.next);
     }
 
-    /// Sends a request if there are new claims. `head` is the head of this node's journal.
+    /// Sends a request if there are new claims. `head` is the latest version of this node's
+    /// journal.
     ///
     /// Call this method after sending the changes of the journal, so that voters receive the claims
     /// before the lease request.
@@ -239,8 +241,8 @@ impl LeaseHolder {
         self.earliest = self.claims.values().filter_map(HolderClaim::until).min();
     }
 
-    /// Sends the next request if it is due, and gives up claims that no majority granted in time.
-    /// `head` is the head of this node's journal.
+    /// Sends the next request if it is due, and abandons claims that no majority granted in time.
+    /// `head` is the latest version of this node's journal.
     pub(crate) fn handle_timeout(&mut self, now: Time, head: Version) {
         self.expire_leases(now);
         if !self.has_active_claims() || now < self.next {
@@ -393,7 +395,7 @@ impl LeaseHolder {
         }
     }
 
-    /// Returns when the lease on `key` expires, if this node holds the lease.
+    /// Returns the expiry time of the lease on `key`, if this node holds the lease.
     pub(crate) fn until(&self, key: &ClaimKey) -> Option<Time> {
         self.claims.get(&key.wire_key())?.until()
     }

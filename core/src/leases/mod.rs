@@ -22,8 +22,9 @@
 //!
 //! No two leases on one key overlap. Each lease was granted by a majority of the voters, and two
 //! majorities share at least one voter. The first lease started before its holder sent the request.
-//! The promise of the shared voter therefore started later than that lease. The shared voter
-//! promised the key to the second holder only after one of these events:
+//! The shared voter made its promise after receiving the request, so the promise started later than
+//! the lease. The shared voter promised the key to the second holder only after one of these
+//! events:
 //!
 //! * The first promise expired. A promise lasts longer than a lease, even if the clocks of the two
 //!   nodes run at different rates ([`Voters::rate_error_ppm`](crate::Voters::rate_error_ppm)).

@@ -28,7 +28,7 @@ pub(crate) struct LeaseRetries<K: Ord> {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Retry {
-    /// When this node began to wait for its turn to request the lease.
+    /// The time at which this node began to wait for its turn to request the lease.
     waits_since: Option<Time>,
     /// How many consecutive requests for the lease were not granted.
     refusals: u32,
@@ -86,8 +86,8 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         self.keys.get(key).map_or(Time::ZERO, |retry| retry.not_before)
     }
 
-    /// Returns when this node began to wait for its turn to request the lease on `key`. If this
-    /// node is not waiting yet, the wait begins at `now`.
+    /// Returns the time at which this node began to wait for its turn to request the lease on
+    /// `key`. If this node is not waiting yet, the wait begins at `now`.
     pub(crate) fn waits_since(&mut self, key: K, now: Time) -> Time {
         *self.keys.get_or_default(key).waits_since.get_or_insert(now)
     }
@@ -186,7 +186,7 @@ impl LeaseRequests {
         self.requests.remove(claim_key)
     }
 
-    /// Returns the names that process `number` requests.
+    /// Returns the names for which the process with the local id `number` has pending requests.
     pub(crate) fn of(&self, number: u64) -> Vec<(Scope, Name)> {
         let of = self.requests.iter().filter(|(_, ask)| ask.number == number);
         of.map(|(claim_key, _)| claim_key.clone()).collect()

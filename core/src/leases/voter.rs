@@ -38,7 +38,7 @@ pub(crate) struct Voter {
     idle: Map<ClaimKey, Time>,
 }
 
-/// The claims of an incarnation, and when its promises expire.
+/// The claims of an incarnation, and the expiry time of the promises made to it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct IncarnationClaims {
     until: Time,
@@ -199,9 +199,9 @@ impl Voter {
         };
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
-        // If the process of this claim already runs, no majority has granted the competing claim
-        // with the higher ballot. The voter can therefore promise the key to this incarnation
-        // again.
+        // If the process of this claim already runs, it holds the lease. Leases never overlap, so
+        // no majority has granted the competing claim with the higher ballot. The voter can
+        // therefore promise the key to this incarnation again.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }
@@ -241,7 +241,7 @@ impl Voter {
         });
     }
 
-    /// Returns the remaining time of the period after startup in which the voter grants no leases.
+    /// Returns how much longer the voter refuses all leases after its startup.
     pub(crate) fn abstains_for(&self, now: Time) -> Duration {
         self.abstains_until.since(now)
     }

@@ -2,8 +2,9 @@
 //!
 //! Without the state of the other members, a joining node could register names that are already
 //! held, and start children that have ended. A joining node therefore waits for a digest from each
-//! live member. The digest lists the journals that the member holds, and their heads. The bootstrap
-//! is complete when the node's copies have reached the heads in all digests.
+//! live member. The digest lists the journals that the member holds, and their heads (latest
+//! versions). The bootstrap is complete when the node's copies have reached the heads in all
+//! digests.
 //!
 //! The bootstrap always ends. The node stops waiting for a member that has gone down, and for
 //! journals that only that member listed. If no missing data arrives for the failure timeout, the
@@ -19,10 +20,10 @@ use crate::types::{Map, MemberId, Time};
 /// The journals that a bootstrapping node still lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Bootstrap {
-    /// When missing data or the first digest of a member last arrived.
+    /// The time at which missing data or the first digest of a member last arrived.
     progressed: Time,
     /// For each member that has sent a digest: the journals that are still incomplete on this node,
-    /// and the heads to reach.
+    /// and the versions that they must reach.
     missing: Map<MemberId, Map<MemberId, Version>>,
 }
 
@@ -31,11 +32,11 @@ impl Bootstrap {
         Self { progressed: now, missing: Map::new() }
     }
 
-    /// Handles a digest of `member`. The iterator `ahead` yields the journals with entries that
-    /// this node lacks, and their heads. The function `names` returns whether the digest lists a
-    /// journal.
+    /// Handles a digest of `member`. The iterator `ahead` yields each journal with entries that
+    /// this node lacks, and the latest version of that journal. The function `names` returns
+    /// whether the digest lists a journal.
     ///
-    /// The first digest of a member determines the heads that this node waits for. Later digests
+    /// The first digest of a member determines the versions that this node waits for. Later digests
     /// only end the wait for journals that the member no longer holds.
     pub(crate) fn handle_digest(
         &mut self,
@@ -59,7 +60,7 @@ impl Bootstrap {
         }
     }
 
-    /// Records that the copy of `journal` is complete up to `head`.
+    /// Records that the copy of `journal` is complete up to the version `head`.
     pub(crate) fn handle_closed(&mut self, journal: &MemberId, head: Version) {
         for missing in self.missing.values_mut() {
             if missing.get(journal).is_some_and(|wanted| *wanted <= head) {

@@ -126,9 +126,9 @@ impl Membership {
         assert!(self.lateness <= LATENESS_MAX, "the lateness is bounded");
     }
 
-    /// Handles a pause of this node, which lasted for `gap`. The pause does not count as silence of
-    /// other members. No member is marked as down during the next heartbeat interval, because
-    /// messages that arrived during the pause are still unread.
+    /// Handles a pause of this node. `gap` is the length of the pause. The pause does not count as
+    /// silence of other members. No member is marked as down during the next heartbeat interval,
+    /// because messages that arrived during the pause are still unread.
     pub(super) fn resume(&mut self, gap: Duration) {
         self.grace_until = self.now + self.settings.heartbeat_interval;
         self.takeover_after = self.takeover_after.max(self.grace_until);
@@ -171,7 +171,7 @@ impl Membership {
         (record.state, record.since) = (Liveness::Down, now);
         (record.link_reports, record.is_unreachable) = (None, false);
         let (member_id, silent) = (record.member_id.clone(), now.since(record.heard));
-        // A member that is returning after it was down is already hidden.
+        // The journal of a returning member is still hidden from the time when it went down.
         if was_up {
             self.hide(member_id, silent);
         }
@@ -276,7 +276,7 @@ impl Membership {
     }
 
     /// Forgets the down member that has been silent for longest, even before `forget_after` has
-    /// passed. Called when this node stores too much state of silent members.
+    /// passed. Called when the state of silent members takes too much space on this node.
     pub(crate) fn forget_down(&mut self) {
         let is_down = |record: &&IncarnationRecord| {
             let known = &self.nodes[record.member_id.node()];

@@ -119,7 +119,7 @@ impl Membership {
                 self.raise_counter(row.member_id, row.counter, age);
             }
             let Some(record) = self.incarnations.get_mut(&row.member_id) else { continue };
-            // The journal stays hidden until this node's copy has reached the reported head.
+            // The journal stays hidden until this node's copy has reached the reported version.
             if record.state == (Liveness::Returning { head: None }) && record.counter <= row.counter
             {
                 record.state = Liveness::Returning { head: Some(row.head) };
@@ -136,8 +136,8 @@ impl Membership {
     /// Handles a report that another member knows `member_id`. `silence` is the time since the last
     /// heartbeat of `member_id`. Returns whether to keep the journal of `member_id`.
     ///
-    /// An unknown incarnation that has been silent for half of `forget_after` is refused, because
-    /// other members may already have forgotten it.
+    /// An unknown incarnation that has been silent for half of `forget_after` is refused. Other
+    /// members may already have forgotten that incarnation, and this node must not reintroduce it.
     pub(crate) fn handle_known_incarnation(
         &mut self,
         member_id: &MemberId,
@@ -147,7 +147,7 @@ impl Membership {
         let is_fresh = silence < self.settings.forget_after / 2;
         let has_stopped = match member_id.incarnation().cmp(&self.latest(node)) {
             Ordering::Less => true,
-            // For an unknown node, a faulty peer has reported `Incarnation::NONE`.
+            // If the node is unknown, a faulty peer has reported `Incarnation::NONE`.
             Ordering::Equal => return self.current(node).is_some(),
             Ordering::Greater if *node == self.settings.id => self.handle_rival(member_id, silence),
             Ordering::Greater => return is_fresh && self.admit(member_id, silence).is_ok(),
@@ -198,8 +198,8 @@ impl Membership {
         self.check();
     }
 
-    /// Records that the copy of `member_id`'s journal is complete up to `head`. For this node's own
-    /// journal, `head` is the version of the last write.
+    /// Records that the copy of `member_id`'s journal is complete up to the version `head`. For
+    /// this node's own journal, `head` is the version of the last write.
     pub(crate) fn handle_closed(&mut self, member_id: &MemberId, head: Version) {
         let Some(record) = self.record_mut(member_id) else { return };
         record.closed = record.closed.max(head);
@@ -223,8 +223,8 @@ impl Membership {
     /// Returns a heartbeat with one row for each incarnation that is alive, suspect or down. The
     /// first row is that of this node.
     ///
-    /// A returning member has no row, because the row would have to contain the current head of its
-    /// journal. This node does not know the current head until its own copy has caught up.
+    /// A returning member has no row, because the row would have to contain the latest version of
+    /// the member's journal. This node does not know that version until its own copy has caught up.
     pub(super) fn heartbeat_rows(&self) -> Heartbeat {
         let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let row = |&member_id: &MemberKey| {

@@ -11,9 +11,9 @@ use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Stamp, Time, quotient};
 use crate::wire::message::{Excluded, Message, Welcome};
 
-/// How often the heartbeat counter of a rival must rise before the rival counts as alive. A rival
-/// is a higher incarnation of this node. Delayed heartbeats of a stopped rival arrive out of order,
-/// so few of them raise the counter.
+/// How many times the heartbeat counter of a rival must rise before the rival counts as alive. A
+/// rival is a higher incarnation of this node. Delayed heartbeats of a stopped rival arrive out of
+/// order, so few of them raise the counter.
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 impl Membership {
@@ -51,8 +51,9 @@ impl Membership {
         };
         joining.first_welcome.get_or_insert(self.now);
         joining.stamp = joining.stamp.max(welcome.stamp);
-        // A process can listen at this node's address only after the previous process has ended,
-        // unless the address is a host name that was pointed to another machine.
+        // An earlier incarnation at this node's address has already stopped, because two processes
+        // cannot listen at one address. The exception is a host name that now points to another
+        // machine.
         let own = (self.settings.id.clone(), self.settings.address.clone());
         joining.replaces |= welcome.replaces && !welcome.members.contains(&own);
         if welcome.counter <= JUMP_MAX {
@@ -191,8 +192,8 @@ impl Membership {
         self.send_heartbeat();
     }
 
-    /// Returns when a joining node stops waiting for answers, or `None` if it waits without a
-    /// limit.
+    /// Returns the time at which a joining node stops waiting for answers, or `None` if it waits
+    /// without a limit.
     ///
     /// The failure timeout starts again at the first session, so that the first peer has time to
     /// answer the join request.
@@ -203,7 +204,7 @@ impl Membership {
         silent.into_iter().chain(welcomed).min()
     }
 
-    /// Joins a cluster, starts a cluster, or gives up, once no more answers are expected.
+    /// Joins a cluster, starts a cluster, or exits, once no more answers are expected.
     ///
     /// * The node joins when all connected peers have answered and at least one has welcomed it,
     ///   but no later than a heartbeat interval after the first welcome.

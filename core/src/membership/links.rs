@@ -19,12 +19,12 @@ use crate::wire::message::{Heartbeat, Link};
 /// The state of a member's direct links, from its last heartbeat.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LinkReports {
-    /// When the heartbeat arrived.
+    /// The time at which the heartbeat arrived.
     at: Time,
     heard: Map<MemberKey, LinkReport>,
 }
 
-/// The state of one direct link, as reported by its receiver.
+/// The state of one direct link, as reported by the member at its receiving end.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct LinkReport {
     /// Milliseconds since the last frame on the link, at most `u32::MAX`.
@@ -33,7 +33,7 @@ struct LinkReport {
 }
 
 impl LinkReports {
-    /// Extracts the links from `heartbeat`, which arrived at the time `at`.
+    /// Extracts the links from `heartbeat`. `at` is the arrival time of the heartbeat.
     pub(super) fn of(heartbeat: &Heartbeat, at: Time) -> Self {
         let rows = heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX);
         let heard = rows.map(|row| {
@@ -92,8 +92,9 @@ impl Membership {
         self.now.since(known.heard.unwrap_or(known.since))
     }
 
-    /// Returns the state of the direct link to the member `of`, as the member `by` sees it. Returns
-    /// `None` if that observer has not reported the link.
+    /// Returns the state of a direct link, as one member sees it. `by` is the observing member, and
+    /// `of` is the member at the other end. Returns `None` if the observer has not reported the
+    /// link.
     fn link_between(&self, by: &IncarnationRecord, of: &IncarnationRecord) -> Option<LinkView> {
         let (session, silence, age) = if self.is_own(by) {
             (self.link(of), self.silent(of), Duration::ZERO)

@@ -121,14 +121,15 @@ pub(crate) struct Membership {
     next_heartbeat: Time,
     /// The seed addresses, and whether each seed has refused a connection or a handshake.
     seeds: Map<Address, bool>,
-    /// When this node next dials a disconnected peer.
+    /// The time at which this node next dials a disconnected peer.
     next_redial: Option<Time>,
     nodes: Map<NodeId, NodeRecord>,
     /// The latest known incarnation of each node.
     incarnations: Map<MemberKey, IncarnationRecord>,
     rival: Option<Rival>,
-    /// The minimum time for which this node keeps an incarnation, even if there is a rival. The
-    /// minimum doubles with each rival, from the failure timeout to `forget_after`.
+    /// The minimum time for which this node keeps an incarnation, even if a higher incarnation of
+    /// this node (a rival) is reported. The minimum doubles with each rival, from the failure
+    /// timeout to `forget_after`.
     rival_pause: Duration,
     /// The last incarnation counter of each forgotten node. Incarnations with a higher counter are
     /// accepted.
@@ -180,8 +181,8 @@ enum JoinPhase {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Joining {
-    /// When the node started to wait for answers to [`Message::Join`]: at its start, or at its
-    /// first session.
+    /// The time at which the node started to wait for answers to [`Message::Join`]: at its start,
+    /// or at its first session.
     since: Time,
     had_session: bool,
     first_welcome: Option<Time>,
@@ -199,7 +200,8 @@ struct Joining {
 struct Rival {
     member_id: MemberId,
     since: Time,
-    /// When the rival is considered stopped. New heartbeats of the rival postpone this time.
+    /// The time at which the rival is considered stopped. New heartbeats of the rival postpone this
+    /// time.
     until: Time,
     /// The first and the highest heartbeat counter that the rival sent after `since`.
     heartbeats: Option<(u64, u64)>,
@@ -216,12 +218,13 @@ struct NodeRecord {
     /// The redial delay after the end of the last session.
     pause: Duration,
     round_trip: Option<Duration>,
-    /// When the last frame from the node arrived on a direct session.
+    /// The time at which the last frame from the node arrived on a direct session.
     heard: Option<Time>,
     current: Option<MemberKey>,
-    /// When the node last connected, or was last reported by another member.
+    /// The time at which the node last connected, or was last reported by another member.
     since: Time,
-    /// When this node last took a new incarnation because the peer refused the previous one.
+    /// The time at which this node last took a new incarnation because the peer refused the
+    /// previous one.
     denied: Option<Time>,
     /// The last incarnation of the node that was still up when its successor joined. The time is no
     /// earlier than the start of the superseded incarnation.
@@ -231,7 +234,7 @@ struct NodeRecord {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct PeerSession {
     since: Time,
-    /// When the last frame arrived on the session.
+    /// The time at which the last frame arrived on the session.
     heard: Time,
     /// Whether the peer has answered a greeting and uses the same settings.
     verified: bool,
@@ -246,7 +249,7 @@ struct PeerSession {
     has_answered: bool,
     /// Whether this node has reported [`Event::Refused`] for the session.
     refusal_reported: bool,
-    /// When this node last told the peer why the peer's messages are refused.
+    /// The time at which this node last told the peer why the peer's messages are refused.
     denied: Option<Time>,
     next_greeting: Time,
 }
@@ -257,13 +260,14 @@ struct IncarnationRecord {
     member_id: MemberId,
     /// The highest known heartbeat counter of the incarnation, including relayed counters.
     counter: u64,
-    /// When the heartbeat counter last rose. For a relayed counter, this is the arrival time minus
-    /// the reported age.
+    /// The time at which the heartbeat counter last rose. For a relayed counter, this is the
+    /// arrival time minus the reported age.
     heard: Time,
     /// The start of the last direct session on which the incarnation has sent a frame, if any.
     session_since: Option<Time>,
-    /// When the incarnation was admitted, went down or started to return, whichever was last. For
-    /// an incarnation that was admitted as down, this is the time of its last heartbeat.
+    /// The time at which the incarnation was admitted, went down or started to return, whichever
+    /// was last. For an incarnation that was admitted as down, this is the time of its last
+    /// heartbeat.
     since: Time,
     /// The start of the incarnation's silence: the time in `heard`, plus all later pauses of this
     /// node.
@@ -282,8 +286,9 @@ struct IncarnationRecord {
     link_reports: Option<LinkReports>,
     /// Whether the incarnation is up, but refused the last connection attempt of this node.
     is_unreachable: bool,
-    /// When the incarnation became isolated: it refuses connections from this node, and no other
-    /// member has a session with it. An incarnation that is down and isolated has stopped.
+    /// The time at which the incarnation became isolated: it refuses connections from this node,
+    /// and no other member has a session with it. An incarnation that is down and isolated has
+    /// stopped.
     isolated: Option<Time>,
 }
 

@@ -325,7 +325,7 @@ impl Membership {
         Some(WallTime::from_millis(ahead.saturating_sub(ms(read.since(time)))))
     }
 
-    /// Compares this node's wall clock with the peer's reading `theirs`. The peer took that reading
+    /// Compares this node's wall clock with the peer's. `theirs` is the peer's reading, taken
     /// between the time `sent` and now.
     ///
     /// Reports a clock difference only if the round-trip time cannot explain it. The report is not

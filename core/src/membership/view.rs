@@ -52,7 +52,8 @@ impl Membership {
     }
 
     /// Returns the members for the quorum rules, in the order of their ids. If operators have set a
-    /// member list, only listed nodes count, including those that this node has never seen.
+    /// member list, only listed nodes count toward a quorum, including those that this node has
+    /// never seen.
     pub(crate) fn seen(&self) -> Vec<ObservedMember<'_>> {
         let listed = self.listed();
         let nodes = self.nodes.keys().chain(listed.into_iter().flatten());
@@ -65,7 +66,7 @@ impl Membership {
                 node,
                 is_reachable: record.is_some_and(|record| record.state.is_up()),
                 is_suspect: record.is_some_and(|record| record.state == Liveness::Suspect),
-                // Until its entry arrives, a member may still be joining.
+                // A member may still be joining if its member entry has not arrived.
                 is_ready: record
                     .is_some_and(|record| record.entry.is_some() && !record.is_bootstrapping()),
                 is_leaving: record.is_some_and(IncarnationRecord::is_leaving),
@@ -168,7 +169,7 @@ impl Membership {
             })
     }
 
-    /// Returns whether this node's join request has an answer from a peer that has not joined yet.
+    /// Returns whether a peer has answered this node's join request, but has not itself joined yet.
     pub(crate) fn awaits_founder(&self) -> bool {
         self.nodes.values().any(|known| {
             let session = known.session.as_ref().filter(|session| !session.ending);
@@ -177,7 +178,7 @@ impl Membership {
     }
 
     /// Returns `true` if no known member can be running on the other side of a network partition.
-    /// Each known incarnation must be up or retired, or be down and refuse connections.
+    /// This holds if each known incarnation is up, is retired, or is down and refuses connections.
     pub(crate) fn is_complete(&self) -> bool {
         self.incarnations.values().all(|record| match record.state {
             Liveness::Alive | Liveness::Suspect | Liveness::Retired => true,

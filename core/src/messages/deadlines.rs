@@ -48,8 +48,8 @@ impl<T> Deadlines<T> {
 
     /// Removes a deadline. Returns `None` if it has passed or was removed.
     ///
-    /// Leaves [`Deadlines::next`] as it is. Otherwise, a caller that makes one call after another
-    /// would set its timer for each of them.
+    /// Does not change [`Deadlines::next`], so a caller that makes one call after another need not
+    /// reset its timer for each call.
     pub fn remove(&mut self, key: u64) -> Option<T> {
         self.entries.remove(key).map(|(_, tag)| tag)
     }
@@ -59,8 +59,8 @@ impl<T> Deadlines<T> {
         self.entries.get_mut(key).map(|(_, tag)| tag)
     }
 
-    /// Returns when to call [`Deadlines::pop_expired`]. The time can be earlier than the first
-    /// deadline, but not later.
+    /// Returns the time at which to call [`Deadlines::pop_expired`]. The time can be earlier than
+    /// the first deadline, but not later.
     pub const fn next(&self) -> Option<Time> {
         self.next
     }

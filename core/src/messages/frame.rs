@@ -2,7 +2,7 @@
 //!
 //! A frame consists of a type byte, a flags byte, a sequence number, the fields of its [`Header`],
 //! and a payload. The payload has no length prefix: it fills the rest of the frame. The receiver
-//! therefore copies no payload.
+//! uses that part of the frame without copying it.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -26,19 +26,20 @@ const TEXT_BYTES_MAX: usize = 1_024;
 /// Maximum processes in the path of a call ([`CallInfo::path`](crate::messages::CallInfo::path)).
 pub(super) const PATH_MAX: usize = 16;
 
-/// The id that the node of a caller gives to a call or monitor.
+/// The id of a call or monitor. The caller's node assigns the id.
 ///
 /// A running node reuses an id only after 2³² other calls to the same peer. A late reply therefore
 /// cannot complete the wrong call.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct CallKey(pub u64);
 
-/// When the node of a process answers a call.
+/// The point at which the receiving node answers a call.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum AnswerWhen {
-    /// When the process replies.
+    /// The node answers when the process replies.
     Handled,
-    /// When the message is in the mailbox of the process. The reply of the process is dropped.
+    /// The node answers once the message is in the mailbox of the process. The reply of the process
+    /// is dropped.
     Delivered,
 }
 
@@ -54,7 +55,7 @@ pub enum EndReason {
     /// The process was told to stop.
     Stopped,
     /// The node of the process is down, has left, or runs as another incarnation. After a network
-    /// split, the process can still run.
+    /// partition, the process may still be running.
     NodeDown,
     /// The process had ended before the monitor reached its node. A peer also refuses a monitor
     /// with this reason if this node already has 65,536 calls and monitors open on that peer.

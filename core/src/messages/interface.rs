@@ -5,8 +5,8 @@ use crate::messages::{CallInfo, EndReason, Payload};
 use crate::types::{Blob, MemberId, Name, NodeId, ProcessId, Scope};
 use crate::wire::message::CallFailure;
 
-/// An input of a [`Router`](crate::messages::Router). `T` is the tag with which the router
-/// answers a request. The tags of open requests must differ.
+/// An input of a [`Router`](crate::messages::Router). `T` is the type of the tag that identifies a
+/// request and its answer. The tags of open requests must differ.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RouterInput<T> {
     /// This node has joined the cluster as a new incarnation
@@ -65,7 +65,7 @@ pub enum RouterInput<T> {
         /// The message.
         payload: Blob,
     },
-    /// A user waits for the end of a process. [`RouterOutput::Ended`] answers the request.
+    /// A user waits for a process to end. [`RouterOutput::Ended`] answers the request.
     Monitor {
         /// The tag of the monitor.
         tag: T,

@@ -39,8 +39,8 @@ pub struct RemoteCall {
 
 /// The calls, messages and monitors between this node and one peer, in both directions.
 ///
-/// `T` is the tag of a caller on this node. The methods return each tag exactly once, with the
-/// result of its call or monitor.
+/// `T` is the type of the tag that identifies a call or monitor of this node. The methods return
+/// each tag exactly once, with the result of its call or monitor.
 ///
 /// The methods return the frames to send. Send them in one [`Lane`](crate::wire::message::Lane), in
 /// the order in which they were created. The receiver drops a frame that arrives after a newer
@@ -72,7 +72,7 @@ struct Open<T> {
     tag: T,
     /// The incarnation that runs the process.
     to: MemberKey,
-    /// The number of the monitored process; `None` for a call.
+    /// The local id of the monitored process; `None` for a call.
     monitored: Option<u64>,
 }
 
@@ -241,8 +241,8 @@ impl<T> Peer<T> {
 
     /// Drops a call or monitor, because its deadline has passed or its caller no longer waits.
     ///
-    /// Returns the tag and, if a session is open, the frame to send. Returns `None` if the
-    /// tag was returned before.
+    /// Returns the tag and, if a session is open, the frame to send. Returns `None` if the call or
+    /// monitor has already ended.
     pub fn cancel(&mut self, key: CallKey) -> Option<(T, Option<Blob>)> {
         let tag = self.open.remove(key.0)?.tag;
         Some((tag, self.is_connected.then(|| self.encode(&Header::Forget { key }, &[]))))
@@ -326,8 +326,8 @@ impl<T> Peer<T> {
 
     /// Records a call or monitor of the peer, or returns why this node refuses it.
     ///
-    /// The outer error means that the peer uses an id twice. Without this check, a peer could open
-    /// any number of monitors.
+    /// The outer error means that the peer uses an id twice. Without this check, a peer could
+    /// bypass `SERVED_MAX` by opening many monitors with one id.
     fn serve(
         &mut self,
         is_to_me: bool,

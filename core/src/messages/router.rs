@@ -110,8 +110,8 @@ impl<T: Clone + Ord> Router<T> {
         self.outputs.pop_front()
     }
 
-    /// Returns when to pass [`RouterInput::Tick`], if no other input arrives before. The time can
-    /// be earlier than the first deadline.
+    /// Returns the time at which to pass [`RouterInput::Tick`], unless another input arrives first.
+    /// The time can be earlier than the first deadline.
     pub fn poll_timeout(&self) -> Option<Time> {
         self.deadlines.next()
     }
@@ -234,7 +234,7 @@ impl<T: Clone + Ord> Router<T> {
         }
         let peer = self.peers.get_or_default(node.clone());
         let (key, frame) = peer.monitor(&process, tag.clone());
-        // The next session sends the monitor again.
+        // Without a session, the router sends the monitor when the next session starts.
         let frame = peer.is_connected().then_some(frame);
         self.wait(tag, OpenCall { process, key, deadline: None });
         self.send_frames(&node, frame);

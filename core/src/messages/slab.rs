@@ -1,4 +1,4 @@
-//! A table that finds a value by the position at which it is stored.
+//! A table in which each key contains the position of its value.
 
 use alloc::vec::Vec;
 

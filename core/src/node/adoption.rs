@@ -35,7 +35,7 @@ struct InactiveWriter {
     had_entries: bool,
     /// Keys of the writer's shared entries that no live member has copied to its own journal.
     orphans: Set<Blob>,
-    /// The head of each live member's journal when the last entry in `orphans` was adopted; empty
+    /// The latest version of each live member's journal at the time `orphans` became empty; empty
     /// while `orphans` has entries.
     adopted_at: Vec<(MemberId, Version)>,
 }
@@ -116,8 +116,8 @@ impl Node {
                 && !writer.had_entries
                 && self.membership.is_superseded(member_id)
                 && self.replication.is_complete(member_id);
-            // Keep the journal until the view has hidden its entries. Otherwise, the view cannot
-            // report why these entries were lost.
+            // Keep the journal until the view has hidden the journal's entries. Otherwise, the view
+            // cannot report why these entries were lost.
             let is_outdated = self.view.outdated.contains_key(member_id);
             // A joining node still has to learn which children ran on the stopped member.
             let is_joining = self.own.bootstrap.is_some();

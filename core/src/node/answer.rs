@@ -25,7 +25,7 @@ impl Node {
     }
 
     /// Answers a request. The node outputs the reply after the updates of the read view, so that
-    /// the user can read the changes.
+    /// the view already shows the request's changes when the reply arrives.
     pub(super) fn reply(&mut self, request_id: u64, reply: Reply) {
         self.requests.open.remove(request_id);
         self.requests.replies.push_back(Output::Reply { request_id, reply });
@@ -139,8 +139,8 @@ impl Node {
             Wait::Terminate { key, entry } => {
                 let is_over = self.is_permanently_ended(*key, entry.as_ref());
                 is_over.then(|| {
-                    // Once a node has all entries that the token covers, it sees the child's name
-                    // as free.
+                    // A node that has all entries covered by the token sees the child's name as
+                    // free.
                     let journals = self.view.visible.iter();
                     Reply::Terminate(Ok(self.token_of(*key, Key::Ended, journals)))
                 })
@@ -207,7 +207,8 @@ impl Node {
     /// Ends the child of the start request `request_id` if the first start of the child has failed.
     ///
     /// Only the node that received the start request may end the child. During a network partition,
-    /// the child can start on that node's side and fail on the other side.
+    /// the child can start on that node's side and fail on the other side. That failure must not
+    /// end the child.
     fn end_child_that_failed_to_start(&mut self, request_id: u64) {
         let Some(&Wait::Start { key, .. }) = self.requests.open.wait(request_id) else { return };
         let failure = self.supervisor.child(&key).and_then(Child::start_failure);
@@ -334,7 +335,8 @@ impl Node {
         token
     }
 
-    /// Carries out all effects. Returns the incarnation of this node and the head of its journal.
+    /// Carries out all effects. Returns the incarnation of this node and the latest version of its
+    /// journal.
     pub(super) fn last_write(&mut self) -> (MemberId, Version) {
         self.carry_out_effects();
         let journal = self.me.clone().expect("only a node that has joined writes");
@@ -383,7 +385,7 @@ impl Node {
         let holds = |by: &&MemberId| self.holds(by, journal, version);
         let holders = self.membership.counting().filter(holds).count();
         // If the writer is a client, count it too, because `Membership::counting` omits clients. If
-        // the client fails, the other member still has the entry.
+        // the client fails, the second holder still has the entry.
         let client = replicas == Replicas::Two && !self.membership.counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
     }

@@ -168,8 +168,8 @@ impl Node {
         }
     }
 
-    /// Shows or hides the claims, names and groups of `member_id`. Shared entries always stay
-    /// visible.
+    /// Adds the claims, names and groups of `member_id` to the view, or removes them from it.
+    /// Shared entries always stay visible.
     pub(super) fn set_visible(&mut self, member_id: &MemberId, is_visible: bool) {
         self.view.members_changed = true;
         let changes = if is_visible {
@@ -186,7 +186,7 @@ impl Node {
         self.view.outdated.insert(member_id.clone(), 0);
     }
 
-    /// Shows or hides one more journal entry of a member that went up, went down or stopped.
+    /// Updates the view for the next journal entry of a member that came up, went down or stopped.
     /// Returns `false` if the view is up to date.
     pub(super) fn update_next_entry(&mut self) -> bool {
         let Some((member_id, done)) = self.view.outdated.pop_first() else { return false };
@@ -285,7 +285,8 @@ impl Node {
             let name = (scope, name);
             for other in self.supervisor.handle_name(&name) {
                 if child != Some(other) {
-                    // A request that waits for this child may now return the name's holder instead.
+                    // A request that waits for the child `other` may now return the name's holder
+                    // instead.
                     self.check_child_requests(other);
                 }
             }

@@ -1,4 +1,4 @@
-//! Handles requests about existing children, and gives up children that fail repeatedly.
+//! Handles requests about existing children, and stops restarting children that fail repeatedly.
 
 use alloc::borrow::ToOwned as _;
 use alloc::string::String;
@@ -73,11 +73,11 @@ impl Node {
         MovePlan { paused, moves }
     }
 
-    /// Stops restarting, on this node, the child that the process `number` runs. `reason` describes
-    /// the last failure.
+    /// Stops restarting a child on this node. `number` identifies the child's process. `reason`
+    /// describes the last failure.
     ///
-    /// The node first records that it has given up the child, and then deletes the claim. This
-    /// order prevents the child from being assigned to this node again.
+    /// The node first records that it no longer restarts the child, and then deletes the claim.
+    /// This order prevents the child from being assigned to this node again.
     pub(super) fn give_up(&mut self, number: u64, failures: u32, mut reason: String) {
         let Some(key) = self.supervisor.child_of(number) else { return };
         let node = self.config.id.clone();
@@ -109,8 +109,7 @@ impl Node {
         }
     }
 
-    /// Deletes the records of which nodes have given up the child `key`, so that these nodes can
-    /// run the child again.
+    /// Deletes the records that exclude nodes from running the child `key` after repeated failures.
     pub(super) fn clear_given_up(&mut self, key: ChildKey) {
         for node in self.given_up_by(key.0, key.1).cloned().collect::<Vec<NodeId>>() {
             self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), None);
@@ -123,7 +122,8 @@ impl Node {
         Ok(self.token_here())
     }
 
-    /// Iterates over the nodes that have given up `child`, ordered by id.
+    /// Iterates over the nodes that have stopped restarting `child` after repeated failures,
+    /// ordered by id.
     pub fn given_up_by(&self, scope: Scope, child: ChildId) -> impl Iterator<Item = &NodeId> {
         let child = self.supervisor.child(&(scope, child));
         child.into_iter().flat_map(|child| child.given_up.iter().map(|by| &by.node))
@@ -145,8 +145,8 @@ impl Node {
         StartChildError::NoEligibleMember { child, members }
     }
 
-    /// Returns the child that `target` refers to, if the child runs or can start again. A message
-    /// that has not reached such a child is worth repeating. Returns `None` for a process id.
+    /// Returns the child that `target` refers to, if the child runs or can start again. If a
+    /// message has not reached such a child, a retry can succeed. Returns `None` for a process id.
     pub fn expected_child(&self, target: &Target) -> Option<ChildId> {
         let is_expected = |key: &ChildKey| {
             let has_owner = |child: &Child| child.owner(key.1, &self.view.candidates).is_some();

@@ -360,8 +360,7 @@ impl Node {
         if !self.requests.forwards_seen.is_new(from, forward.id) {
             return;
         }
-        // If a registry does not accept supervised processes, it accepts no forwarded
-        // registrations.
+        // A registry that excludes supervised processes also refuses all forwarded registrations.
         let is_excluded = matches!(
             forward.operation,
             Operation::Register { scope, .. } if self.config.excludes_children(scope)

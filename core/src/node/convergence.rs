@@ -36,7 +36,7 @@ pub(super) struct ConvergenceCheck {
     before: Option<u64>,
     /// The members that have not answered the probe of this round.
     missing: BTreeSet<NodeId>,
-    /// When the next round of probes starts; `None` if no request waits.
+    /// The time at which the next round of probes starts; `None` if no request waits.
     pub(super) next: Option<Time>,
     /// Why the cluster has not converged yet. A request that times out fails with this reason.
     pub(super) reason: String,
@@ -53,7 +53,8 @@ impl ConvergenceCheck {
 
 /// The state of this node, and the members to probe.
 struct ProbeState {
-    /// A hash of the members that are not down, with the head and fingerprint of each journal.
+    /// A hash of the members that are not down, with the latest version and the fingerprint of each
+    /// member's journal.
     view: u64,
     /// The number of operations in progress on this node.
     pending: u64,

@@ -52,8 +52,8 @@ impl Node {
     pub(super) fn carry_out_effects(&mut self) {
         for _ in 0..ROUNDS_MAX {
             if self.carry_out_next() || self.handle_shared_change() {
-                // Shared entries record which nodes have given up a child, so apply these entries
-                // before placing children.
+                // Shared entries record the nodes on which a child has exceeded its restart budget.
+                // Placement skips those nodes, so apply these entries first.
             } else if self.own.steps == STEPS_MAX {
                 return;
             } else if self.update_next_entry() {
@@ -121,7 +121,8 @@ impl Node {
             }
             Effect::Running { number } => {
                 self.registry.handle_running(number);
-                // Release nested children from quarantine if they would make this child fail again.
+                // A nested child that has exceeded its restart budget can make this child fail
+                // again, so let such nested children restart.
                 for key in self.supervisor.escalating(number, &self.view.candidates) {
                     self.clear_given_up(key);
                 }
@@ -245,7 +246,7 @@ impl Node {
                 self.replication.admit(self.now, &member_id, Duration::ZERO);
                 self.retention.adoption.handle_recovered(&member_id);
                 self.set_visible(&member_id, true);
-                // The read view must show the member before it shows the member's names.
+                // Add the member to the read view before the member's names.
                 self.show_members();
             }
             MembershipOutput::Down { member_id } => {

@@ -27,11 +27,12 @@ pub struct Tables {
     pub merged_losers: usize,
     /// Names and children with conflicting claims.
     pub contested: usize,
-    /// Shared entries that wait for adoption.
+    /// Shared entries of other incarnations that a live member must still copy to its own journal.
     pub orphans: usize,
     /// Processes of children that are starting, stopping or waiting for a restart.
     pub not_running: usize,
-    /// States of moving children that this node fetches, or keeps although the child runs again.
+    /// States of moving children that this node is fetching, or still keeps although the child runs
+    /// again.
     pub handovers: usize,
     /// Journal copies with an update that has arrived only in part.
     pub staged: usize,

@@ -122,8 +122,9 @@ impl Node {
         }
     }
 
-    /// Expires leases and stops the processes that ran under them. Does not place children. This
-    /// function runs before the node handles the input, so the set of live members may be outdated.
+    /// Expires leases and stops the processes that ran under them. This function runs before the
+    /// node handles the input, so the set of live members may be outdated. The function therefore
+    /// places no children.
     pub(super) fn expire_leases(&mut self) {
         self.leasing.holder.expire_leases(self.now);
         if !self.leasing.holder.outputs.is_empty() {

@@ -84,7 +84,8 @@ impl Node {
         }
     }
 
-    /// Refuses this node's request for a name that a process of `member_id` now holds.
+    /// Refuses this node's pending request for a name, because a process of `member_id` now holds
+    /// that name.
     pub(super) fn handle_name_held(&mut self, member_id: &MemberId, claim_key: &(Scope, Name)) {
         let is_ours = self.me.as_ref() == Some(member_id);
         if is_ours || self.leasing.name_requests.get(claim_key).is_none() {

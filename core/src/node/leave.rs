@@ -58,11 +58,12 @@ impl Node {
         unaware.map(|other| other.node().clone()).collect()
     }
 
-    /// Iterates over the writers of entries that no remaining member is known to hold. These
-    /// entries would be lost if this node exited. The iterator is empty if no other member remains.
+    /// Iterates over the writers of journals that no remaining member has acknowledged in full. The
+    /// unacknowledged entries could be lost if this node exited. The iterator is empty if no other
+    /// member remains.
     ///
     /// Skips writers that have been silent for half of `forget_after`, because other members have
-    /// adopted their shared entries.
+    /// already copied the shared entries of these writers.
     fn unshared(&self) -> impl Iterator<Item = &MemberId> {
         let staying: Vec<&MemberId> = self.membership.staying().collect();
         let is_fresh = |member_id: &MemberId| {

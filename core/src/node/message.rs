@@ -114,8 +114,9 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Reads this node's latest incarnation from the digest of an outdated peer. Without this step,
-    /// two nodes that consider each other outdated would ignore each other forever.
+    /// Reads this node's latest incarnation from the digest of a peer that this node considers
+    /// stopped. Without this step, two nodes that consider each other stopped would ignore each
+    /// other forever.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());

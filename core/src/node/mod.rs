@@ -265,8 +265,8 @@ impl Node {
     /// Returns the latest time for the next call of [`handle`](Self::handle), and the timer that
     /// requires this call. Returns `None` once the node has stopped.
     ///
-    /// If the last input has left unfinished work, the result is the time of that input. This
-    /// happens, for instance, after the failure of a member with many children.
+    /// If the last input has left unfinished work, the result is the time of that input. Work
+    /// remains, for instance, after the failure of a member with many children.
     pub fn poll_timeout(&self) -> Option<(Time, TimerKind)> {
         if self.own.has_stopped {
             return None;

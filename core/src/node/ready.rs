@@ -32,8 +32,8 @@ impl Node {
     ///
     /// In the first phase, the node copies the state of the other members and announces that it is
     /// ready. In the second phase, the node copies the state again before it places children. The
-    /// second copy is necessary because other members may have claimed this node's children before
-    /// the announcement reached them.
+    /// second copy is necessary because other members may have claimed children that belong on this
+    /// node before the announcement arrived.
     pub(super) fn check_bootstrap(&mut self) {
         if !self.is_bootstrapped() {
             return;

@@ -33,8 +33,8 @@ pub(crate) enum Wait {
     /// Waits until a restarted child runs in a new process.
     ///
     /// The field `at` is the member that ran the child before the restart, if any. The field
-    /// `after` is the head of that member's journal at the time of the restart; `None` until the
-    /// member has answered.
+    /// `after` is the latest version of that member's journal at the time of the restart; `None`
+    /// until the member has answered.
     Restarted { key: ChildKey, at: Option<MemberId>, after: Option<Version> },
     /// Waits until a child has ended, no process runs it, and two members hold the record of its
     /// end. `entry` is the journal and version of this record, if this node wrote the record.
@@ -203,8 +203,8 @@ impl RecentRequests {
         true
     }
 
-    /// Forgets the requests of a stopped incarnation. The node ignores later requests of a stopped
-    /// incarnation, so they cannot be duplicates.
+    /// Forgets the requests of a stopped incarnation. The node ignores all later requests of that
+    /// incarnation, so it no longer needs to detect duplicates.
     pub(crate) fn forget(&mut self, member: &MemberId) {
         self.by_incarnation.remove(member);
     }

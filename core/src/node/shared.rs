@@ -38,8 +38,8 @@ impl Node {
     /// Adds metadata, unless the key has a value or the registry is full.
     ///
     /// If the key was never written, the value gets the lowest timestamp, so that any other write
-    /// takes precedence. If the key was deleted, the value gets the current time, so that the value
-    /// supersedes the tombstone.
+    /// takes precedence. If the key was deleted, the value gets the current timestamp, so that the
+    /// value supersedes the tombstone.
     fn add_metadata(&mut self, scope: Scope, key: Name, value: Blob) {
         let shared_key = SharedKey::Meta(scope, key);
         if self.view.shared_entries.has_value(&shared_key)
@@ -160,7 +160,8 @@ impl Node {
             }
         }
         for (key, value) in self.view.shared_entries.values() {
-            // Omit evictions, given-up children and paused moves, which concern only this cluster.
+            // Omit evictions, exceeded restart budgets and paused moves, which concern only this
+            // cluster.
             if let SharedKey::Meta(scope, name) = key {
                 export.metadata.push((*scope, name.clone(), value.clone()));
             } else if *key == SharedKey::Members {

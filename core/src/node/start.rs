@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    /// Returns the child `key` if it has a specification and has not ended.
+    /// Returns the child identified by `key` if it has a specification and has not ended.
     pub(super) fn active_child(&self, key: ChildKey) -> Option<&Child> {
         self.supervisor.child(&key).filter(|child| child.active_spec().is_some())
     }
@@ -137,8 +137,8 @@ impl Node {
         Wait::Start { key, entry: Some(self.accept_as(key, spec, false)), retry_spec }
     }
 
-    /// Writes the encoded specification of the child `key`, so that the cluster keeps the child
-    /// running. Returns the journal and the version of the specification.
+    /// Writes the encoded specification of the child identified by `key`, so that the cluster keeps
+    /// the child running. Returns the journal and the version of the specification.
     fn accept_as(
         &mut self,
         key: ChildKey,

@@ -55,9 +55,9 @@ pub(super) struct ClusterView {
     /// The incarnations that are up. The claim index contains only claims of these incarnations,
     /// except for those in `outdated`.
     pub(super) visible: Set<MemberId>,
-    /// The incarnations that went up, went down or stopped, and that still have entries to show or
-    /// hide. Each incarnation maps to the version of its last entry that the node has already shown
-    /// or hidden.
+    /// The incarnations that went up, went down or stopped, and that still have entries to add to
+    /// this view or to remove from it. Each incarnation maps to the version of the last entry that
+    /// the node has already added or removed.
     pub(super) outdated: Map<MemberId, Version>,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
@@ -93,7 +93,7 @@ pub(super) struct Leasing {
     pub(super) proposer: Proposer,
     pub(super) holder: LeaseHolder,
     pub(super) name_requests: LeaseRequests,
-    /// When this node last had sessions with a majority of the voters.
+    /// The last time at which this node had sessions with a majority of the voters.
     pub(super) majority_reached_at: Time,
 }
 
@@ -119,7 +119,7 @@ pub(super) struct Retention {
     pub(super) mark: RetentionMark,
     /// Tracks the highest version of this node's journal that all members hold.
     pub(super) watermark: Watermark,
-    /// The last time at which another member had a journal that this node lacks.
+    /// The last time at which another member had a journal that this node lacked.
     pub(super) unshared_until: Time,
 }
 

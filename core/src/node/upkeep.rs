@@ -17,16 +17,16 @@ use crate::wire::entry::{DeletionReason, Key, Presence};
 /// A version of this node's journal. Up to this version, the node can delete end records, which
 /// state that a child has ended.
 ///
-/// All members have these end records. All members also have every entry that a member wrote before
-/// it received the end records. No entry that arrives late can therefore start an ended child
-/// again.
+/// All members have these end records. All members also have every entry that was written before
+/// its writer received the end records. No entry that arrives late can therefore start an ended
+/// child again.
 ///
 /// The watermark advances in rounds. Each round waits for two acknowledgements and one heartbeat
 /// from every member. A silent member blocks the watermark until this node forgets the member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Watermark {
     round: Round,
-    /// When the watermark last advanced, or when this incarnation started.
+    /// The time at which the watermark last advanced, or at which this incarnation started.
     advanced_at: Time,
 }
 
@@ -90,7 +90,8 @@ impl Node {
     ///
     /// The node announces free capacity only at heartbeats, so that frequent starts and stops do
     /// not move children back and forth. A leaving node does not update its member entry, because
-    /// peers must acknowledge the last version of that entry.
+    /// it waits until peers have acknowledged the last version of that entry. Each update would
+    /// restart this wait.
     pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
         let is_new = (is_full, can_lease) != (self.own.is_full, self.own.can_lease);
         if self.own.presence == Presence::Active && is_new {
@@ -112,8 +113,8 @@ impl Node {
         }
         let is_stuck = self.retention.watermark.advanced_at + STUCK_AFTER <= self.now;
         if is_stuck && 2 * ENDED_CHILDREN_MAX < self.supervisor.children.ended().len() {
-            // Members that are down prevent the deletion of ended children, so forget one of these
-            // members when there are too many ended children.
+            // A member that is down blocks the watermark, and thus the deletion of ended children.
+            // There are too many ended children, so forget one such member.
             self.membership.forget_down();
             self.retention.watermark = Watermark::new(self.now);
         }
@@ -151,9 +152,9 @@ impl Node {
 
     /// Returns whether this node has every journal that the other members have.
     ///
-    /// Returns `false` until every member has sent a digest after a delay of one failure timeout.
-    /// During this delay, a member can still be receiving a journal that the sender has already
-    /// deleted.
+    /// After this node last lacked a journal, the result stays `false` for one failure timeout, and
+    /// then until every member has sent a new digest. During the timeout, a member can still be
+    /// receiving a journal that the journal's sender has already deleted.
     fn is_all_shared(&mut self) -> bool {
         let others = self.others();
         let heard: Option<Vec<Time>> =
@@ -198,7 +199,8 @@ impl Node {
     }
 
     /// Deletes outdated values of metadata and other cluster-wide entries from this node's journal.
-    /// Keeps a write that supersedes other writes if its version is higher than `old`.
+    /// Keeps a write that supersedes other writes if its version is higher than the version in
+    /// `old`.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);

@@ -35,7 +35,7 @@ impl Node {
         Ok(Wait::VotersChanged)
     }
 
-    /// Cancels the change that `request_id` requested. Returns why the change was not decided in
+    /// Cancels the change of the request `request_id`. Returns why the change was not decided in
     /// time.
     pub(super) fn cancel_voter_change(&mut self, request_id: u64) -> ChangeVotersError {
         let Some(acceptor) = &self.leasing.acceptor else { return ChangeVotersError::NoVoters };
@@ -161,9 +161,9 @@ impl Node {
 
     /// Starts or stops granting leases, depending on whether this node is in `voters`.
     ///
-    /// A node that remains a voter keeps its promises. If a node becomes a voter again, its earlier
-    /// promises have expired, because the voter set cannot change twice within the duration of a
-    /// promise.
+    /// A node that remains a voter keeps its promises, which are the leases that it has granted. A
+    /// node that is removed and added again needs two changes of the voter set. A promise expires
+    /// before the second change, so that node has no earlier promises to keep.
     fn update_voter_role(&mut self, voters: &Voters) {
         if !voters.nodes.contains(&self.config.id) {
             self.leasing.voter = None;

@@ -29,8 +29,8 @@ pub(crate) struct ClusterHealth {
     pub(crate) is_informed: bool,
     /// Whether this node may take over the children of members that are down.
     pub(crate) may_take_over: bool,
-    /// Whether this node sees all members that may be running, so that a child without a visible
-    /// claim cannot run on any node.
+    /// Whether this node sees all members that may be running. If so, a child for which this node
+    /// sees no claim is not running on any node.
     pub(crate) is_complete: bool,
     /// Whether a majority of the voters is up.
     pub(crate) has_majority: bool,
@@ -110,7 +110,8 @@ impl CandidateSet {
         self.ring.candidates(key).nth(place.checked_rem(self.members.len())?)
     }
 
-    /// Clears `is_complete` until the next update, because a member that went down may still run.
+    /// Clears `is_complete` until the next update, because a member that is considered down may
+    /// still be running children.
     pub(crate) fn handle_member_down(&mut self) {
         self.cluster_health.is_complete = false;
     }

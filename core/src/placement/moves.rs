@@ -1,4 +1,5 @@
-//! Rebalancing: moves of misplaced children after a membership change.
+//! Rebalancing: moves of misplaced children after a membership change. A child is misplaced if it
+//! runs on one node but belongs on another.
 
 use alloc::vec::Vec;
 use core::time::Duration;

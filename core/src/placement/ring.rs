@@ -3,9 +3,9 @@
 //! of these positions.
 //!
 //! With one position for each key, a member owns too many keys if its points follow wide gaps. With
-//! 128 points for each of 128 members, the busiest member has 25 % more than its share. With
-//! several positions, 256 points for each member distribute keys as evenly as 8,000 points with one
-//! position.
+//! 128 points for each of 128 members, the busiest member then has 25 % more than its share. With
+//! several positions, 256 points for each member give a distribution that would need 8,000 points
+//! with one position.
 
 use alloc::vec;
 use alloc::vec::Vec;

@@ -21,7 +21,7 @@ use crate::wire::message::{ClaimKey, Refusal};
 /// The processes of this node that can hold names, with their names and groups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Registry {
-    /// The processes are boxed, so that a removal moves few bytes.
+    /// The processes are boxed, so that the map moves few bytes when it removes a process.
     processes: Map<u64, Box<LocalProcess>>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -34,9 +34,9 @@ struct LocalProcess {
     rank_inputs: RankInputs,
     /// Whether the process has started. `false` while its start function runs.
     has_started: bool,
-    /// Set when the process was told to stop, because it has lost a conflict or no longer holds its
-    /// name. The value is the reason that the node records when it deletes the process's journal
-    /// entries.
+    /// Set once the process has been told to stop, because it has lost a conflict or no longer
+    /// holds its name. The value is the reason that the node records when it deletes the process's
+    /// journal entries.
     stops_for: Option<DeletionReason>,
     /// The names that the process holds or requests, with their leases.
     names: Map<(Scope, Name), Option<NameLease>>,

@@ -58,8 +58,8 @@ pub enum Domain {
     Registry(Scope),
 }
 
-/// The settings that must be the same on all nodes for leases to be safe. Every greeting contains
-/// them.
+/// The settings that must be the same on all nodes for leases to be safe. Nodes exchange these
+/// settings in the handshake of every session.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct SharedSettings {
     /// The voter set of the node; `None` if it has none.
@@ -70,7 +70,7 @@ pub struct SharedSettings {
 
 impl SharedSettings {
     /// Returns whether leases are safe between two nodes with these settings. The voter sets must
-    /// be equal, or one must descend from the other. All other settings must be equal.
+    /// be equal, or one must result from changes to the other. All other settings must be equal.
     pub(crate) fn agree(&self, other: &Self) -> bool {
         let are_related = match (&self.voter_set, &other.voter_set) {
             (None, None) => true,

@@ -79,12 +79,12 @@ pub enum Quorum {
     /// is down.
     ///
     /// Each member reports its own join time, [`MemberView::joined`](crate::MemberView::joined). A
-    /// joining member is younger than the members that welcomed it, unless its clock is more than a
-    /// day behind theirs. If two clusters merge, the clocks of their members decide which member is
-    /// the oldest. `KeepOldest` corresponds to Pekko's `keep-oldest`.
+    /// joining member is younger than the members that admitted it to the cluster, unless its clock
+    /// is more than a day behind theirs. If two clusters merge, the clocks of their members decide
+    /// which member is the oldest. `KeepOldest` corresponds to Pekko's `keep-oldest`.
     KeepOldest {
         /// Whether the quorum passes to the other members if the oldest member hears none of them.
-        /// This requires at least two other members.
+        /// The quorum passes only if there are at least two other members.
         down_if_alone: bool,
     },
 }
@@ -102,7 +102,7 @@ pub(crate) struct ObservedMember<'a> {
     pub(crate) is_leaving: bool,
     /// Whether the member counts in a majority.
     pub(crate) counts: bool,
-    /// When the member's current incarnation joined, if it has published that time.
+    /// The time at which the member's current incarnation joined, if the member has published it.
     pub(crate) joined: Option<Stamp>,
 }
 
@@ -112,8 +112,9 @@ pub(crate) struct Tally {
     /// Whether this node has a quorum.
     pub(crate) is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
-    /// only if this field is `true`. When most members go silent at once, the first member that is
-    /// considered down must not cause a failover.
+    /// only if this field is `true`. If most members go silent at once, this node marks them down
+    /// one by one. It must not take over the children of the first such member just before it loses
+    /// the quorum.
     pub(crate) is_met_without_suspects: bool,
     /// The number of counted members that are up.
     pub(crate) up: usize,

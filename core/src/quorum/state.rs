@@ -32,7 +32,7 @@ pub struct QuorumView {
     /// The voter set that this node knows; `None` if the node knows none.
     pub voter_set: Option<VoterSet>,
     /// If this node is a voter: the time until the node starts to grant leases. A voter waits after
-    /// its start, because it has forgotten the leases that its earlier incarnation granted.
+    /// its start, because leases that its earlier incarnation granted may still be valid.
     pub abstains_for: Option<Duration>,
     /// The number of leases that this node holds for this supervisor or registry.
     pub leases_held: usize,
@@ -45,7 +45,7 @@ pub struct QuorumView {
 /// The quorums of all supervisors and registries that are not in the default mode.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Quorums {
-    /// When this node started.
+    /// The time at which this node started.
     pub(crate) began: Time,
     pub(crate) tracked: Map<Domain, QuorumState>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Quorums {
 pub(crate) struct QuorumState {
     pub(crate) mode: Mode,
     pub(crate) tally: Tally,
-    /// When the quorum was last gained or lost.
+    /// The time at which the quorum was last gained or lost.
     pub(crate) since: Time,
 }
 

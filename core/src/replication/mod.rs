@@ -11,8 +11,8 @@
 //! * A copy of a journal is *closed* at a version if it has all entries up to that version. Readers
 //!   see only the closed content of a copy. Newer entries are *staged*, and stay hidden until the
 //!   copy can close at a higher version.
-//! * At each flush, a node *pushes* its new writes to every peer that has reported how much of the
-//!   node's journal the peer has. During a session, a node sends an entry again only if the peer
+//! * At each flush, a node *pushes* its new writes to every peer that has reported the head of its
+//!   copy of the node's journal. During a session, a node sends an entry again only if the peer
 //!   requests it.
 //! * In clusters with more than `push_to_all_max` live members, a node pushes its writes to O(log
 //!   n) peers, which relay them to the other members ([`relay`]).
@@ -59,8 +59,9 @@ pub struct ReplicationSettings {
     /// messages sooner, but uses more bandwidth.
     pub digest_interval: Duration,
     /// How long a node remembers a member that sends no heartbeats. A node copies the journal of an
-    /// unknown member only if the member's last heartbeat is more recent than half this time. An
-    /// older journal could bring back a member that other nodes have forgotten.
+    /// unknown member only if the member's last heartbeat is more recent than half this time. The
+    /// journal of a member with a longer silence could bring back a member that other nodes have
+    /// forgotten.
     pub forget_after: Duration,
     /// Maximum size of one delta.
     pub budget: DeltaLimits,
@@ -82,8 +83,8 @@ pub enum ReplicationOutput {
     /// The visible content of `member_id`'s journal has changed. The journal is this node's own
     /// journal or a copy. `changes` contains each changed key once.
     Changed { member_id: MemberId, changes: Vec<Change> },
-    /// The copy of `member_id`'s journal has closed at a higher head. The changes were already
-    /// reported by [`Changed`](Self::Changed).
+    /// The copy of `member_id`'s journal is now complete and visible up to a higher version,
+    /// `head`. The changes were already reported by [`Changed`](Self::Changed).
     Closed { member_id: MemberId, head: Version },
     /// A peer sent invalid data, which was ignored.
     Refused { from: MemberId, reason: String },
@@ -111,7 +112,7 @@ pub struct Replication {
     /// The highest acknowledged version, keyed first by the acknowledging member and then by the
     /// owner of the journal.
     acks: Map<MemberId, Map<MemberId, Version>>,
-    /// When the last digest of each member arrived, and which journals the digest listed.
+    /// The time at which the last digest of each member arrived, and the journals that it listed.
     listed: Map<MemberId, (Time, Set<MemberKey>)>,
     members: Set<MemberId>,
     /// The members that are up, including this node, sorted.
@@ -134,7 +135,7 @@ struct CopyState {
     copy: JournalCopy,
     silence: Duration,
     request: Option<PendingRequest>,
-    /// When a delta last added entries to the copy, or when the copy was created.
+    /// The time at which the copy was created or last extended by a delta.
     last_progress: Time,
     /// The last head at which the copy was known to be equal to the owner's journal.
     confirmed: Option<Version>,
@@ -155,7 +156,7 @@ struct PendingRequest {
 struct PeerState {
     member_id: MemberId,
     /// The journals that this node sends to the peer. This node does not send its own journal until
-    /// the peer has reported how much of that journal the peer has.
+    /// the peer has reported the head of its copy.
     streams: Map<MemberId, Stream>,
     /// The journals of other members that this node cannot send yet, because too many bytes are in
     /// flight to the peer.
@@ -322,7 +323,8 @@ impl Replication {
         self.forgotten.contains(member_id.key())
     }
 
-    /// Returns when the copy of `member_id`'s journal was created or last extended by a delta.
+    /// Returns the time at which the copy of `member_id`'s journal was created or last extended by
+    /// a delta.
     pub fn last_progress(&self, member_id: &MemberId) -> Option<Time> {
         self.held.get(member_id).map(|held| held.last_progress)
     }
@@ -337,7 +339,7 @@ impl Replication {
         self.me.iter().chain(self.held.keys())
     }
 
-    /// Returns the closed content of `member_id`'s journal.
+    /// Returns the visible content of `member_id`'s journal, without staged entries.
     pub fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
         if self.me.as_ref() == Some(member_id) {
             return Some(&self.own);
@@ -388,8 +390,8 @@ impl Replication {
         is_closed && known.all(|&head| head <= copy.head())
     }
 
-    /// Returns when the last digest of `member_id` arrived, if this node has all journals that the
-    /// digest listed.
+    /// Returns the time at which the last digest of `member_id` arrived, if this node has all
+    /// journals that the digest listed.
     pub fn holds_all_listed_by(&self, member_id: &MemberId) -> Option<Time> {
         let (at, journals) = self.listed.get(member_id)?;
         journals.iter().all(|key| self.keys.contains_key(key)).then_some(*at)

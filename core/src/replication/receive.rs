@@ -15,7 +15,7 @@ use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 /// delta, a heartbeat triggers no request, because more deltas may be in flight.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// How long after a delta a heartbeat triggers no request, if the copy has staged entries. This is
+/// If a copy has staged entries, heartbeats trigger no request for this long after a delta. This is
 /// longer than [`RETRY_AFTER`], because a peer is probably still sending the missing entries.
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
@@ -29,14 +29,15 @@ const REPEATS_MAX: u32 = 32;
 const REPEATS_EVERY: Duration = Duration::from_millis(50);
 
 /// Number of digest intervals after which a node fetches a copy again, if the copy still has a
-/// higher head than its owner reports.
+/// higher head than the owner of the journal reports.
 const AHEAD_INTERVALS_MAX: u32 = 10;
 
 impl Replication {
     /// Handles a new session with `member_id`.
     ///
-    /// The acknowledgements of an earlier incarnation of the peer are dropped, because the copies
-    /// of that incarnation are lost. The node with the lower id sends its digest first.
+    /// The acknowledgements of an earlier incarnation of the peer are dropped, because the peer
+    /// lost its journal copies when that incarnation ended. The node with the lower id sends its
+    /// digest first.
     pub fn handle_peer(&mut self, now: Time, member_id: &MemberId) {
         let node = member_id.node();
         match self.peers.get_mut(node) {
@@ -105,8 +106,8 @@ impl Replication {
             }
             self.listed.insert(from.clone(), (now, journals));
         }
-        // Handle the latest incarnation of a node first, so that the earlier incarnations are known
-        // to have stopped.
+        // Handle the latest incarnation of a node first, so that this node already knows that the
+        // earlier incarnations have stopped when it handles their rows.
         for row in digest.rows.iter().rev() {
             if Some(&row.member_id) != me.as_ref() {
                 self.handle_row(now, from, &peer, row);
@@ -354,10 +355,10 @@ impl Replication {
 
     /// Fetches a copy again if the peer `from` has a different copy with the same head.
     ///
-    /// A copy that the owner has confirmed is correct, and is not fetched again. During a session
-    /// with the owner, this node fetches the owner's journal. Without a session with the owner,
-    /// this node decides at random whether to fetch the peer's copy. If both nodes always fetched,
-    /// they would only swap their copies.
+    /// If the owner's digest has confirmed the copy, a different copy on another peer causes no
+    /// fetch. During a session with the owner, this node fetches the owner's journal. Without a
+    /// session with the owner, this node decides at random whether to fetch the peer's copy. If
+    /// both nodes always fetched, they would only swap their copies.
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
@@ -410,9 +411,9 @@ impl Replication {
         }
     }
 
-    /// Requests the entries of `member_id`'s journal above version `need`. Does nothing if the
-    /// pending request is more recent than [`RETRY_AFTER`], and either is identical or went to
-    /// another peer.
+    /// Requests the entries of `member_id`'s journal above version `need`. Does nothing if a
+    /// pending request was sent less than [`RETRY_AFTER`] ago, and that request is identical or
+    /// went to another peer.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.held.get_mut(member_id) else { return };
         if let Some(request) = &held.request

@@ -23,8 +23,8 @@
 //! | 64 | 11 (1,320 bytes) instead of 63 (7,560 bytes) | up to 5 | 125 instead of 63 | 5 |
 //!
 //! Every member sends its acknowledgements directly to the writer, once per flush. Heartbeats could
-//! carry the acknowledgements at no cost. However, that would delay leaving nodes and callers that
-//! wait for replication.
+//! carry the acknowledgements at no cost. However, callers that wait for replication, and nodes
+//! that are leaving, would then wait for the next heartbeat.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -41,8 +41,9 @@ const TREES: usize = 2;
 /// Both trees are binomial. The position of a member in a tree is its *place*. The writer has place
 /// 0. The other members follow from place 1 on, in the cyclic order of their ids. The writer relays
 /// to the places 1, 2, 4, and so on. The member at place `p` relays to the places `p + 1`, `p + 2`,
-/// `p + 4`, and so on, while the offset is less than the lowest set bit of `p`. No member is more
-/// than ⌈log₂ n⌉ hops from the writer. No member relays to more than ⌈log₂ n⌉ others.
+/// `p + 4`, and so on, as long as the offset is less than the value of the lowest set bit of `p`.
+/// No member is more than ⌈log₂ n⌉ hops from the writer. No member relays to more than ⌈log₂ n⌉
+/// others.
 ///
 /// In the second tree, all members except the writer are shifted by one place. With at most one
 /// exception, a member that relays in one tree is a leaf in the other tree.
@@ -178,7 +179,7 @@ impl Replication {
         }
     }
 
-    /// Relays the journals that were marked since the last flush.
+    /// Relays the journals that were scheduled for relay since the last flush.
     ///
     /// A peer gets only the entries above the head that the peer has reported. A peer that has
     /// reported no head gets no entries.

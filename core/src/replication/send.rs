@@ -19,9 +19,9 @@ const STAGED_INTERVALS: u32 = 10;
 
 /// Maximum bytes of other members' journals in flight to one peer, not counting the last delta.
 ///
-/// The limit keeps the send queue short while a joining node copies many journals, because messages
-/// for processes share this queue. The journal of this node has its own send window, and does not
-/// count towards the limit.
+/// The limit keeps the send queue short while a joining node copies many journals. A long queue
+/// would delay messages for processes, which use the same queue. The journal of this node has its
+/// own send window, and does not count towards the limit.
 const CATCH_UP_BYTES_MAX: usize = 4 * DELTA_BYTES_MAX;
 
 /// How long unacknowledged deltas of a journal count as in flight, measured from the last delta.
@@ -47,9 +47,9 @@ pub(super) struct Stream {
     /// The last version and the size of each delta in flight.
     in_flight: VecDeque<(Version, usize)>,
     bytes: usize,
-    /// When the stream was created or restarted.
+    /// The time at which the stream was created or restarted.
     pub(super) began: Time,
-    /// When this node last sent a delta on the stream.
+    /// The time at which this node last sent a delta on the stream.
     sent_at: Time,
 }
 

@@ -1,4 +1,4 @@
-//! Shared entries, which any member can write, each in its own journal.
+//! Shared entries, which any member can write. Each member stores its writes in its own journal.
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -29,8 +29,9 @@ pub(crate) struct SharedEntries {
 }
 
 /// Writes that wait for cleanup until every member has copied all journals up to the versions in
-/// `heads`. Cleanup removes a delete, or the list of superseded writes in a value. When `heads` was
-/// recorded, no journal contained a write that these writes supersede.
+/// `heads`. Cleanup removes a delete entirely. From a value, cleanup removes only the list of
+/// superseded writes. When `heads` was recorded, no journal contained a write that these writes
+/// supersede.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PendingCleanup {
     heads: Vec<(MemberId, Version)>,
@@ -108,9 +109,8 @@ impl SharedEntries {
         };
         if let Some(me) = me.filter(|me| !entry.of(me).all(is_of_use)) {
             self.cleanup_candidates.insert(key.clone());
-            // Remove deleted values from this node's journal immediately. Otherwise, the values
-            // would reappear when a peer drops the delete, which the peer may do after this node's
-            // acknowledgement.
+            // Remove deleted values from this node's journal immediately. A peer may drop the
+            // delete once this node has acknowledged it. Any remaining values would then reappear.
             let deleted = entry.outdated(me, |_| false);
             self.effects.extend(deleted.map(|dot| delete(key, dot)));
         } else {
@@ -138,8 +138,8 @@ impl SharedEntries {
         self.effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
     }
 
-    /// Returns `true` if this node need not adopt a write: the write is obsolete, or is in the
-    /// journal of a live member. `is_living` tells whether a member is live.
+    /// Returns `true` if this node need not copy a write into its own journal: the write is
+    /// obsolete, or is in the journal of a live member. `is_living` tells whether a member is live.
     pub(crate) fn is_held(
         &self,
         key: &SharedKey,
@@ -161,9 +161,9 @@ impl SharedEntries {
     /// these heads. This node then removes the delete, because no outdated copy can bring back a
     /// superseded write.
     ///
-    /// The list of superseded writes that a value contains is removed in the same two steps. `old`
-    /// is the retention mark: entries of this node's journal with a higher version are too recent
-    /// for these steps.
+    /// The list of superseded writes that a value contains is removed in the same two steps. The
+    /// parameter `old` is the highest version in this node's journal that is old enough for these
+    /// steps.
     pub(crate) fn handle_heartbeat(
         &mut self,
         me: &MemberId,

@@ -32,8 +32,9 @@ impl PlacementStrategy for Placement {
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
             Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
-            // A child stays until its member exceeds its share by twice the allowed excess. With a
-            // stricter limit, children would move back and forth whenever a child starts or ends.
+            // A child stays until the member's load exceeds the member's share by twice the margin
+            // that `percent` allows. With a stricter limit, children would move back and forth
+            // whenever a child starts or ends.
             Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }

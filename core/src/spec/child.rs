@@ -11,7 +11,7 @@ use crate::spec::rule::Precedence;
 use crate::spec::strategy::Placement;
 use crate::types::{Blob, ChildId, Name, Scope};
 
-/// The specification of a child. Any node that has the code for its kind can run the child.
+/// The specification of a child. Any node that has the code for the child's kind can run the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ChildSpec {
     /// The kind of the process: the name under which nodes register its code.
@@ -36,7 +36,8 @@ pub struct ChildSpec {
     /// Whether a rebalance leaves the child where it runs; see
     /// [`Rebalance`](crate::placement::Rebalance).
     pub stays: bool,
-    /// How often the child may fail before a node gives it up. `None` sets no limit.
+    /// How often the child may fail on a node before that node stops restarting it. `None` sets no
+    /// limit.
     pub budget: Option<Budget>,
     /// The parent of a nested child: another child of the same supervisor. A nested child ends when
     /// its parent ends for good or is merged into another child. Restarts and moves of the parent
@@ -74,10 +75,10 @@ impl ChildSpec {
 
 /// The restart budget: how often a child may fail.
 ///
-/// If a child exceeds its budget on a node, the node gives it up, and another node runs it. The
-/// child is quarantined once `nodes` nodes, or all nodes that could run it, have given it up. A
-/// quarantined child stays stopped until an operator releases it
-/// ([`Command::Release`](crate::Command::Release)).
+/// If a child exceeds its budget on a node, the node stops restarting the child, and another node
+/// runs it. The child is quarantined once it has exceeded its budget on the number of nodes that
+/// the field `nodes` sets, or on all nodes that could run it. A quarantined child stays stopped
+/// until an operator releases it ([`Command::Release`](crate::Command::Release)).
 ///
 /// Failed starts and failed runs count as failures. For a permanent child, a normal exit is a
 /// failure too.
@@ -88,8 +89,8 @@ pub struct Budget {
     pub failures: u16,
     /// How long a failure counts towards the budget. Default: 30 s.
     pub within: Duration,
-    /// Number of nodes that must give up the child before it is quarantined. Default: 3. 0 counts
-    /// as 1.
+    /// Number of nodes on which the child must exceed its budget before it is quarantined. Default:
+    /// 3. 0 counts as 1.
     pub nodes: u16,
 }
 
@@ -99,7 +100,7 @@ impl Default for Budget {
     }
 }
 
-/// The restart policy: when a child is restarted after its process has ended.
+/// The restart policy, which decides whether a child is restarted after its process has ended.
 ///
 /// If the node of a child goes down, another node starts the child, unless the child is temporary.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use crate::types::{ChildId, ProcessId, Stamp};
 /// that belongs to that process.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Origin {
-    /// When the child was accepted, or the unsupervised process was spawned.
+    /// The time at which the child was accepted, or the unsupervised process was spawned.
     pub stamp: Stamp,
     /// The id of the child. For an unsupervised process, an id derived from its incarnation and
     /// local id.
@@ -46,7 +46,7 @@ pub struct Rank {
     pub ballot: Option<u64>,
     /// How often the child was moved on purpose since the last takeover. 0 under a lease.
     pub moves: u64,
-    /// When the node claimed the child, or the unsupervised process was spawned.
+    /// The time at which the node claimed the child, or the unsupervised process was spawned.
     pub stamp: Stamp,
     /// The id of the process, which makes every rank unique.
     pub process: ProcessId,
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn older_rank_wins_except_after_planned_moves() {
-        // Sorted from best to worst. A different field decides between each two neighbours.
+        // Sorted from best to worst. A different field decides the order of each adjacent pair.
         let ranks = [
             rank(1, 0, 1, 90, "z"),
             rank(1, 0, 0, 10, "a"),

@@ -47,7 +47,8 @@ impl Requirement {
 )]
 #[non_exhaustive]
 pub enum Exclusion {
-    /// The member has no code for the child's kind, or its role excludes children.
+    /// The member has no code for the child's kind, or the member's role does not allow it to run
+    /// children.
     #[error("has no code for the child's kind")]
     Kind,
     /// The member has no code for the child's placement strategy.
@@ -56,7 +57,7 @@ pub enum Exclusion {
     /// The member does not meet this requirement of the child.
     #[error("does not meet the requirement {0}")]
     Requirement(Requirement),
-    /// The member has given up the child after too many failures.
+    /// The member has stopped restarting the child after too many failures.
     #[error("gave up the child after repeated failures")]
     GaveUp,
     /// The member has reached its maximum number of children.

@@ -90,7 +90,7 @@ impl<'a> Contender<'a> {
 ///
 /// If a rule is cyclic (`a` beats `b`, `b` beats `c`, and `c` beats `a`), nodes with equal journals
 /// still agree on the winner of each child or name. But processes that compete for several names
-/// under a cyclic rule can each lose one name, and none of them stops.
+/// under a cyclic rule can each lose one name. In that case, all of these processes keep running.
 ///
 /// If the result depends on more than the arguments, nodes can choose different winners, and the
 /// conflict can stay unresolved.
@@ -183,8 +183,8 @@ impl Rule {
         matches!(self.0, Kind::User { code: None, .. })
     }
 
-    /// Returns the name of the rule if it is invalid. The name of a custom rule must have 1 to 64
-    /// bytes, contain no control characters, and differ from the built-in names.
+    /// Returns the name of the rule if the name is invalid. The name of a custom rule must have 1
+    /// to 64 bytes, contain no control characters, and differ from the built-in names.
     pub(crate) fn invalid_name(&self) -> Option<&str> {
         let name = self.name();
         let is_valid = self.is_built_in()

@@ -37,8 +37,8 @@ pub enum Placement {
     /// by a few children.
     #[non_exhaustive]
     Bounded {
-        /// Maximum number of children on a member, in percent of its share. Values below 100 count
-        /// as 100.
+        /// Maximum number of children on a member, as a percentage of the member's share of all
+        /// children. Values below 100 count as 100.
         percent: u16,
     },
     /// Chooses the member with the fewest children that share this child's placement key. Ties go
@@ -96,7 +96,7 @@ impl Placement {
 ///
 /// A panic of the strategy unwinds out of [`Node::handle`](crate::Node::handle). The crate `ordu`
 /// catches and logs the panic. After a panic, a running child stays on its member, and a child that
-/// does not run waits as if the strategy had returned `None`.
+/// is not running waits, as if the strategy had returned `None`.
 ///
 /// # Example
 ///
@@ -133,8 +133,8 @@ pub trait PlacementStrategy: Send + Sync {
     /// Returns whether a child that runs on `candidate` may stay there after a membership change.
     /// The node calls this method only if it [rebalances](crate::placement::Rebalance) children.
     ///
-    /// Default: `true`. Return `false` only if the member has clearly too many children. A stricter
-    /// limit makes children move back and forth.
+    /// Default: `true`. Return `false` only if the member has clearly too many children. A limit
+    /// that is too strict makes children move back and forth.
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         let _ = (choice, candidate);
         true
@@ -192,8 +192,8 @@ pub struct Candidate<'a> {
     /// placement key.
     pub with_same_key: usize,
     /// Whether the member can run the child: it has the code, meets the requirements, has room, and
-    /// has not given up the child. If the child needs a lease, the member must also be able to get
-    /// one.
+    /// has not stopped restarting the child after too many failures. If the child needs a lease,
+    /// the member must also be able to get one.
     pub able: bool,
 }
 

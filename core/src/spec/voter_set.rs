@@ -104,7 +104,7 @@ pub struct Ballot {
     pub proposer: MemberKey,
 }
 
-/// A proposal that a voter has accepted. The proposal may have been decided.
+/// A proposal that a voter has accepted. A majority may already have accepted it.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Accepted {
     /// The ballot in which the voter accepted the proposal.

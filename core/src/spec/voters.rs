@@ -35,8 +35,8 @@ const MILLION: u32 = 1_000_000;
 ///   lost its store since the voters were changed, it must restart under a new id, or with the
 ///   current voters and their epoch.
 ///
-/// Leases are safe even if clocks show different times, messages are delayed, lost, duplicated or
-/// reordered, or nodes pause.
+/// Leases are safe even if clocks show different times or nodes pause. They are also safe if
+/// messages are delayed, lost, duplicated or reordered.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Voters {
     /// The number of this voter set. Later voter sets have higher numbers. Default: 1.
@@ -191,7 +191,7 @@ pub enum VotersError {
 /// In two cases, the order of tokens depends on wall clocks:
 /// * A voter was restarted or replaced after it granted the earlier lease. The later token is still
 ///   higher if wall clocks differ by less than the duration of a lease.
-/// * A name had no claim for ten minutes, so the voters have forgotten its earlier tokens.
+/// * No process claimed a name for ten minutes, so the voters have forgotten its earlier tokens.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct FencingToken(u64);
 

@@ -1,4 +1,4 @@
-//! The specifications, claims and ends of all children, from all journals that this node holds.
+//! The state of all children, collected from all journals that this node holds.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -41,8 +41,7 @@ impl ChildClaim {
         self.entry.rank_inputs.rank(&self.member_id)
     }
 
-    /// Returns the record that this node keeps of a deleted claim. The argument `released` is the
-    /// reason for the deletion.
+    /// Returns the record that this node keeps after a deletion with the reason `released`.
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
         let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
@@ -50,7 +49,7 @@ impl ChildClaim {
     }
 }
 
-/// The announcement of a state that a member keeps for the next process of a child.
+/// Announces that a member keeps the state of a stopped process for the child's next process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Handover {
     pub(crate) member_id: MemberId,
@@ -95,7 +94,7 @@ pub(crate) struct Child {
     pub(crate) ballot: u64,
     /// The last moves of the child that this node has seen, oldest first.
     pub(crate) history: Vec<ChildMove>,
-    /// The nodes that have given up the child, sorted by id.
+    /// The nodes on which the child has exceeded its restart budget, sorted by id.
     pub(crate) given_up: Vec<GivenUp>,
     /// The process of the child in the read view. The outer `None` means that the read view does
     /// not contain the child. The inner `None` means that no process runs the child.
@@ -117,7 +116,7 @@ impl Child {
         self.visible_claims().next().is_some()
     }
 
-    /// Returns the member with a process that has received the state `id`, if any.
+    /// Returns the member on which a process has received the state of the handover `id`, if any.
     pub(super) fn recipient_of(&self, id: HandoverId) -> Option<&MemberId> {
         let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
@@ -125,7 +124,7 @@ impl Child {
         lists.find(|(_, includes)| includes.contains(&id)).map(|(member_id, _)| member_id)
     }
 
-    /// Iterates over the visible states that no process has received.
+    /// Iterates over the visible handovers of states that no process has received yet.
     pub(crate) fn open_handovers(&self) -> impl Iterator<Item = &Handover> {
         self.handovers.iter().filter(|handover| {
             let is_valid = handover.entry.bytes <= STATE_BYTES_MAX as u64;
@@ -133,7 +132,7 @@ impl Child {
         })
     }
 
-    /// Returns whether the child runs in its first process since `node` deleted its claim.
+    /// Returns whether the last deleted claim came from `node`, and the next process is running.
     pub(super) fn has_just_moved_from(&self, node: &NodeId) -> bool {
         let last = self.deleted_claim.as_ref().filter(|last| last.node == *node);
         let epoch = last.and_then(|last| last.epoch.checked_add(1));
@@ -147,7 +146,7 @@ impl Child {
             && self.open_handovers().next().is_none()
     }
 
-    /// Returns whether this node knows the handover `id`, or the claim that precedes it.
+    /// Returns whether this node knows the handover `id`, or the claim of its source process.
     pub(super) fn may_hand_over(&self, id: HandoverId) -> bool {
         let is_source = |of: &ChildClaim| (of.member_id.key(), of.entry.rank_inputs.number) == id;
         self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
@@ -183,8 +182,8 @@ impl Child {
         self.latest_choice(|node| is_able(node) && can_claim(node))
     }
 
-    /// Returns the node to which the child adds load. This is the node that claims the child, or
-    /// else the node that the placement strategy has chosen.
+    /// Returns the node on which the child counts as load. This is the node that claims the child,
+    /// or else the node that the placement strategy has chosen.
     pub(crate) fn location(&self, scope: Scope) -> Option<ChildLocation> {
         let claimed = self.visible_claims().next().map(|claim| claim.member_id.node());
         let chosen = || self.latest_choice(|_| self.active_spec().is_some());
@@ -213,8 +212,7 @@ impl Child {
             || !context.candidate_set.cluster_health().is_complete && is_of_others()
     }
 
-    /// Returns the latest claim on the child from a member that is down, or else the last deleted
-    /// claim.
+    /// Returns the latest claim of a member that is down, or else the last deleted claim.
     pub(super) fn last_claim(&self) -> Option<DeletedClaim> {
         let hidden = self.claims.iter().filter(|claim| !claim.visible);
         let hidden =
@@ -251,8 +249,7 @@ impl Child {
         self.succession().0 == StartReason::FailedOver
     }
 
-    /// Returns the best visible claim on the child. Claims of running processes take precedence
-    /// over all other claims.
+    /// Returns the best visible claim on the child. Claims of running processes rank first.
     fn best_claim(&self, rule: &Rule) -> Option<&ChildClaim> {
         self.visible_claims().min_by(|a, b| {
             b.entry.running.cmp(&a.entry.running).then_with(|| rule.compare(&a.rank(), &b.rank()))
@@ -287,7 +284,7 @@ impl Child {
     }
 
     /// Returns the member that must start the child or call its placement strategy. Returns `None`
-    /// if no member can run the child, or if too many nodes have given up the child.
+    /// if no member can run the child, or if the child has failed on too many nodes.
     pub(crate) fn owner<'a>(
         &'a self,
         id: ChildId,
@@ -304,8 +301,8 @@ impl Child {
             .or_else(|| candidate_set.ring.candidates(&place).find(is_able))
     }
 
-    /// Returns whether the child is in quarantine. A child is in quarantine if it was given up by
-    /// as many nodes as its restart budget allows, or by all nodes that could run it.
+    /// Returns whether the child is in quarantine. A child is in quarantine if it has failed too
+    /// often on as many nodes as its restart budget allows, or on all nodes that could run it.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             !matches!(exclusion, None | Some(Exclusion::Full))
@@ -353,8 +350,7 @@ impl Child {
         running.map(|claim| claim.rank().process)
     }
 
-    /// Returns the child's entry for the read view. The entry reports `process` as the child's
-    /// current process.
+    /// Returns the child's entry for the read view, with `process` as its current process.
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
         let spec = &self.spec.as_ref()?.spec;
         let name = spec.name.as_ref().map(|(_, name)| name.clone());
@@ -385,10 +381,11 @@ impl Child {
 ///
 /// Invariants:
 ///
-/// * `unclaimed` contains the children with a specification, no end and no visible claim.
-/// * `reserved` contains the names of the children with a specification and no end.
-/// * `ended` contains the children with an end.
-/// * `given_up` contains the children that at least one node has given up.
+/// * `unclaimed` contains the children that have a specification, have not ended, and
+///   have no visible claim.
+/// * `reserved` contains the names of the children that have a specification and have not ended.
+/// * `ended` contains the children that have ended.
+/// * `given_up` contains the children that have exceeded their restart budget on some node.
 /// * `nested` contains pairs of a parent and a nested child that has not ended or still runs.
 /// * `loads` counts each child at its [`Child::location`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -582,8 +579,7 @@ pub(crate) struct ChildLocation {
 pub(crate) struct Loads(Map<(Option<PlacementGroup>, NodeId), usize>);
 
 impl Loads {
-    /// Returns the number of children on `node`. If `group` is given, counts only the children in
-    /// this placement group.
+    /// Returns the number of children on `node`. If `group` is given, counts only that group.
     pub(crate) fn on(&self, node: &NodeId, group: Option<&PlacementGroup>) -> usize {
         self.0.get(&(group.cloned(), node.clone())).copied().unwrap_or(0)
     }

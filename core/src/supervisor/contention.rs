@@ -87,8 +87,8 @@ impl Supervisor {
     }
 
     /// Returns whether `node` can get a lease, or the children of the supervisor `scope` need no
-    /// lease. Always returns `true` for the local node, because its own journal entry may be
-    /// outdated.
+    /// lease. Always returns `true` for the local node, because the journal entry that tells
+    /// whether this node can get a lease may be outdated.
     pub(super) fn can_claim(&self, context: &Context<'_>, scope: Scope, node: &NodeId) -> bool {
         !context.config.is_exclusive(scope)
             || context.candidate_set.can_lease(node)
@@ -140,8 +140,8 @@ impl Supervisor {
         self.set_phase(number, RunPhase::Starting);
         self.start_or_fetch(context, number, Some(until));
         let child = self.children.child(&key).expect("claimed children are known");
-        // Do not treat a child with a placement strategy as misplaced, because the choice of the
-        // strategy may already be deleted.
+        // Do not treat a child with a placement strategy as misplaced. The strategy's choice may
+        // already be deleted, and then `place_of` does not show where the child belongs.
         let is_ours = !self.is_placed_by_ring(&key)
             || place_of(child, key.1, context.candidate_set, context.me.node()) == Some(0);
         if is_first && !is_ours {
@@ -168,8 +168,8 @@ impl Supervisor {
     }
 
     /// Withdraws the lease request of the process `number`, because no majority of the voters
-    /// granted it. This node can request the lease again after a back-off, with a higher ballot
-    /// than `ballot`.
+    /// granted it. This node can request the lease again after a back-off. The ballot of that
+    /// request is higher than the argument `ballot`.
     ///
     /// The back-off is shorter if `is_outbid` is `true`, which means that voters refused the
     /// request only because another request had a higher ballot.

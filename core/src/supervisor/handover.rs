@@ -43,9 +43,10 @@ use crate::wire::message::{ChunkId, ClaimKey, Message, StateChunk};
 /// The states that this node keeps for the next processes of their children.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeptStates {
-    /// By child, and by the local id of the process that left the state.
+    /// The key is the child and the local id of the process that left the state.
     pub(super) states: Map<(ChildKey, u64), KeptState>,
-    /// When this node last added a state, sent a new chunk, or saw the end of one of its moves.
+    /// The time at which this node last added a state, sent a new chunk, or saw a child finish its
+    /// move from this node.
     progress_at: Time,
     /// The number of states that this node has discarded while it was leaving.
     pub(super) lost_on_leave: usize,
@@ -104,7 +105,8 @@ impl Supervisor {
         let state = self.kept.states.get_mut(&(key, id.number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
-            // A request can arrive before the claim of its sender.
+            // A recent request also reserves the state, because a request can arrive before the
+            // claim of its sender.
             let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != from && (is_recent || has_claim())
@@ -261,7 +263,8 @@ impl Supervisor {
     fn end_fetch(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
         let until = context.leases.held_until(&ClaimKey::Child(key.0, key.1));
         if until.is_none() && context.config.is_exclusive(key.0) {
-            // The lease has expired in this input, and the node is about to withdraw the claim.
+            // The lease expired while the node handled the current input. The node is about to
+            // withdraw the claim.
             return;
         }
         self.set_phase(number, RunPhase::Starting);
@@ -269,14 +272,16 @@ impl Supervisor {
     }
 
     /// Records in the claim of the process `number` that the process has the state from which it
-    /// started. Returns `false` if it started from no handover, or if the claim has the record.
+    /// started. Returns `false` if the process did not start from a handover, or if the claim
+    /// already records the state.
     pub(super) fn include_initial_state(&mut self, number: u64) -> bool {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         instance.initial_state.take().map(|id| self.include(number, id)).is_some()
     }
 
     /// Records in the claim of the process `number` that the process has the state `id`, and all
-    /// states which that state includes. Forgets the states that their sources have deleted.
+    /// states which that state includes. Removes a state from the claim once the source has deleted
+    /// that state.
     fn include(&mut self, number: u64, id: HandoverId) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let Some(child) = self.children.child(&instance.key) else { return };
@@ -288,7 +293,8 @@ impl Supervisor {
         includes.dedup();
     }
 
-    /// Records that the process `number` has merged a rival, and with it the rival's states.
+    /// Records that the process `number` has merged the loser of a conflict. The process now has
+    /// all states that the loser had received.
     pub(super) fn include_rivals(&mut self, number: u64) {
         let Some(child) = self.child(&self.instances[&number].key) else { return };
         let ids = child.visible_claims().flat_map(|claim| &claim.entry.includes);
@@ -322,9 +328,9 @@ impl Supervisor {
         }
     }
 
-    /// Stops waiting for the state of the child `key`, because its `source` does not answer. Passes
-    /// the child to a member that can get the state. If there is none and `is_overdue` is set,
-    /// starts the child without the state.
+    /// Stops waiting for the state of the child `key`, because the member `source` does not answer.
+    /// Passes the child to a member that can get the state. If there is none and `is_overdue` is
+    /// set, starts the child without the state.
     fn abort_fetch(
         &mut self,
         context: &mut Context<'_>,
@@ -371,7 +377,8 @@ impl Supervisor {
     pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
         if self.is_leaving && child.has_just_moved_from(context.me.node()) {
-            // A target starts few children at once, so a state can wait behind stateless children.
+            // Count any finished move as progress. A target starts only a few children at once, so
+            // it may start stateless children before it fetches a state.
             self.kept.progress_at = context.now;
         }
         if child.handovers.is_empty() && self.transfers.get(&key).is_none() {

@@ -162,7 +162,7 @@ impl Child {
         // Deleting the entry does not revive the child. The child stays ended until this node
         // forgets it.
         set_journal(&mut self.end_journals, member_id, entry.is_some());
-        // Keep the earliest end, so that all nodes report the same outcome.
+        // Keep the entry with the earliest timestamp, so that all nodes report the same outcome.
         let ends = self.end.take().into_iter().chain(entry);
         self.end = ends.min_by(|a, b| (a.stamp, &a.outcome).cmp(&(b.stamp, &b.outcome)));
     }
@@ -218,8 +218,8 @@ impl Child {
         self.handovers.shrink_to_fit();
     }
 
-    /// Records that `node` has given up the child. If `entry` is `None`, `node` may run the child
-    /// again.
+    /// Records that the child has exceeded its restart budget on `node`. If `entry` is `None`,
+    /// `node` may run the child again.
     pub(crate) fn set_given_up(&mut self, node: &NodeId, entry: Option<GivenUpEntry>) {
         self.given_up.retain(|given_up| given_up.node != *node);
         if let Some(GivenUpEntry { failures, reason }) = entry {

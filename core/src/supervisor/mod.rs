@@ -104,7 +104,8 @@ pub(crate) struct Supervisor {
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
-    /// The instances are boxed, because up to about half of the map's allocated slots are empty.
+    /// The instances are boxed to save memory: up to about half of the map's allocated slots are
+    /// empty, and an empty slot then takes only the space of a pointer.
     instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
     kept: KeptStates,
@@ -114,8 +115,9 @@ pub(crate) struct Supervisor {
     /// Unclaimed children that cannot start, because another process holds their name. Each child
     /// ends at the given time if its name is still taken.
     blocked_by_name: Map<ChildKey, Time>,
-    /// The children that this incarnation has given up. Each entry holds the process that now runs
-    /// the child on another node, and the time when this node first saw that process.
+    /// The children that have exceeded their restart budget on this incarnation. Each entry holds
+    /// the process that now runs the child on another node, and the time when this node first saw
+    /// that process.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
     /// The time of the last change that may have misplaced children on this node, such as a new
     /// member. `None` if no child on this node is misplaced.

@@ -15,10 +15,10 @@ use crate::wire::entry::{DeletionReason, SharedKey};
 
 impl Supervisor {
     /// Plans the moves that would bring each child of the supervisor `scope` to the node where it
-    /// belongs, in the order of the child ids. If `without` is given, the plan treats that node as
-    /// if it had left.
+    /// belongs, in the order of the child ids. If the argument `without` names a node, the plan
+    /// treats that node as if it had left.
     ///
-    /// A child with the option `stays` moves only if it runs on `without`. Takes O(c) time for c
+    /// A child with the option `stays` moves only if it runs on that node. Takes O(c) time for c
     /// children of all supervisors.
     pub(crate) fn plan(
         &self,
@@ -80,8 +80,8 @@ impl Supervisor {
             self.misplaced_since = None;
         }
         // Do not move a child that is starting, stopping or in a conflict. If a child moved during
-        // a conflict, its state would be lost instead of merged. The target needs a session to
-        // fetch the state.
+        // a conflict, its state would be lost instead of merged. Move a child only to a node that
+        // has a session with this node, because that node must fetch the state.
         let contested = &context.claim_index.contested;
         let next = misplaced.filter(|(number, instance, to)| {
             matches!(instance.phase, RunPhase::Running | RunPhase::Waiting { .. })

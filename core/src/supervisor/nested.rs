@@ -31,8 +31,8 @@ impl Supervisor {
     /// Stops the process `number` permanently, after all its nested children have stopped.
     ///
     /// The process waits at most for the failure timeout, plus the longest grace period on each
-    /// level of nesting. Within the failure timeout, other nodes learn that the nested children
-    /// must stop.
+    /// level of nesting. The failure timeout gives other nodes time to learn that the nested
+    /// children must stop.
     pub(super) fn stop_nested_first(&mut self, now: Time, number: u64, reason: StopReason) {
         let Some(instance) = self.instances.get(&number) else { return };
         if instance.deferred_stop.is_none() {

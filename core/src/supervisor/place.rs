@@ -203,8 +203,8 @@ impl Supervisor {
         })
     }
 
-    /// Records that no member can run the child `key`. The first member on the ring for this child
-    /// reports an event once, even if that member cannot run the child.
+    /// Records that no member can run the child `key`. Only the first member on the ring for this
+    /// child reports an event, and only once.
     fn mark_stranded(&mut self, context: &Context<'_>, key: ChildKey) {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let is_new =
@@ -218,8 +218,8 @@ impl Supervisor {
     }
 
     /// Calls the placement strategy of the child `key`, and returns the chosen member, if any. If
-    /// this node stands in for another member, the strategy can only choose this node. If this node
-    /// has no code for the strategy, returns this node.
+    /// this node acts because no member with an earlier turn has claimed the child, the strategy
+    /// can only choose this node. If this node has no code for the strategy, returns this node.
     fn choose(&mut self, context: &Context<'_>, key: ChildKey, turn: ClaimTurn) -> Option<NodeId> {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let me = context.me.node();

@@ -1,6 +1,6 @@
-//! Handles children that fail repeatedly. A node gives up a child that exceeds its restart budget
-//! on that node. Once enough nodes have given up a child, the child is in quarantine, and no node
-//! starts it.
+//! Handles children that fail repeatedly. A node stops restarting a child that exceeds its restart
+//! budget on that node. Once this has happened on enough nodes, the child is in quarantine, and no
+//! node starts it.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -42,9 +42,9 @@ impl Supervisor {
         views.collect()
     }
 
-    /// Counts the children that recovered on another node after this incarnation gave them up. A
-    /// child has recovered if one process has run for the whole period of the restart budget. The
-    /// node calls this method at every heartbeat.
+    /// Counts the children that recovered on another node after they exceeded their restart budget
+    /// on this incarnation. A child has recovered if one process has run for the whole period of
+    /// the restart budget. The node calls this method at every heartbeat.
     pub(crate) fn count_recovered_elsewhere(&mut self, now: Time, config: &Config) -> usize {
         let mut lasting = 0;
         self.replacement_runs.retain(|key, run| {

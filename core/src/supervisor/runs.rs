@@ -31,7 +31,7 @@ pub(crate) struct Instance {
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
-    /// The handover that the process starts from, until the claim includes it.
+    /// The handover from which the process starts. Cleared once the claim records the handover.
     pub(crate) initial_state: Option<HandoverId>,
     /// The number of failed runs in a row. A run that lasts for the maximum back-off resets this
     /// number.
@@ -40,7 +40,7 @@ pub(crate) struct Instance {
     pub(crate) failed_at: VecDeque<Time>,
     /// Whether the child has ever run, on any node.
     pub(crate) has_run: bool,
-    /// When the current process started.
+    /// The time at which the current process started.
     pub(crate) since: Time,
     /// Set while the process waits for nested children to stop. Contains the time at which the
     /// process must stop at the latest, and the reason for the stop.
@@ -53,7 +53,7 @@ pub(crate) enum RunPhase {
     AwaitingLease,
     /// The instance waits for the state of the child's previous process, and no process runs.
     Fetching,
-    /// The start function of the process runs.
+    /// The process is executing its start function.
     Starting,
     Running,
     /// The instance waits for its next start, and no process runs.
@@ -105,7 +105,7 @@ pub(super) struct InstanceIndex {
     pub(super) by_child: Map<ChildKey, u64>,
     /// The instances that do not run, or that wait for nested children before they stop.
     pub(super) not_running: Set<u64>,
-    /// The instances that start, or that fetch their state.
+    /// The instances that are starting, or are fetching their state.
     pub(super) starting: Set<u64>,
     pub(super) awaiting_lease: Set<ChildKey>,
     /// The deadlines of restart back-offs and of waits for nested children.
@@ -178,7 +178,8 @@ impl Supervisor {
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
                 let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
-                // The winner receives the initial state from this loser, and must not fetch it too.
+                // This loser's state contains the state from which it started. Record that in the
+                // claim, so that the winner does not also fetch the earlier state.
                 let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
                 if fits && self.include_initial_state(number) {
                     self.write_claim(number);
@@ -246,7 +247,7 @@ impl Supervisor {
         let includes = Vec::new();
         let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
         if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
-            // Another member has passed on the child, so the child may belong elsewhere.
+            // Another member has reassigned the child, so the child may belong elsewhere.
             self.misplaced_since = Some(context.now);
         }
         let instance = Instance {

@@ -12,11 +12,11 @@ use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time};
 use crate::wire::entry::HandoverId;
 use crate::wire::message::{ChunkId, Message, StateChunk};
 
-/// The maximum bytes that this node awaits from one member. The limit keeps the member's send queue
-/// from overflowing.
+/// The maximum number of bytes that this node has requested from one member and not yet received.
+/// The limit keeps the member's send queue from overflowing.
 const WINDOW_BYTES: usize = 4 * CHUNK_BYTES_MAX;
 
-/// The bytes of a frame in addition to its chunk, rounded up.
+/// The size of a frame without its chunk, in bytes, rounded up.
 const FRAME_OVERHEAD: usize = 128;
 
 /// The states that this node is fetching, at most one for each child.
@@ -105,7 +105,8 @@ impl Transfers {
         self.fill_window(&from, effects);
     }
 
-    /// Ends the transfer for the child `key`, and starts the transfers that waited for its room.
+    /// Ends the transfer for the child `key`, and starts the transfers that waited for room in the
+    /// window.
     pub(super) fn remove(
         &mut self,
         key: &ChildKey,
@@ -168,8 +169,9 @@ impl Transfers {
         effects.extend(sent.map(|(key, transfer, _)| transfer.request(key)));
     }
 
-    /// Iterates over the transfers from members that have sent no chunk for `duration`, each
-    /// with the time of this silence. The time counts from the start of the transfer at the earliest.
+    /// Iterates over the transfers from members that have sent no chunk for `duration`, each with
+    /// the time since the member's last chunk or since the start of the transfer, whichever is
+    /// shorter.
     pub(super) fn stalled(
         &self,
         now: Time,

@@ -63,8 +63,8 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// How far stamps of peers can advance the clock beyond the wall time. One day tolerates peers
-    /// with a wrong time zone.
+    /// How far stamps of peers can advance the clock beyond the wall time. The limit is one day,
+    /// which covers the clock error of a peer with a wrong time zone.
     pub const AHEAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
     /// Records a reading of the wall clock. Stamps keep increasing even if the wall clock went

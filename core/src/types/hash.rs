@@ -7,8 +7,8 @@
 //!   its collisions are easy to find.
 //!
 //! This module does not use `core::hash::Hash`, which may pass different bytes to the hash function
-//! on another machine or compiler. The tests in `core/tests` compare both functions with fixed
-//! values.
+//! on another machine or compiler. The tests in `core/tests` compare the results of BLAKE2s and
+//! XXH3 with fixed values.
 
 use blake2::digest::consts::U16;
 use blake2::{Blake2s, Digest as _};

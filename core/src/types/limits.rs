@@ -20,8 +20,8 @@ pub const STRATEGIES_MAX: usize = 64;
 /// Maximum ended children that a node remembers for ten minutes. A repeated start request does not
 /// start a remembered child again. Above this number, the node forgets an ended child as soon as
 /// all members know of its end. Above twice this number, the node also forgets the member that has
-/// been silent for longest. A member that is down would otherwise prevent the removal of ended
-/// children.
+/// been silent for longest. That member cannot confirm that it knows of the ends, so the node would
+/// otherwise keep the ended children.
 pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;

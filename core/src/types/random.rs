@@ -57,8 +57,8 @@ impl Random {
     }
 }
 
-/// Maximum duration that can have jitter, in microseconds. Even with a quarter added, this duration
-/// fits into 64 bits.
+/// The longest duration to which jitter is added, in microseconds. Even with a quarter added, this
+/// duration fits into 64 bits.
 const US_MAX: u64 = u64::MAX / 2;
 
 /// Performs one step of SplitMix64. The output function of SplitMix64 is a permutation, so

@@ -25,7 +25,8 @@ pub enum Role {
     /// The member runs no children, but counts in majorities.
     Keeper,
     /// The member runs no children and does not count in majorities, so it can join and leave at
-    /// any time. A client adopts no entries of stopped members, and never starts a new cluster.
+    /// any time. A client never copies the entries of stopped members into its own journal, and
+    /// never starts a new cluster.
     Client,
 }
 

@@ -46,7 +46,7 @@ pub(crate) enum Key {
     SharedEntry(SharedKey, Dot),
     /// A child that the node has assigned to a member.
     Assigned(Scope, ChildId),
-    /// The state of a moving child, with the local id of the process that left the state.
+    /// The state of a moving child, with the local id of the process that produced the state.
     Handover(Scope, ChildId, u64),
 }
 
@@ -234,7 +234,7 @@ pub(crate) struct ClaimEntry {
     pub(crate) epoch: u64,
     /// Whether the process is running. `false` while it starts, or waits for a lease or a restart.
     pub(crate) running: bool,
-    /// The name in the specification of the child, with its registry.
+    /// The registry and the name that the specification of the child contains.
     pub(crate) name: Option<(Scope, Name)>,
     pub(crate) value: Blob,
     /// Why the last start of the child failed; `None` once the child has run.
@@ -247,7 +247,8 @@ impl ClaimEntry {
     /// Returns whether the child is known to have run. If the child was moved or taken over, runs
     /// on earlier nodes are not detected.
     ///
-    /// The field `running` alone is not enough, because copies of the journal can miss a short run.
+    /// The field `running` alone is not enough: after a short run, the entry can be overwritten
+    /// before other members have copied it.
     pub(crate) fn has_run(&self) -> bool {
         let RankInputs { takeovers, ballot, moves, .. } = self.rank_inputs;
         let is_first = takeovers == 0 && ballot.is_none() && moves == 0;
@@ -324,15 +325,15 @@ pub(crate) struct MergedEntry {
     pub(crate) round: u64,
 }
 
-/// Identifies the state of a moving child by the process that left it: the incarnation, and the
-/// local id.
+/// Identifies the state of a moving child by the incarnation and the local id of the process that
+/// produced the state.
 pub(crate) type HandoverId = (MemberKey, u64);
 
 /// Announces that the writer keeps the state of a moving child. The journal does not contain the
 /// state, because only the child's next node needs it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HandoverEntry {
-    /// When the process stopped.
+    /// The time at which the process stopped.
     pub(crate) stamp: Stamp,
     /// The ballot of the lease that the process ran under.
     pub(crate) ballot: Option<u64>,
@@ -346,12 +347,12 @@ pub(crate) struct HandoverEntry {
 /// writer could not fetch the state of the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AssignedEntry {
-    /// When the member was chosen. The latest choice for a child applies.
+    /// The time at which the member was chosen. The latest choice for a child applies.
     pub(crate) stamp: Stamp,
     pub(crate) to: NodeId,
 }
 
-/// Why a node has given up restarting a child.
+/// Why a node no longer restarts a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GivenUpEntry {
     pub(crate) failures: u32,
@@ -370,7 +371,7 @@ pub(crate) struct EvictionEntry {
 }
 
 /// Why a journal entry, such as a name or a claim on a child, is no longer valid. The tombstone of
-/// a deleted entry contains the position of the reason in this enum.
+/// a deleted entry stores the reason as the index of its variant.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum DeletionReason {
@@ -423,9 +424,9 @@ pub(crate) struct MemberEntry {
     /// The names of the user-defined placement strategies that the member has code for.
     pub(crate) strategies: Vec<String>,
     pub(crate) weight: Weight,
-    /// Whether the member reaches a majority of the voters.
+    /// Whether the member can reach a majority of the voters.
     pub(crate) can_lease: bool,
-    /// When this incarnation joined, by its hybrid clock.
+    /// The time at which this incarnation joined, on its hybrid clock.
     pub(crate) joined: Stamp,
 }
 

@@ -24,7 +24,8 @@ pub struct Envelope {
     /// The sender's heartbeat counter.
     pub heartbeat: u64,
     /// The only incarnation of the receiver that may handle the message; `None` if any incarnation
-    /// may. A later incarnation can use the same ids for other processes and requests.
+    /// may. The restriction is needed because a later incarnation can reuse the ids of processes
+    /// and requests.
     pub to: Option<MemberKey>,
     /// The content of the envelope.
     pub message: Message,
@@ -86,8 +87,8 @@ pub enum Message {
 /// A greeting: the sender's clocks, and the settings that must be the same on all nodes.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Hello {
-    /// When the greeting was sent, by the sender's monotonic clock. The peer returns this time in
-    /// `echo`.
+    /// The time at which the greeting was sent, on the sender's monotonic clock. The peer returns
+    /// this time in `echo`.
     pub sent: Time,
     /// The sender's wall clock.
     pub wall: WallTime,
@@ -100,8 +101,8 @@ pub struct Hello {
     pub ring: u16,
     /// The sender's voters, lease settings and modes.
     pub shared_settings: SharedSettings,
-    /// The earlier and the later incarnation, if two nodes with the receiver's name were up at
-    /// once. The earlier incarnation must stop.
+    /// The earlier and the later incarnation, if two nodes with the receiver's name were up at the
+    /// same time. The earlier incarnation must stop.
     pub superseded: Option<(Incarnation, Incarnation)>,
 }
 
@@ -176,8 +177,8 @@ pub enum Excluded {
     NotListed,
     /// An operator evicted the receiver's incarnations up to and including the given one.
     Evicted(Incarnation),
-    /// This incarnation of the receiver was retired, because its node is not on the list of
-    /// members.
+    /// The given incarnation of the receiver was removed from the cluster, because its node is not
+    /// on the list of members.
     Delisted(Incarnation),
 }
 
@@ -306,7 +307,7 @@ pub struct ChunkId {
     pub scope: Scope,
     /// The moving child.
     pub child: ChildId,
-    /// The local id of the process that left the state.
+    /// The local id of the process that produced the state.
     pub number: u64,
     /// The position of the chunk in the state, counted from 0.
     pub index: u64,
@@ -475,8 +476,8 @@ pub struct Probe {
 pub struct Condition {
     /// The id of the probe.
     pub id: u64,
-    /// A hash of the members that are not down, with their journal heads and fingerprints. Nodes
-    /// with the same state have equal hashes.
+    /// A hash of the members that are not down, and of the latest version and the fingerprint of
+    /// each member's journal. Nodes with the same state have equal hashes.
     pub view: u64,
     /// The number of operations in progress on the node, such as starts, stops, conflicts and
     /// adoptions.

@@ -19,10 +19,11 @@ use ordu_core::{
     Name, Node, Output, ProcessEvent, Random, Replicas, Rule, Scope, Time, hash64, wire,
 };
 
-/// The size of a ring that holds the whole scenario.
+/// The size of a ring buffer that holds the whole scenario.
 const LARGE: usize = 32 << 20;
 
-/// The size of a ring that wraps around several times during the scenario, and holds a few states.
+/// The size of a ring buffer that wraps around several times during the scenario, and holds a few
+/// snapshots of the node.
 const SMALL: usize = 112 << 10;
 
 const NODES: [&str; 3] = ["a", "b", "c"];
@@ -178,7 +179,7 @@ fn dump_can_be_taken_after_any_input() {
     for (number, (at, input)) in recorded.inputs().enumerate() {
         recorder.record(at, &input, &node);
         node.handle(at, input);
-        // Outputs are polled late, as by a shell that handles inputs in batches.
+        // Poll the outputs late, like an event loop that handles inputs in batches.
         if number % 7 == 0 {
             while node.poll_output().is_some() {}
         }
@@ -189,7 +190,7 @@ fn dump_can_be_taken_after_any_input() {
     }
 }
 
-/// Encodes and decodes a node every 50 inputs. It continues exactly like the original.
+/// Encodes and decodes a node every 50 inputs. The decoded node behaves exactly like the original.
 #[test]
 fn decoded_node_continues_like_the_original() {
     let cluster = Cluster::after_scenario(settings(LARGE, Payloads::Kept));
@@ -318,7 +319,8 @@ fn replay_reproduces_a_panic() {
     catch_unwind(AssertUnwindSafe(replay)).unwrap_err();
     assert_eq!(seen, [Input::Flush, twice]);
 
-    // A replay without the last input does not panic. This is an error, because the node did.
+    // A replay without the last input does not panic. The replay returns an error, because the dump
+    // reports a panic.
     let (config, settings) = (dump.config.clone(), RecorderSettings::default());
     let mut recorder = Recorder::new(config.clone(), dump.seed, dump.created_at, settings);
     let node = Node::new(config, dump.seed, dump.created_at);
@@ -389,7 +391,7 @@ fn decoding_forged_dumps_never_panics() {
     assert!(refused > 1_000, "only {refused} of 2000 dumps were rejected");
 }
 
-/// The limit is exact: one byte less than needed, and nothing is kept.
+/// The limit is exact: if the ring is one byte too small, the recorder keeps nothing.
 #[test]
 fn ring_never_exceeds_its_size_limit() {
     let recorded = Cluster::after_scenario(settings(LARGE, Payloads::Kept)).dump("a");
@@ -430,7 +432,8 @@ fn ring_never_exceeds_its_size_limit() {
     }
 }
 
-/// An input that is longer than the ring empties it. Later inputs are recorded again.
+/// The recorder empties the ring if an input does not fit into the ring. Later inputs are recorded
+/// again.
 #[test]
 fn recorder_recovers_after_an_oversized_input() {
     let config = Config::new(id("a"), Address::new("a").unwrap());
@@ -460,7 +463,7 @@ fn recorder_recovers_after_an_oversized_input() {
 }
 
 /// A hashed payload takes a few bytes of the ring, whatever its length. The replay contains a
-/// stand-in of the same length.
+/// placeholder with the length of the payload.
 #[test]
 fn placeholder_has_the_length_of_its_payload() {
     let config = Config::new(id("a"), Address::new("a").unwrap());

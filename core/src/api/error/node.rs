@@ -26,8 +26,8 @@ pub enum LeaveError {
         remaining: usize,
         /// The connected members that had not acknowledged this node's latest status.
         unaware: Vec<NodeId>,
-        /// Stopped nodes that made writes of which this node holds the only known copy. These
-        /// writes may be lost.
+        /// The stopped nodes with writes that no other member is known to hold. These writes may be
+        /// lost.
         unshared: Vec<NodeId>,
     },
     /// The node has left, but the remaining members did not receive the states of some children.
@@ -121,8 +121,8 @@ pub enum EvictError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// This node had not received all writes that a causal token covers by the deadline. Retry, or
-    /// ask another node.
+    /// At the deadline, this node still lacked some of the writes that a causal token covers.
+    /// Retry, or ask another node.
     #[error("this node has journal {journal} up to version {here}, not {demanded}")]
     NotCaughtUp {
         /// A journal that is incomplete on this node.

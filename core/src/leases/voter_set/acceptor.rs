@@ -23,8 +23,8 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Acceptor {
     record: VoterRecord,
-    /// When `record.accepted` was set, or when the method `unfinished` last returned the accepted
-    /// voters.
+    /// The time at which `record.accepted` was set, or at which the method `unfinished` last
+    /// returned the accepted voters.
     accepted_at: Time,
     has_store: bool,
     /// How long a voter keeps its promises to lease holders.
@@ -34,8 +34,8 @@ pub(crate) struct Acceptor {
     /// The sequence number of the last request to persist the record.
     stored: u64,
     /// The vote to send once a record is persisted. The tuple also holds the number of the record
-    /// and the recipient of the vote. A later vote replaces a waiting one, because a proposer
-    /// repeats a proposal that is still valid.
+    /// and the recipient of the vote. A later vote replaces a waiting one. Losing a vote is
+    /// harmless, because a proposer repeats unanswered proposals.
     waiting: Option<(u64, NodeId, Vote)>,
 }
 

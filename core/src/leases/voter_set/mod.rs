@@ -19,7 +19,7 @@
 //! from granting leases at the same time, a voter rejects further changes until all leases granted
 //! under the previous set have expired.
 //!
-//! Voters persist the voter set and their votes. A restarted node must have its last persisted
+//! Voters persist the voter set and their votes. A node must restart with its last persisted
 //! record, even if it is no longer a voter. A node that has lost its record must be started under
 //! another name, or be configured with the current voter set and its epoch.
 //!
@@ -45,8 +45,8 @@ use crate::types::NodeId;
 use crate::types::limits::VOTERS_MAX;
 
 impl VoterChange {
-    /// Applies this change to a voter set, and returns the resulting voters. The voters stay the
-    /// same if the set already includes the change.
+    /// Applies this change to a voter set, and returns the resulting voters. Adding an existing
+    /// voter or removing an absent one has no effect.
     ///
     /// # Errors
     ///

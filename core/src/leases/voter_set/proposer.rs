@@ -37,7 +37,7 @@ pub(crate) struct Proposer {
     random: Random,
     requests: VecDeque<(u64, VoterChange)>,
     attempt: Option<Attempt>,
-    /// When to repeat the current proposal, or to start the next attempt.
+    /// The time at which to repeat the current proposal, or to start the next attempt.
     pub(crate) next: Option<Time>,
     /// The highest known ballot round.
     round: u64,
@@ -110,8 +110,8 @@ impl Proposer {
         }
     }
 
-    /// Drops a request at its deadline, and returns the reason for the delay. The requested change
-    /// may still be made.
+    /// Drops a request at its deadline, and returns an error that explains the timeout. The
+    /// requested change may still be made.
     pub(crate) fn cancel(
         &mut self,
         now: Time,
@@ -237,8 +237,8 @@ impl Proposer {
     }
 
     /// Completes the current phase if a majority of the old voters and a majority of the new voters
-    /// have agreed. The new voters must already agree in the first phase, because an accepted
-    /// proposal cannot be withdrawn.
+    /// have agreed. The new voters must already agree in the first phase: an accepted proposal
+    /// cannot be withdrawn, so it would block all other changes if those voters were unreachable.
     fn advance(&mut self, now: Time) {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.is_answered()) else {
             return;

@@ -2,7 +2,7 @@
 //! and nodes that are killed or paused.
 //!
 //! Journals are not modelled. Instead, each node sends rows to all peers once a second, one row for
-//! each remembered incarnation. A row contains the member entry and the journal head.
+//! each remembered incarnation. A row contains the member entry and the latest journal version.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::format;
@@ -41,8 +41,8 @@ fn number_of_node(node: &NodeId) -> usize {
     node.as_str()[1..].parse().unwrap()
 }
 
-/// Returns a greeting with the conflict rule `rule`. It answers the greeting that was sent at the
-/// time `echo`.
+/// Returns a greeting with the conflict rule `rule`. `echo` is the send time of the greeting that
+/// it answers.
 pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     let wall = WallTime::from_millis(1_790_000_000_000);
     let (ring, shared_settings) = (Ring::VERSION, Config::new(id(1), address(1)).shared_settings());
@@ -63,7 +63,8 @@ pub(super) fn answer_greeting(membership: &mut Membership, now: Time, peer: usiz
     membership.at(now).handle_hello(&id(peer), &greeting(rule, Some(now)));
 }
 
-/// What a node knows of an incarnation: its silence, its member entry and its journal head.
+/// An incarnation, the time since its last heartbeat, its member entry and its latest journal
+/// version.
 type IncarnationRow = (MemberId, Duration, Option<MemberEntry>, u64);
 
 #[derive(Clone, Debug)]
@@ -113,14 +114,14 @@ pub(super) struct TestCluster {
     pub(super) machines: BTreeMap<usize, Machine>,
     in_flight: BTreeMap<(Time, u64), (usize, Delivery)>,
     scheduled: u64,
-    /// When the last frame in each direction is delivered. Later frames are delivered no earlier,
-    /// because a session keeps the order of its frames.
+    /// The delivery time of the last frame in each direction. Later frames are delivered no
+    /// earlier, because a session keeps the order of its frames.
     last_frames: BTreeMap<(usize, usize), Time>,
     /// The open sessions, by the numbers of both nodes. The lower number is first.
     sessions: BTreeMap<(usize, usize), u64>,
     sessions_made: u64,
-    /// When both nodes know that their last session has ended. No new session opens before that
-    /// time.
+    /// The time at which both nodes learn that their last session has ended. No new session opens
+    /// before that time.
     ended: BTreeMap<(usize, usize), Time>,
     /// The broken links, as pairs of sender and receiver.
     cut: BTreeSet<(usize, usize)>,
@@ -251,7 +252,7 @@ impl TestCluster {
         }
     }
 
-    /// Raises the head of the node's own journal by `writes`.
+    /// Raises the latest version of the node's own journal by `writes`.
     pub(super) fn write(&mut self, number: usize, writes: u64) {
         let now = self.now;
         let machine = self.machines.get_mut(&number).unwrap();

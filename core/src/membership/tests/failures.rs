@@ -191,8 +191,8 @@ fn own_pause_does_not_count_as_silence() {
         };
         assert_eq!(step(cluster.now, now), 0);
 
-        // Messages from the pause are still unread, so no member goes down for one heartbeat
-        // interval.
+        // Heartbeats that arrived during the pause may still be unread, so the node marks no member
+        // as down for one heartbeat interval.
         now = now + ms(500) + ms(stopped_ms);
         assert_eq!(step(now, now + ms(499)), 0, "{silent_ms} ms, then {stopped_ms} ms");
         // After that interval, only the silence from before the pause counts.

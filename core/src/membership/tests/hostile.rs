@@ -18,7 +18,8 @@ fn forged_heartbeat(member_id: MemberKey, counter: u64) -> Message {
     Message::Heartbeat(Heartbeat { heartbeat_rows })
 }
 
-/// S15. A false report of the highest possible counter does not silence a node.
+/// S15. A false report of the highest possible heartbeat counter does not make a node appear
+/// silent.
 #[test]
 fn impossible_counter_does_not_silence_a_node() {
     for seed in 0..20 {
@@ -30,8 +31,8 @@ fn impossible_counter_does_not_silence_a_node() {
             cluster.replay(3, 1, one.incarnation(), count, forged_heartbeat(three.key(), u64::MAX));
         }
         assert!(cluster.of(2).counter(&three) < 1_000, "seed {seed}");
-        // n2 and n3 know a higher counter of n1 than n1 itself. n1 raises its counter when their
-        // heartbeats report the higher value.
+        // The counter that n2 and n3 have stored for n1 is higher than n1's own counter. n1 raises
+        // its counter when their heartbeats report the higher value.
         cluster.run_for(ms(10_000));
         assert_eq!(cluster.all_downs(), [], "seed {seed}");
         assert!(cluster.of(3).heartbeat < 1_000, "seed {seed}");

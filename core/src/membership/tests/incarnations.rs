@@ -1,4 +1,5 @@
-//! Incarnations of one node: restarts, rivals, and how long other members remember them.
+//! Incarnations of one node: restarts, rivals (other processes with the same node id), and how long
+//! other members remember an incarnation.
 
 use core::time::Duration;
 use std::vec::Vec;
@@ -304,8 +305,8 @@ fn forgotten_member_is_not_learned_again() {
     let stopped = cluster.member_id(3);
     cluster.unplug(3);
     cluster.run_for(ms(4_500));
-    // A member is forgotten after a day. After that, a node accepts reports of the member only if
-    // the reported silence is shorter than half a day.
+    // A member is forgotten after a day of silence. After that, a node accepts reports of the
+    // member only if the reported silence is shorter than half a day.
     let day = Duration::from_secs(24 * 60 * 60);
     for number in [1, 2] {
         let machine = cluster.machines.get_mut(&number).unwrap();

@@ -159,7 +159,8 @@ fn clock_difference_within_the_round_trip_is_ignored() {
         membership.at(now).handle_wall(WallTime::from_millis(wall));
         membership.at(now).handle_connected(&id(2));
 
-        // The peer read its clock when it sent the answer, at an unknown time of the round trip.
+        // The peer read its clock when it sent the answer, at an unknown point during the round
+        // trip.
         let later = now + ms(round_trip_ms);
         let theirs = (wall + round_trip_ms).saturating_add_signed(offset_ms);
         let answer = Hello {
@@ -199,7 +200,8 @@ fn different_conflict_rule_is_refused() {
     assert_eq!(cluster.live(1), [id(1), id(2)]);
 }
 
-/// Nodes with different ring versions would start children that already run on the other node.
+/// Nodes with different ring versions would disagree on where a child belongs, and could both start
+/// it.
 #[test]
 fn different_ring_version_is_refused() {
     let mut cluster = TestCluster::converged(3, 2);

@@ -83,7 +83,7 @@ fn node_that_cannot_start_a_cluster_waits() {
     assert!(!membership.is_joined());
 }
 
-/// Replaces the session of `peer` with n2, and returns the greeting in the new session.
+/// Reconnects `peer` to n2, and returns the greeting that `peer` sends in the new session.
 fn next_greeting(peer: &mut Membership, now: Time) -> Hello {
     peer.at(now).handle_disconnected(&id(2));
     outputs(peer);
@@ -98,7 +98,7 @@ fn next_greeting(peer: &mut Membership, now: Time) -> Hello {
 }
 
 /// n2 joins through n1 and stops at once. Its successor joins through another member, which does
-/// not know of the stopped incarnation and assigns the same counter.
+/// not know of the stopped incarnation. Both incarnations therefore get the same counter.
 #[test]
 fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
     let mut cluster = TestCluster::converged(1, 1);

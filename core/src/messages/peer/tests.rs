@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::types::{Incarnation, MemberId, NodeId};
 
-/// The number of the process that each node runs.
+/// The local id of the process that each node runs.
 const NUMBER: u64 = 7;
 
 /// Returns the id of the test process on node "a" (index 0) or node "b" (index 1).
@@ -45,7 +45,7 @@ fn accept(peer: &mut Peer<u32>, at: usize, frame: &Blob) -> RemoteCall {
     call
 }
 
-/// Handles the frame with which node 1 refused a call or monitor from node 0.
+/// Passes `frame` to node 1, which must refuse it, and passes the refusal to node 0.
 fn refused([a, b]: &mut [Peer<u32>; 2], me: MemberKey, frame: &Blob) -> Arrival<u32> {
     let Arrival::Refuse(frame) = b.handle_frame(me, frame).unwrap() else {
         panic!("the frame was not refused");

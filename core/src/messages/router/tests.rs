@@ -5,7 +5,7 @@ use super::*;
 use crate::api::{Holder, MemberStatus, MemberView};
 use crate::types::Incarnation;
 
-/// The number of the process that each node runs.
+/// The local id of the process that each node runs.
 const NUMBER: u64 = 7;
 const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -20,7 +20,8 @@ fn key(number: u64) -> [u8; 8] {
     number.to_le_bytes()
 }
 
-/// Generates a few members of low weight, so that points are sparse and keys often wrap.
+/// Generates a few members of low weight, so that points are sparse and the search for a key's
+/// point often wraps around the ring.
 fn members() -> impl Strategy<Value = BTreeMap<u16, u16>> {
     prop::collection::btree_map(0..40u16, 1..20u16, 1..8)
 }
@@ -78,7 +79,7 @@ fn members_share_keys_evenly() {
     }
 }
 
-/// Short names that differ in one character must not skew the shares or have points in common.
+/// Members with short names that differ in one character must get even shares and distinct points.
 #[test]
 fn members_with_similar_names_share_keys_evenly() {
     let numbers = || (0..10).map(|number: u16| number.to_string());

@@ -197,7 +197,7 @@ impl Simulation {
     }
 
     /// Checks that the given node hides each value for which it has received a superseding write.
-    /// The key with number 0 must keep a value once the node has received one.
+    /// The key with number 0 must keep a value once the node has received any write of that key.
     fn check(&self, at: usize, seed: u64) {
         let site = &self.sites[at];
         for (key, value) in site.entries.values() {

@@ -5,7 +5,7 @@ use crate::codec;
 use crate::replication::tests::scenarios::{SECOND, value_on};
 use crate::types::limits::DELTA_BYTES_MAX;
 
-/// Returns the total size of the messages in flight to `to`, in bytes.
+/// Returns the total size of the messages in flight to the given node, in bytes.
 fn in_flight_bytes(world: &World, to: usize) -> usize {
     let deltas = world.in_flight.iter().filter(|&&(_, there, _)| there == to);
     deltas.map(|(.., message)| codec::encode(message).len()).sum()

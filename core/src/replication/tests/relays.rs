@@ -87,7 +87,7 @@ fn relays_bridge_missing_session_with_writer() {
         world.disconnect(0, index);
         world.put(0, &blob("cart"), &blob("1"));
         world.run_until_idle();
-        // In both trees, n0 sends to n1 directly, so no relay replaces the lost session.
+        // In both trees, n0 sends to n1 directly, so no relay forwards the write to n1.
         let late: &[usize] = if index == 1 { &[1] } else { &[] };
         assert_eq!(lacking(&world), late);
         world.advance(HEARTBEAT_INTERVAL);

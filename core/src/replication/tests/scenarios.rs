@@ -469,7 +469,8 @@ fn forged_writes_are_removed_when_owner_returns() {
     assert_eq!(value_on(&world, 1, 0, "c"), Some(blob("1")), "new writes are accepted again");
 }
 
-/// If an old heartbeat of the owner arrives late, a node must not fetch a newer copy again.
+/// A late heartbeat of the owner reports a lower head than a copy has. The node must not fetch the
+/// copy again.
 #[test]
 fn late_heartbeat_does_not_invalidate_newer_copy() {
     let mut world = World::connected(1, 3, DeltaLimits::default());
