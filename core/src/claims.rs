@@ -117,8 +117,8 @@ impl ClaimIndex {
 
     /// Replaces a claim on `claim_key`. `before` is the process of the old claim, and `after` is
     /// the new claim. If the holder of a name changes, returns the new holder, and the reason why
-    /// the previous holder lost the name. The `loss` argument is returned as the reason if the
-    /// previous holder no longer runs or no longer claims the name.
+    /// the previous holder lost the name. The reason is `LostConflict` if the previous holder still
+    /// runs and still claims the name. Otherwise, the reason is `loss`.
     pub(crate) fn replace(
         &mut self,
         config: &Config,
@@ -152,8 +152,9 @@ impl ClaimIndex {
 
     /// Returns whether `winner` ranks ahead of `loser` among the claimants of `claim_key`.
     ///
-    /// Reads the sorted order of the claimants instead of comparing `winner` with `loser`, because
-    /// a direct comparison can contradict that order if a user-defined rule is cyclic.
+    /// Uses the positions of both claimants in the sorted list, and does not call the conflict
+    /// rule. A user-defined rule can be cyclic (a beats b, b beats c, c beats a), so its result
+    /// could contradict the list.
     pub(crate) fn beats(&self, claim_key: &ClaimKey, winner: &Claimant, loser: &Claimant) -> bool {
         let claimants = self.claimants(claim_key);
         let better = claimants.iter().find(|&other| other == winner || other == loser);
@@ -190,7 +191,7 @@ impl ClaimIndex {
         claimants.iter().find(|claimant| claimant.rank.process == *process).cloned()
     }
 
-    /// Returns the holder that readers see: the best running claimant.
+    /// Returns the holder that lookups report: the running claimant with the best rank.
     pub(crate) fn visible_holder(&self, claim_key: &ClaimKey) -> Option<Holder> {
         first_running(&self.claimants(claim_key)).map(Claimant::holder)
     }

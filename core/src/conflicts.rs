@@ -10,11 +10,11 @@
 //!     │──── journal ──────────────────────────▶│ sees the record of the merge: is removed
 //! ```
 //!
-//! The loser stops only when it receives a notice from the winner. A better claim alone is not
-//! enough, because the winner may not be running. A supervised loser resumes if one of the two
-//! claims disappears before the winner has merged the state. This happens, for example, when the
-//! winner stops. A process that has lost a conflict sends no notices and merges no state, so two
-//! processes never stop each other.
+//! The loser stops only when it receives a notice from the winner. The loser does not stop merely
+//! because it sees a better claim, since the process with that claim may not be running. A
+//! supervised loser resumes if one of the two claims disappears before the winner has merged the
+//! state. This happens, for example, when the winner stops. A process that has lost a conflict
+//! sends no notices and merges no state, so two processes never stop each other.
 
 use alloc::collections::VecDeque;
 
@@ -51,7 +51,7 @@ pub(crate) struct Conflicts {
 pub(crate) struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
-    /// The outcome of the loser's child; `None` if the child continues.
+    /// How the loser's child ends; `None` if the child continues.
     ///
     /// A child ends only if it loses the name in its specification. If the child's process loses a
     /// name that it registered at run time, the child restarts without that name. If two processes
@@ -187,7 +187,8 @@ impl Conflicts {
         self.effects.push_back(Effect::event(Event::Conflict(event)));
     }
 
-    /// Handles the stop of the loser `number` on this node, and offers its `state` to the winner.
+    /// Records that the loser `number` on this node has stopped, and sends its `state` to the
+    /// winner.
     pub(crate) fn handle_frozen(
         &mut self,
         own: &LocalState<'_>,
@@ -250,8 +251,8 @@ impl Conflicts {
         if !is_ours {
             return;
         }
-        // Use the outcome from the start of the conflict, because the winner's claim may have
-        // changed.
+        // Use the outcome that was stored when the conflict began. The outcome is derived from the
+        // winner's claim, which may have changed since.
         let outcome = frozen_loser.outcome.clone();
         self.frozen.remove(&number);
         self.effects.push_back(Effect::Release { number, outcome });

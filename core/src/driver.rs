@@ -1,4 +1,4 @@
-//! Both state machines of a node, behind one interface.
+//! Combines a [`Node`] and a [`Router`] behind one interface.
 
 use core::mem;
 
@@ -117,7 +117,7 @@ impl<T: Clone + Ord> Driver<T> {
         }
         match decode_frame(&frame) {
             Ok(Some(envelope)) => self.handle(now, Input::Message { from, envelope }),
-            // A newer peer has sent a message that this node may skip.
+            // A peer with a newer version of Ordu has sent an unknown message that is safe to skip.
             Ok(None) => (),
             Err(_) => self.router.refuse(from),
         }

@@ -38,12 +38,12 @@ pub(crate) enum Effect {
     /// The loser of a conflict has stopped, and hands over `state` to the winner.
     Frozen { number: u64, state: Option<Blob> },
     /// The winner of a conflict has merged the loser's state, so the loser is removed. `outcome` is
-    /// set if the loser's child ends for good.
+    /// set if the loser's child ends permanently.
     Release { number: u64, outcome: Option<Outcome> },
     /// The winner of a conflict has stopped before the merge, so the loser restarts from `state`.
     Resume { number: u64, state: Option<Blob> },
     /// A process has merged the state of a loser. The claim of the process now needs a higher epoch
-    /// than all other claims on the same child.
+    /// (run number) than all other claims on the same child.
     Merged { number: u64 },
     /// Delete the journal of a stopped incarnation, because it is no longer needed.
     DeleteJournal { member_id: MemberId },

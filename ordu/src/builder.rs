@@ -163,8 +163,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Declares a set of process groups called `name`, in addition to the set `default`. Operations
-    /// on an undeclared set fail, as for an undeclared [`registry`](Self::registry).
+    /// Declares a namespace of process groups called `name`, in addition to `default`. Operations
+    /// in an undeclared namespace fail, as for an undeclared [`registry`](Self::registry).
     pub fn groups(mut self, name: &str) -> Self {
         self.valid(format!("group name {name:?}"), Name::new(name));
         self.groups.declare(name);

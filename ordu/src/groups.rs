@@ -16,7 +16,7 @@ use crate::process::Process;
 use crate::recipient::Recipient;
 use crate::typed_message::{Message, encode_message};
 
-/// A set of process groups, as seen by one node. Clones refer to the same set.
+/// A namespace of process groups, as seen by one node. Clones refer to the same namespace.
 ///
 /// A group is a name that any number of processes on any nodes can share, like a registry with
 /// duplicate keys. A group exists while it has members. Groups have no conflicts: after a partition
@@ -57,7 +57,7 @@ pub struct Groups {
 }
 
 impl Node {
-    /// Returns the set of process groups called `name`.
+    /// Returns the namespace of process groups called `name`.
     ///
     /// The set must be declared ([`NodeBuilder::groups`](crate::NodeBuilder::groups)), except for
     /// `default`. Operations on an undeclared set return an error.
@@ -119,7 +119,7 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// Fails if this set of groups is not declared on the node.
+    /// Fails if this namespace is not declared on the node.
     pub fn members(&self, group: impl AsRef<[u8]>) -> Result<Vec<GroupMember>, UnknownRegistry> {
         let tables = self.node.shared.view.read();
         let members = tables.scope(self.scope.clone()?).groups.get(group.as_ref()).cloned();
@@ -127,7 +127,7 @@ impl Groups {
         Ok(members.map(|(process, metadata)| GroupMember { process, metadata }).collect())
     }
 
-    /// Returns the number of members of `group`, or 0 if this set of groups is not declared on the
+    /// Returns the number of members of `group`, or 0 if this namespace is not declared on the
     /// node. Takes O(1) time.
     pub fn count(&self, group: impl AsRef<[u8]>) -> usize {
         let Ok(scope) = &self.scope else { return 0 };
@@ -139,7 +139,7 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// Fails if this set of groups is not declared on the node.
+    /// Fails if this namespace is not declared on the node.
     pub fn groups_of(&self, process: &ProcessId) -> Result<Vec<Name>, UnknownRegistry> {
         let tables = self.node.shared.view.read();
         Ok(tables.scope(self.scope.clone()?).groups_of(process).cloned().collect())
@@ -149,7 +149,7 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// Fails if this set of groups is not declared on the node.
+    /// Fails if this namespace is not declared on the node.
     pub fn names(&self) -> Result<Vec<Name>, UnknownRegistry> {
         let tables = self.node.shared.view.read();
         Ok(tables.scope(self.scope.clone()?).groups.keys().cloned().collect())

@@ -1,14 +1,14 @@
-//! The registries and sets of groups that are declared on a node. Operations on undeclared
-//! registries and sets fail, which detects misspelt names.
+//! The registries and namespaces of groups that are declared on a node. Operations on undeclared
+//! registries and namespaces fail, which detects misspelt names.
 
 use std::collections::BTreeMap;
 
 use ordu_core::{Scope, UnknownRegistry};
 
-/// The name of the registry and of the set of groups that exist without a declaration.
+/// The name of the registry and of the namespace of groups that exist without a declaration.
 const DEFAULT: &str = "default";
 
-/// The declared names of registries, or of sets of groups, with their scopes.
+/// The declared names of registries, or of namespaces of groups, with their scopes.
 #[derive(Clone, Debug)]
 pub(crate) struct Scopes(BTreeMap<String, Scope>);
 

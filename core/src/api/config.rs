@@ -75,9 +75,9 @@ pub struct Config {
     /// How long the cluster remembers a silent member and its journal. Default: 24 h. A forgotten
     /// node can only join again as a new incarnation.
     ///
-    /// While a member is silent, the other members keep a record of a few hundred bytes for each
-    /// child that ends. If there are more than two million such records, the cluster forgets the
-    /// member that has been down for longest.
+    /// While a member is silent, the other members cannot delete the records of ended children.
+    /// Each record takes a few hundred bytes. If there are more than two million such records, the
+    /// cluster forgets the member that has been down for longest.
     pub forget_after: Duration,
     /// How far the wall clocks of two nodes may differ before both nodes report
     /// [`Event::ClockDiffers`](crate::Event::ClockDiffers). Default: 500 ms.
@@ -103,8 +103,8 @@ pub struct Config {
     /// [count](Role::counts). Default: 1.
     ///
     /// In a new cluster, a higher value prevents the first members from starting all children. Once
-    /// enough members have been ready, the node keeps starting children even if the number of
-    /// members drops.
+    /// the minimum has been reached, the node keeps starting children even if the number of members
+    /// drops again.
     pub min_members: usize,
     /// How long a newly started node waits for `min_members` members to be ready. Default: 30 s.
     pub min_members_wait: Duration,
@@ -133,8 +133,8 @@ pub struct Config {
     /// In larger clusters, members relay the writes. Set the same value on all nodes, or some
     /// writes may be delayed until the next heartbeat.
     ///
-    /// In a cluster of n members, a node sends a relayed write to only 2 log₂ n members. However,
-    /// the write reaches the last member after log₂ n network delays instead of one.
+    /// With relaying, a node in a cluster of n members sends each write to only 2 log₂ n members.
+    /// However, the write reaches the last member after log₂ n network delays instead of one.
     pub push_to_all_max: usize,
     /// The rule that chooses the winner when two processes claim the same child or name. Default:
     /// the oldest process wins. Nodes with different rules reject each other.
@@ -213,8 +213,8 @@ impl Config {
         let registries: Vec<Scope> = self.metadata.keys().map(|(scope, _)| *scope).collect();
         let metadata_keys = registries.chunk_by(|a, b| a == b).map(<[_]>::len).max();
         let metadata_bytes = self.metadata.values().map(|value| value.len().max(1)).max();
-        // The name, value and limit of each setting. `max(1)` exempts a setting from the zero
-        // check.
+        // The name, value and limit of each setting. The loop below rejects zero, so settings that
+        // may be zero use `max(1)`.
         let settings = [
             ("heartbeat_interval", ms(self.heartbeat_interval), usize::MAX),
             ("digest_interval", ms(self.digest_interval), usize::MAX),
@@ -310,7 +310,7 @@ impl Config {
     }
 
     /// Returns whether the registry `scope` forbids supervised children to hold names. This is the
-    /// case if the registry's mode can revoke the names of running processes.
+    /// case if a running process can lose its name under the registry's mode.
     pub(crate) fn excludes_children(&self, scope: Scope) -> bool {
         self.mode(Domain::Registry(scope)) != Mode::default()
     }
@@ -391,8 +391,8 @@ pub enum ConfigError {
         /// The configured voter set.
         named: String,
     },
-    /// A restored child has a name in a registry, but the mode of that registry excludes supervised
-    /// children.
+    /// A child in [`Config::restore`] has a name in a registry, but the mode of that registry does
+    /// not allow children to hold names.
     #[error(
         "a restored child has a name in {registry:?}, but the mode of that registry excludes children"
     )]
@@ -411,8 +411,8 @@ pub enum ConfigError {
         /// The name.
         name: String,
     },
-    /// The code of a conflict rule or placement strategy is missing. A stored configuration
-    /// contains no code, so supply the code again.
+    /// The code of a conflict rule or placement strategy is missing. A serialized configuration
+    /// contains only the names of rules and strategies, so supply the code again.
     #[error("the code of the {what} {name:?} is missing; supply it")]
     CodeMissing {
         /// "conflict rule" or "placement strategy".

@@ -14,7 +14,8 @@ use crate::wire::message::CallFailure;
 
 pub use crate::api::error::{child::*, node::*};
 
-/// This node does not declare the registry or set of groups. The name probably has a typo.
+/// No registry or group scope (a namespace for process groups) with this name is declared on this
+/// node. The name probably has a typo.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("{name:?} is not declared on this node; declared are {}", declared.join(", "))]
 pub struct UnknownRegistry {
@@ -108,7 +109,7 @@ pub enum WriteError {
         of: usize,
     },
     /// No majority of the voters granted the lease on the name in time, so the request is
-    /// withdrawn. A voter refuses the lease while the name is still promised to another process,
+    /// withdrawn. A voter refuses the lease until its earlier grant to another process has expired,
     /// even if that process has stopped. A voter that has just started refuses all leases. Retry
     /// after the duration of a lease, or with a longer deadline.
     #[error("no majority of the voters granted the lease on name {name} in time")]
@@ -116,15 +117,15 @@ pub enum WriteError {
         /// The requested name.
         name: Name,
     },
-    /// Children cannot hold names of this registry, because the mode of the registry can revoke the
-    /// names of running processes. Register an unsupervised process, or set the mode on the
-    /// supervisor instead.
+    /// Children cannot hold names in this registry, because a running process can lose its name
+    /// under the registry's [`Mode`](crate::Mode). Register an unsupervised process, or set the
+    /// mode on the supervisor instead.
     #[error("process {process} runs a child, which cannot hold names of this registry")]
     RunsChild {
         /// The process.
         process: ProcessId,
     },
-    /// The name belongs to the specification of a child, so the name cannot be unregistered.
+    /// The name is set in the specification of a child, so the name cannot be unregistered.
     /// Terminate the child instead.
     #[error("name {name} belongs to a child; terminate the child instead")]
     NameOfChild {
@@ -160,10 +161,10 @@ pub enum WriteError {
         /// Maximum number of members.
         max: usize,
     },
-    /// The deadline passed before enough members confirmed the change, or while other users kept
-    /// changing the value. The change may still take effect. If the request changed metadata or the
-    /// list of members, this node has stored the change. Repeat such a request to keep waiting for
-    /// the confirmations.
+    /// The deadline passed before enough members reported that they had stored the change. An
+    /// update also times out if other users keep changing the value. The change may still take
+    /// effect. If the request changed metadata or the list of members, this node has stored the
+    /// change. In that case, repeat the request to keep waiting for the other members.
     #[error("the deadline passed before {wanted} members confirmed the change")]
     TimedOut {
         /// The required number of members.
@@ -207,7 +208,7 @@ pub enum CallError {
     },
     /// The called process is waiting for the result of this call, directly or through other
     /// processes. The process could therefore never reply. Nothing was delivered. Make the call in
-    /// another task, and do not wait for this task while the process handles its message.
+    /// a separate task, and do not wait for that task in the message handler.
     #[error("process {process} waits for this call, and cannot reply to it")]
     WouldDeadlock {
         /// The process.

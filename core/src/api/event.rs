@@ -60,7 +60,8 @@ pub enum Event {
         /// Local id of the process that lost.
         loser: u64,
     },
-    /// The next process of a moving child has received the state that this node kept for it.
+    /// A child has moved, and its new process has received the state of the old process from this
+    /// node.
     StateMoved {
         /// The child.
         child: ChildId,

@@ -51,8 +51,8 @@ pub struct CandidateView {
     pub exclusion: Option<Exclusion>,
     /// Number of other children that run on the member, or are assigned to it.
     pub children: usize,
-    /// Number of other children on the member with the same supervisor and placement key. 0 if the
-    /// ring places the child.
+    /// Number of other children on the member with the same supervisor and placement key. Always 0
+    /// if the child uses ring placement.
     pub with_same_key: usize,
 }
 
@@ -85,8 +85,8 @@ pub struct Explanation {
     /// strategy chooses the owner. Until the strategy has chosen, the owner is the first member in
     /// `candidates` that can run the child. That member calls the strategy.
     pub owner: Option<NodeId>,
-    /// The member on which the child should run, if the child is misplaced on another member.
-    /// [`Rebalance`](crate::placement::Rebalance) determines whether misplaced children move.
+    /// The member on which the child should run, if the child currently runs on a different member.
+    /// [`Rebalance`](crate::placement::Rebalance) determines whether the child moves there.
     pub preferred_node: Option<NodeId>,
     /// The last moves of the child that this node has seen, at most 8, oldest first.
     pub history: Vec<ChildMove>,
@@ -111,7 +111,8 @@ pub struct ClaimView {
     pub running: bool,
     /// Whether the node of the process is up.
     pub visible: bool,
-    /// The number of this run of the child, counted from 1 over all nodes.
+    /// The sequence number of this run of the child. The count starts at 1, and continues when the
+    /// child moves to another node.
     pub epoch: u64,
 }
 

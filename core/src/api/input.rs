@@ -159,7 +159,7 @@ pub enum Command {
         process: ProcessId,
         /// Bytes stored with the name.
         value: Blob,
-        /// How many members must hold the entry before the reply.
+        /// How many members must store the change before the node replies.
         replicas: Replicas,
     },
     /// Unregister a name of a process.
@@ -179,14 +179,14 @@ pub enum Command {
         name: Name,
         /// The process, which must hold the name.
         process: ProcessId,
-        /// The value that the user has read.
+        /// The value that the name must currently have.
         expected: Blob,
         /// The new value.
         value: Blob,
     },
     /// Make a process a member of a group, or replace the metadata of an existing member.
     JoinGroup {
-        /// The set of groups.
+        /// The namespace of the group.
         scope: Scope,
         /// The group.
         group: Name,
@@ -197,7 +197,7 @@ pub enum Command {
     },
     /// End the membership of a process in a group.
     LeaveGroup {
-        /// The set of groups.
+        /// The namespace of the group.
         scope: Scope,
         /// The group.
         group: Name,
@@ -212,8 +212,8 @@ pub enum Command {
     /// Leave the cluster. Other members take over the children of this node, with their states.
     Leave,
     /// Wait until more than half of the members are up and ready. The majority is computed over all
-    /// nodes on the member list. Without a member list, the majority is computed over the members
-    /// that [count](crate::Role::counts) and are not forgotten.
+    /// nodes on the member list. Without a member list, the majority is computed over all members
+    /// with a [role that counts](crate::Role::counts), including members that are down.
     AwaitMajority,
     /// Wait until all live members have the same state, and no work is in progress.
     Converged,
@@ -225,14 +225,14 @@ pub enum Command {
         key: Name,
         /// The new value; `None` deletes it.
         value: Option<Blob>,
-        /// How many members must hold the entry before the reply.
+        /// How many members must store the change before the node replies.
         replicas: Replicas,
     },
     /// Set the list of nodes that may be members. Members that are not listed leave.
     SetMembers {
         /// The list; `None` allows all nodes.
         members: Option<BTreeSet<NodeId>>,
-        /// How many members must hold the list before the reply.
+        /// How many members must store the list before the node replies.
         replicas: Replicas,
     },
     /// Remove a member. The node can join again as a new incarnation.
@@ -245,19 +245,21 @@ pub enum Command {
     },
 }
 
-/// How many members must hold an entry before the node replies.
+/// How many members must store a change before the node replies.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Replicas {
-    /// Only this node must hold the entry.
+    /// Only this node must store the change.
     #[default]
     One,
-    /// This node and one other member must hold the entry.
+    /// This node and one other member must store the change.
     Two,
-    /// More than half of the members that [count](crate::Role::counts) and are not forgotten must
-    /// hold the entry.
+    /// More than half of the members with a [role that counts](crate::Role::counts) must store the
+    /// change. A member that is down counts until the cluster
+    /// [forgets](crate::Config::forget_after) it.
     Majority,
-    /// All members that [count](crate::Role::counts) and are not forgotten must hold the entry.
+    /// All members with a [role that counts](crate::Role::counts) must store the change. A member
+    /// that is down counts until the cluster [forgets](crate::Config::forget_after) it.
     All,
 }
 

@@ -26,8 +26,8 @@ pub struct LinkView {
     /// heartbeats do not count. If no frame has ever arrived, the value is the time since the
     /// observer learned of the subject.
     pub silence: Duration,
-    /// The age of this report: the time since the queried node received the observer's last
-    /// heartbeat. The age is zero if the observer is the queried node.
+    /// The age of this report: the time since this node received the observer's last heartbeat. The
+    /// age is zero if the observer is this node.
     pub age: Duration,
     /// Whether the link looks broken: the observer has received no frame directly for half of the
     /// failure timeout, but heartbeats of the subject arrive through other members.

@@ -60,8 +60,8 @@ pub enum Output {
         /// Time that the process may take to stop.
         grace: Duration,
     },
-    /// Extend the leases of all processes on this node, except those in `except`. Leases on names
-    /// are extended too. A lease that has already expired is not extended.
+    /// Extend the leases of all processes on this node, except the processes listed in `except`.
+    /// Leases on names are extended too. A lease that has already expired is not extended.
     Renew {
         /// New expiry time, on the monotonic clock of this node.
         until: Time,
@@ -72,7 +72,7 @@ pub enum Output {
     /// [`Input::Persisted`](crate::Input::Persisted). After a restart, pass the record in
     /// [`Config::voter_store`](crate::Config).
     Persist {
-        /// Id of this output, which [`Input::Persisted`](crate::Input::Persisted) repeats.
+        /// Id of this output. Pass the same id in [`Input::Persisted`](crate::Input::Persisted).
         number: u64,
         /// The record to store.
         record: VoterRecord,
@@ -92,8 +92,9 @@ pub enum Output {
         /// The lease; `None` if the name was unregistered.
         lease: Option<Lease>,
     },
-    /// Give a running process the final state of another process. Either the other process has lost
-    /// a conflict, or it ran the same child earlier and its state arrived late.
+    /// Give a running process the final state of another process. The other process can be the
+    /// loser of a conflict. The other process can also be an earlier process of the same child, if
+    /// its state arrived after the running process had started.
     Merge {
         /// Local id of the running process.
         number: u64,
@@ -107,7 +108,7 @@ pub enum Output {
         /// The answer.
         reply: Reply,
     },
-    /// Apply a change to the read view, in which users look up names and members.
+    /// Apply a change to the read view: the local tables in which users look up names and members.
     View(ViewChange),
     /// Publish an event.
     Event(Event),
@@ -206,8 +207,8 @@ pub enum Reply {
 /// Sending does not guarantee delivery. A group member misses the message if the session with its
 /// node breaks, or if its mailbox is full. A member also misses the message if the member is a
 /// process of the wrong kind, has just stopped, or has just left the group. A node that drops the
-/// message reports [`Event::MessageDropped`]. If this node does not know a group member yet, that
-/// member receives the message only if it shares a node with a known member.
+/// message reports [`Event::MessageDropped`]. This node sends the message only to nodes on which it
+/// knows a group member. A new group member on any other node misses the message.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Published {
@@ -232,8 +233,8 @@ pub struct StartedChild {
     pub replicated: bool,
     /// Whether the child existed before the request.
     pub found: bool,
-    /// The causal token of the start. A node that has received all writes covered by the token
-    /// knows that the child runs.
+    /// A token that identifies the writes that started the child. A node that has received these
+    /// writes knows that the child runs.
     pub token: CausalToken,
 }
 
@@ -312,7 +313,8 @@ pub struct MemberView {
     pub status: MemberStatus,
     /// The role of the member.
     pub role: Role,
-    /// The kinds of processes that the member can run; none if its role excludes children.
+    /// The kinds of processes that the member can run. Empty if members with this role run no
+    /// children.
     pub kinds: Vec<String>,
     /// Labels set by the member's operator.
     pub labels: Labels,
@@ -371,7 +373,7 @@ pub enum MemberStatus {
 pub struct Holder {
     /// The process that holds the name.
     pub process: ProcessId,
-    /// The child that the process runs, if the name belongs to the child's specification.
+    /// The child that the process runs, if the name is set in the child's specification.
     pub child: Option<ChildId>,
     /// The value that is stored with the name.
     pub value: Blob,
@@ -397,7 +399,7 @@ pub struct ChildView {
     pub kind: String,
     /// The name in the child's specification.
     pub name: Option<Name>,
-    /// The process that runs the child; `None` between two runs.
+    /// The process that runs the child; `None` while the child is not running.
     pub process: Option<ProcessId>,
     /// The parent, if the child is nested.
     pub parent: Option<ChildId>,

@@ -58,7 +58,7 @@ pub enum StartReason {
     Restarted,
     /// The node that ran the child went down, or that node's lease on the child expired.
     FailedOver,
-    /// The node that ran the child released the child, for example to move it to this node.
+    /// The node that ran the child stopped it on purpose, for example to move it to this node.
     Moved,
     /// The process lost a conflict, but the winner has stopped. The losing process therefore
     /// resumes from its saved state.

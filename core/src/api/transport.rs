@@ -37,9 +37,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns whether the caller runs on the machine of this runtime. Default: `true`.
     ///
     /// A node handles requests in the tasks of its callers. Only a simulation of several machines
-    /// returns `false`, for callers on another machine. A task of the node then handles the
-    /// requests of such callers, so that the node does no work while the simulation pauses its
-    /// machine.
+    /// returns `false`, for callers on another machine. The node handles requests from other
+    /// machines in its own task instead. That task does not run while the simulation pauses the
+    /// node's machine, so a paused node does no work.
     fn is_same_machine(&self) -> bool {
         true
     }
@@ -87,9 +87,9 @@ pub enum TransportEvent {
 
 /// Carries frames between nodes, in one session for each peer.
 ///
-/// Within a session, the frames of a lane arrive in order, unaltered and at most once. A frame
-/// never arrives in a later session. For each session, `next` returns `Connected`, then any number
-/// of `Frame` events, then `Disconnected`.
+/// Within a session, the frames of one [`Lane`] (send queue) arrive in order, unaltered and at most
+/// once. A frame never arrives in a later session. For each session, `next` returns `Connected`,
+/// then any number of `Frame` events, then `Disconnected`.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
     /// Returns the address at which peers reach this transport.

@@ -1,5 +1,5 @@
-//! The header of exports and recorder dumps: the kind and the format of the file, and a hash that
-//! detects damage.
+//! The file header of exports and of flight recorder dumps. The header identifies the kind and the
+//! format of the file, and contains a hash that detects damage.
 
 use alloc::string::String;
 use alloc::vec::Vec;

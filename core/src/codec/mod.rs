@@ -34,9 +34,10 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// Memory use is a small multiple of the length of `bytes`, plus at most 1 MiB for each text or
 /// list, even if `bytes` contain an invalid length.
 ///
-/// Each integer counts towards the frame limit with its size in memory, although small integers are
-/// encoded in fewer bytes. The decoder can therefore reject a short frame with very many small
-/// integers. No correct node sends such a frame.
+/// The decoder also limits the decoded size to the maximum size of a frame. Each integer counts
+/// with its size in memory, although small integers are encoded in fewer bytes. The decoder can
+/// therefore reject a short frame with very many small integers. No correct node sends such a
+/// frame.
 ///
 /// # Errors
 ///
@@ -52,7 +53,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
 ///
 /// Fails if `bytes` exceed the limit, do not encode a `T`, or have trailing data.
 pub fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    // One encoded byte can be an integer of 16 bytes.
+    // One encoded byte can decode to a `u128`, which counts as 16 bytes towards the memory limit.
     decode_whole::<T, { 16 * STATE_BYTES_MAX }>(bytes, STATE_BYTES_MAX)
 }
 
@@ -180,8 +181,8 @@ pub enum WireError {
         /// The limit in bytes.
         max: usize,
     },
-    /// The message type is unknown, and the frame must not be skipped. The peer runs a newer
-    /// version of Ordu.
+    /// The message type is unknown, and the flags of the frame do not allow the receiver to skip
+    /// it. The peer runs a newer version of Ordu.
     #[error("unknown message type {kind} from a newer peer; upgrade this node")]
     UnknownType {
         /// The type byte of the frame.

@@ -14,10 +14,11 @@ use crate::types::{Blob, Map};
 ///
 /// A delta omits entries that the sender has already overwritten, even if the newer write is only
 /// in a later delta. A copy with only some of the deltas can therefore be in a state that the
-/// original journal never had. To hide this state from readers, a copy first *stages* received
-/// entries. Each delta contains its sender's *head*: the latest version of the journal that the
-/// sender has. The copy *closes* when it has received all entries up to the highest of these heads.
-/// Closing makes the staged entries visible. Staged entries are neither acknowledged nor relayed.
+/// original journal never had. To hide this state, a copy first *stages* received entries: it
+/// buffers them where readers do not see them. Each delta contains its sender's *head*: the latest
+/// version of the journal that the sender has. The copy *closes* when it has received all entries
+/// up to the highest of these heads. Closing makes the staged entries visible. Staged entries are
+/// neither acknowledged nor relayed.
 ///
 /// If a sender has dropped tombstones that the copy lacks, the sender sends the whole journal as a
 /// *replacement*. The replacement is staged too, and replaces the earlier content when the copy
@@ -32,8 +33,8 @@ use crate::types::{Blob, Map};
 pub struct JournalCopy {
     closed: Journal,
     staged: Option<Staged>,
-    /// Set while the copy waits for a replacement, because its visible content may be incorrect.
-    /// The replacement must reach at least this version.
+    /// Set while the copy fetches the whole journal again, because the visible content may be
+    /// incorrect. The fetched journal must reach at least this version.
     refetch: Option<Version>,
 }
 
@@ -44,10 +45,10 @@ struct Staged {
     replaces: bool,
     /// The copy has received all entries up to this version.
     to: Version,
-    /// The highest head among the senders of the staged entries. The copy closes when it reaches
-    /// this version.
+    /// The highest journal version that any sender of the staged entries had. The staged entries
+    /// become visible when `to` reaches this version.
     until: Version,
-    /// The lowest head among the senders of the staged entries.
+    /// The lowest [`Delta::until`] among the deltas that were staged.
     until_min: Version,
     floor: Version,
     /// The staged entries, sorted by version.
@@ -60,14 +61,16 @@ struct Staged {
 pub enum Applied {
     /// The copy already had all entries of the delta.
     Known,
-    /// The delta was staged, because the copy has not reached the sender's latest version yet. The
-    /// next delta must start at this version or below.
+    /// The entries of the delta are stored but not visible, because the copy has not reached the
+    /// sender's latest version yet. The next delta must start at or below the version in this
+    /// variant.
     Staged(Version),
     /// The delta was not applied, because the copy lacks earlier entries. The sender's next delta
-    /// must start at this version or below.
+    /// must start at or below the version in this variant.
     Missing(Version),
-    /// The received entries became visible, and readers see these changes. The keys that a
-    /// replacement has removed come first. The other changes follow in the order of their versions.
+    /// The received entries became visible, and readers see these changes. If the whole journal was
+    /// replaced, the keys that no longer exist come first. The other changes follow in the order of
+    /// their versions.
     Closed(Vec<Change>),
 }
 
@@ -93,8 +96,8 @@ impl JournalCopy {
         self.staged.as_ref().map(|staged| staged.until)
     }
 
-    /// Returns the version that the awaited replacement must reach, or `None` if the copy
-    /// waits for no replacement.
+    /// Returns the version that the journal must reach when it is fetched again after
+    /// [`refetch`](Self::refetch). Returns `None` if the copy is not waiting for a refetch.
     pub const fn refetching(&self) -> Option<Version> {
         self.refetch
     }
@@ -165,13 +168,14 @@ impl JournalCopy {
         self.refetch = Some(least);
     }
 
-    /// Returns the version up to which the copy has all entries, and the highest version up to
-    /// which the next sender may have dropped tombstones (its floor).
+    /// Returns two versions. The copy has all entries up to the first version. The second version
+    /// is the highest [`Delta::floor`] that the copy accepts in the next delta.
     ///
-    /// A delta omits dropped tombstones. With a higher floor, the copy could therefore miss a
-    /// deletion and keep the deleted entry. For a staged replacement, the floor may rise to
-    /// `until_min`. No deletion up to that version is needed, because the senders of the
-    /// replacement have omitted the deleted entries.
+    /// A delta omits dropped tombstones. If the copy accepted a higher floor, it could therefore
+    /// miss a deletion and keep the deleted entry. While the copy stages a replacement, it also
+    /// accepts a floor up to `until_min`. All senders of the replacement had applied the deletions
+    /// up to `until_min`. The replacement therefore lacks the deleted entries, and needs no
+    /// tombstones for them.
     fn reach(&self) -> (Version, Version) {
         match &self.staged {
             Some(staged) if staged.replaces => (staged.to, staged.to.max(staged.until_min)),

@@ -23,8 +23,9 @@ pub struct Delta {
     /// The delta contains the entries up to and including this version.
     pub to: Version,
     /// The latest version of the journal that the sender has. The delta omits entries that were
-    /// overwritten at this version or earlier. A copy therefore hides the delta from readers until
-    /// the copy has reached this version.
+    /// overwritten at this version or earlier. The overwriting entries may arrive only in a later
+    /// delta. A copy therefore hides this delta from readers until the copy has reached this
+    /// version.
     pub until: Version,
     /// The sender has dropped its tombstones up to and including this version.
     pub floor: Version,

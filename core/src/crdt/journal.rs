@@ -40,9 +40,9 @@ pub struct Journal {
 type Slot = (Version, Option<(Blob, Written)>);
 
 impl Journal {
-    /// Creates an empty journal that hashes its keys without a secret. An attacker that chooses the
-    /// keys can therefore slow the journal down by hash collisions. The journals of a
-    /// [`Node`](crate::Node) use a secret.
+    /// Creates an empty journal that hashes its keys without a secret. Without a secret, an
+    /// attacker that chooses the keys can slow the journal down by hash collisions. The journals of
+    /// a [`Node`](crate::Node) use a secret.
     pub fn new() -> Self {
         Self::default()
     }
@@ -60,13 +60,14 @@ impl Journal {
         self.head
     }
 
-    /// Returns the version up to which tombstones were dropped. It is never above the version of
-    /// the last write.
+    /// Returns the version up to which tombstones were dropped. The result is never above the
+    /// version of the last write.
     pub const fn floor(&self) -> Version {
         self.floor
     }
 
-    /// Returns the sum, modulo 2⁶⁴, of `hash64_seeded(key, version)` over the live entries.
+    /// Returns a checksum of the entries that have a value: the sum of
+    /// `hash64_seeded(key, version)`, modulo 2⁶⁴.
     ///
     /// Correct copies at the same version have the same fingerprint. The fingerprint does not cover
     /// the values, because the version of an entry identifies its value. Takes O(1) time.
@@ -159,9 +160,9 @@ impl Journal {
     /// Drops the tombstones up to and including version `up_to`, which is capped at the journal's
     /// latest version.
     ///
-    /// Deltas do not contain dropped tombstones. A copy that has not reached version `up_to`
-    /// therefore needs the whole journal as a replacement. Takes O(t log n) time for t dropped
-    /// tombstones.
+    /// Deltas do not contain dropped tombstones. A copy that has not reached version `up_to` could
+    /// therefore miss deletions, and must fetch the whole journal again. Takes O(t log n) time for
+    /// t dropped tombstones.
     pub fn collect_tombstones(&mut self, up_to: Version) {
         let up_to = up_to.min(self.head);
         while let Some(version) = self.tombstones.first().copied().filter(|&at| at <= up_to) {
@@ -233,7 +234,8 @@ impl Journal {
     }
 
     /// Sets the head of a copy that has all entries up to version `head`. The head can exceed the
-    /// version of the last entry, because later tombstones may have been dropped.
+    /// version of the last entry, because the latest writes may have been deletions with
+    /// dropped tombstones.
     pub(crate) fn advance(&mut self, head: Version) {
         assert!(self.head <= head, "the head never decreases");
         self.head = head;
@@ -302,7 +304,7 @@ impl Journal {
     }
 }
 
-/// Journals are equal if their heads, floors and entries are equal.
+/// Journals are equal if their entries, [`Journal::head`] and [`Journal::floor`] are equal.
 impl PartialEq for Journal {
     fn eq(&self, other: &Self) -> bool {
         (self.head, self.floor) == (other.head, other.floor) && self.entries().eq(other.entries())

@@ -23,8 +23,8 @@
 //!
 //! Source: the delta-intervals of Almeida, Shoker, Baquero, "Delta State Replicated Data Types",
 //! JPDC 2018. A version number replaces the causal context, because each map has a single writer.
-//! [`JournalCopy`] hides received entries until it has reached the sender's latest version. This
-//! rule replaces the paper's causal delta-merging condition.
+//! [`JournalCopy`] hides received entries until it has reached the sender's latest version. Hiding
+//! the entries replaces the paper's causal delta-merging condition.
 
 mod copy;
 mod delta;

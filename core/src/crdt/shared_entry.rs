@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Blob, MemberId, MemberKey, Stamp};
 
-/// Identifies a write of a shared entry. The dot stays the same when another member adopts the
-/// write by copying it into its own journal.
+/// Identifies a write of a shared entry. Another member can adopt the write by copying it into its
+/// own journal. The copy has the same dot.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Dot {
     /// The time of the write. Each later write of the same writer has a higher stamp.
@@ -137,8 +137,9 @@ impl SharedEntry {
     /// * The superseding write is a delete, and the removed write is a value with an empty
     ///   [`Write::seen`].
     ///
-    /// In all other cases, every member must have the superseding write (`is_everywhere`). A member
-    /// without the superseding write would briefly see no value or an older one.
+    /// In all other cases, every member must have the superseding write (`is_everywhere`).
+    /// Otherwise, a member that lacks the superseding write would briefly see no value or an older
+    /// one.
     pub fn outdated<'a>(
         &'a self,
         me: &'a MemberId,

@@ -44,8 +44,8 @@ pub struct Dump {
     pub state_hash: Option<u64>,
 }
 
-/// A recorded input: the length and hash of the payload ([`Token`]), the arrival time, and the
-/// input itself. If there is a token, the payload in the input is empty.
+/// A recorded input: a [`Token`] with the length and hash of the payload, the arrival time, and the
+/// input itself. If the `Token` is present, the payload was removed from the input.
 type RecordedInput = (Option<Token>, Time, Input);
 
 /// Why a dump was taken.

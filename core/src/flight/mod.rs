@@ -19,8 +19,8 @@
 //! addresses, error texts, and the specifications of children with their arguments. The recorder
 //! cannot hash this data, because a replay needs the original.
 //!
-//! A dump contains no messages to processes, because they do not enter the state machine. A dump
-//! contains no payloads either. A payload is the state that a process hands over when it stops.
+//! A dump contains no messages to processes, because they do not enter the state machine. A payload
+//! is the state that a process hands over when it stops. By default, a dump contains no payloads.
 //! Only the length and the hash of a payload are recorded, unless [`Payloads::Kept`] is set. A
 //! replay replaces each payload by a placeholder of the same length. Equal payloads have equal
 //! placeholders. An attacker that guesses a payload can check the guess against the recorded hash.

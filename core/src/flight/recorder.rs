@@ -18,9 +18,9 @@ pub struct RecorderSettings {
     /// Buffers may take up to 64 KiB more for each recorded state.
     ///
     /// One recorded state may take up to an eighth of this limit. If the state of the node is
-    /// larger, the recorder cannot record the state. The recorder then drops all inputs once they
-    /// exceed the limit. Encoding a state blocks the node for about 3 ms per MiB, so the limit also
-    /// bounds this pause.
+    /// larger, the recorder cannot record the state. Inputs cannot be replayed without a state, so
+    /// the recorder then drops all inputs once they exceed the limit. Encoding a state blocks the
+    /// node for about 3 ms per MiB, so the limit also bounds this pause.
     pub bytes_max: usize,
     /// How payloads are stored. Default: [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With
     /// [`Payloads::Kept`], payloads are copied, and count towards `bytes_max`.
@@ -77,7 +77,7 @@ pub struct Recorder {
     last: Time,
     /// Number of inputs that were dropped, or never stored.
     dropped: u64,
-    /// Number of input bytes until the next state is recorded.
+    /// How many more bytes of input to record before the state of the node is recorded again.
     until_snapshot: usize,
 }
 
@@ -263,8 +263,8 @@ impl Recorder {
     }
 
     /// Returns how many bytes of input to record before the next state. `state` is the size of the
-    /// last recorded state, in bytes. A long interval reduces the cost of encoding states, but two
-    /// segments must fit into the memory.
+    /// last recorded state, in bytes. A long interval reduces the cost of encoding states. But two
+    /// segments must fit into the memory, so that one remains when the older one is dropped.
     fn interval(&self, state: usize) -> usize {
         let cheap = (Self::INPUTS_PER_STATE * state).max(Self::INTERVAL_MIN);
         let room = (self.settings.bytes_max / 2).saturating_sub(state);

@@ -30,7 +30,8 @@ pub(crate) struct LeaseHolder {
     /// The lease requests that voters can still answer, by id. Answers to different requests are
     /// not counted together.
     attempts: Map<u64, LeaseAttempt>,
-    /// The claims of this node, by the short form of their keys ([`ClaimKey::wire_key`]).
+    /// The claims of this node. The map key is the fixed-size form of the claim's key
+    /// ([`ClaimKey::wire_key`]).
     claims: Map<ChildKey, HolderClaim>,
     /// The time at which the next lease request is due.
     next: Time,
@@ -57,7 +58,8 @@ struct VoterReply {
     have: Version,
     /// The refused claims of this node.
     refused: Map<ChildKey, UngrantedClaim>,
-    /// Number of parts of the answer. `parts_received` has one bit for each part that has arrived.
+    /// Number of parts of the answer. The field `parts_received` has one bit set for each part that
+    /// has arrived.
     parts: u32,
     parts_received: u64,
 }
@@ -66,8 +68,8 @@ struct VoterReply {
 struct HolderClaim {
     key: ClaimKey,
     number: u64,
-    /// The version at which the claim was written. Later rewrites of the entry do not change this
-    /// field.
+    /// The version at which the claim was written. The field keeps its value if the journal entry
+    /// is later updated with the same ballot.
     version: Version,
     ballot: u64,
     made: Time,
@@ -83,8 +85,8 @@ struct HolderClaim {
 enum ClaimState {
     /// No majority of the voters has granted the claim yet.
     Pending { give_up_at: Time },
-    /// The lease is granted. `until` is its expiry time. `by` is the number of the last request
-    /// that obtained or renewed the lease.
+    /// The lease is granted. `until` is its expiry time. `by` is the id of the last request that
+    /// obtained or renewed the lease.
     Held { until: Time, by: u64 },
     /// The lease expired, or the holder abandoned the claim. The journal still contains the claim.
     Ended,
@@ -311,12 +313,13 @@ impl LeaseHolder {
         }
     }
 
-    /// Postpones the deadline of each claim that a voter cannot grant yet. Such a voter has
-    /// promised the key to another node, or has started recently. A deadline is postponed by at
-    /// most about the length of a promise.
+    /// Postpones the deadline of each claim that a voter cannot grant yet. A voter must wait if it
+    /// has promised the key to another node, or if the voter has started recently. A deadline is
+    /// postponed by at most about the length of a promise.
     ///
-    /// If the voter renews its promise to the other node, that node is alive. The claim then gets
-    /// its original deadline back.
+    /// If the voter later reports a longer wait, it has renewed its promise to the other node. The
+    /// other node is therefore alive, and waiting is useless. The claim then gets its original
+    /// deadline back.
     fn postpone_deadlines(&mut self, now: Time, from: &NodeId, reply: &LeaseReply) {
         let period = self.voters.period();
         let most = self.voters.promise().saturating_add(period.saturating_mul(2));
@@ -350,7 +353,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Evaluates the answers to request `number`, once a majority of the voters has answered.
+    /// Grants, renews or abandons claims according to the answers to the request with the id
+    /// `number`. Does nothing until a majority of the voters has answered.
     fn count(&mut self, number: u64) {
         let majority = self.voters.majority();
         let most_lost = self.voters.nodes.len() - majority;

@@ -22,9 +22,9 @@
 //!
 //! No two leases on one key overlap. Each lease was granted by a majority of the voters, and two
 //! majorities share at least one voter. The first lease started before its holder sent the request.
-//! The shared voter made its promise after receiving the request, so the promise started later than
-//! the lease. The shared voter promised the key to the second holder only after one of these
-//! events:
+//! The voter that is in both majorities made its promise after receiving that request. The promise
+//! therefore started later than the lease. The same voter promised the key to the second holder
+//! only after one of these events:
 //!
 //! * The first promise expired. A promise lasts longer than a lease, even if the clocks of the two
 //!   nodes run at different rates ([`Voters::rate_error_ppm`](crate::Voters::rate_error_ppm)).
@@ -63,7 +63,8 @@ impl ClaimKey {
         }
     }
 
-    /// Returns the short form of the key, which voters use in their answers.
+    /// Returns the fixed-size form of the key, in which a hash replaces a name. Voters use this
+    /// form in their answers.
     pub(crate) fn wire_key(&self) -> ChildKey {
         match self {
             Self::Child(scope, child) => (*scope, *child),
@@ -77,7 +78,8 @@ impl ClaimKey {
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
     pub(crate) ballot: u64,
-    /// Whether the lease was already granted. If so, the process runs or holds the name.
+    /// Whether the claim's process is running or holds the name. If so, its lease was already
+    /// granted.
     pub(crate) has_run: bool,
 }
 

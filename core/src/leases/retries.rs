@@ -14,7 +14,7 @@ const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 
 /// The back-offs of lease requests, and the time of the next request for each lease.
 ///
-/// Invariant: `timers` contains exactly the timers that are set in `keys`.
+/// Invariant: `timers` has one element for each entry of `keys` that has a `timer`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRetries<K: Ord> {
     /// The interval at which leases are renewed. The first back-off has the same length, unless the
@@ -28,7 +28,8 @@ pub(crate) struct LeaseRetries<K: Ord> {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Retry {
-    /// The time at which this node began to wait for its turn to request the lease.
+    /// The time at which this node began to wait for its turn. Members take turns to request the
+    /// lease on a child.
     waits_since: Option<Time>,
     /// How many consecutive requests for the lease were not granted.
     refusals: u32,
@@ -58,7 +59,8 @@ impl<K: Clone + Ord> LeaseRetries<K> {
     }
 
     /// Starts a back-off for `key`, and sets a timer for the end of the back-off. The back-off
-    /// doubles with each refusal, so that competing requests stop splitting the votes.
+    /// doubles with each refusal. Competing nodes then retry at different times, so that one of
+    /// them can get a majority.
     ///
     /// `ballot` is the highest ballot that voters have reported. `is_outbid` tells whether the
     /// claim was refused only because its ballot was too low.

@@ -12,8 +12,8 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{Map, MemberId, Set, Time, millis};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, UngrantedClaim};
 
-/// How long a voter keeps the ballot of an unclaimed name, or of an unclaimed child that may have
-/// ended.
+/// How long a voter keeps the ballot of a key after the last claim on the key was removed. Applies
+/// to names, and to children that this node does not know.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// The promises that this node has made as a voter.
@@ -51,8 +51,8 @@ struct IncarnationClaims {
 /// The claims on one child or name, and the promise of the voter.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct KeyState {
-    /// The highest ballot for which the voter has promised the key. `promised` is the incarnation
-    /// that received the promise for this ballot.
+    /// The highest ballot for which the voter has promised the key. The field `promised` is the
+    /// incarnation that received the promise for this ballot.
     ballot: u64,
     promised: Option<MemberId>,
     /// The incarnation to which the key is promised until [`IncarnationClaims::until`].
@@ -199,9 +199,9 @@ impl Voter {
         };
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
-        // If the process of this claim already runs, it holds the lease. Leases never overlap, so
-        // no majority has granted the competing claim with the higher ballot. The voter can
-        // therefore promise the key to this incarnation again.
+        // Accept a low ballot if the claim's process already runs, because a running process holds
+        // the lease. Leases never overlap, so no majority has granted the competing claim with the
+        // higher ballot. The voter can therefore promise the key to this incarnation again.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }

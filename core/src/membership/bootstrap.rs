@@ -6,9 +6,10 @@
 //! versions). The bootstrap is complete when the node's copies have reached the heads in all
 //! digests.
 //!
-//! The bootstrap always ends. The node stops waiting for a member that has gone down, and for
-//! journals that only that member listed. If no missing data arrives for the failure timeout, the
-//! node completes the bootstrap without that data.
+//! The bootstrap always ends. If a member goes down, the node stops waiting for that member's
+//! digest. The node also stops waiting for journals that no other member listed. If the node
+//! receives none of the missing data for a whole failure timeout, it completes the bootstrap
+//! without that data.
 
 use core::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::types::{Map, MemberId, Time};
 /// The journals that a bootstrapping node still lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Bootstrap {
-    /// The time at which missing data or the first digest of a member last arrived.
+    /// The time of the last progress: the arrival of missing data, or of a member's first digest.
     progressed: Time,
     /// For each member that has sent a digest: the journals that are still incomplete on this node,
     /// and the versions that they must reach.
@@ -92,7 +93,7 @@ impl Bootstrap {
         self.missing.values().all(Map::is_empty)
     }
 
-    /// Returns whether no missing data has arrived for the duration `patience`.
+    /// Returns whether the bootstrap has made no progress for the duration `patience`.
     pub(crate) fn is_stuck(&self, now: Time, patience: Duration) -> bool {
         patience <= now.since(self.progressed)
     }

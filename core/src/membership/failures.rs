@@ -19,11 +19,12 @@ const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 const LATENESS_MAX: u32 = 8;
 
-/// The lateness at which timeouts are doubled. At `LATENESS_MAX`, timeouts are tripled.
+/// The value of `Membership::lateness` at which timeouts are doubled. At `LATENESS_MAX`, timeouts
+/// are tripled.
 const LATENESS_STEP: u32 = 4;
 
 impl Membership {
-    /// Extends `duration` in proportion to the lateness of this node.
+    /// Extends `duration` if this node has recently sent its own heartbeats late.
     ///
     /// Each late heartbeat of this node extends the timeouts further. Each punctual heartbeat
     /// shortens them again. The result is at most three times `duration`.
@@ -109,7 +110,7 @@ impl Membership {
         self.next_check = self.next_check.min(self.now + self.unreachable_timeout());
     }
 
-    /// Updates the lateness of this node from the delay of the heartbeat that is due now.
+    /// Updates `self.lateness`, based on how overdue this node's next heartbeat is.
     pub(super) fn update_lateness(&mut self) {
         let late = self.now.since(self.next_heartbeat);
         let interval = self.settings.heartbeat_interval;
@@ -171,7 +172,7 @@ impl Membership {
         (record.state, record.since) = (Liveness::Down, now);
         (record.link_reports, record.is_unreachable) = (None, false);
         let (member_id, silent) = (record.member_id.clone(), now.since(record.heard));
-        // The journal of a returning member is still hidden from the time when it went down.
+        // A member that was still returning from an earlier failure already has a hidden journal.
         if was_up {
             self.hide(member_id, silent);
         }
@@ -206,8 +207,9 @@ impl Membership {
         self.extended(round_trips.max(UNREACHABLE_TIMEOUT_MIN))
     }
 
-    /// Forgets nodes without a session: members that are not up and have been silent for
-    /// `forget_after`, and nodes that never joined and were not reported recently.
+    /// Forgets members that are not up and have been silent for `forget_after`. Also forgets nodes
+    /// that never joined, unless another member recently reported their address. Never forgets a
+    /// node that has a session with this node.
     pub(super) fn forget(&mut self) {
         let (now, forget_after) = (self.now, self.settings.forget_after);
         let is_expired = |(node, known): &(&NodeId, &NodeRecord)| {
@@ -223,13 +225,14 @@ impl Membership {
 
     /// Makes room for one more node, and returns whether there is room.
     ///
-    /// If the table is full, forgets the node without a session that has been silent for longest.
-    /// Nodes that are not members are forgotten first, and then members that are down.
+    /// If the node table is full, forgets the node that has been silent for longest. Never forgets
+    /// a node that has a session with this node. Nodes that are not members are forgotten first,
+    /// and then members that are down.
     ///
     /// If `is_connected` is true, the new node can also replace a member that is known only from
     /// reports of other members. A faulty peer therefore cannot fill the table with false members.
-    /// A new node without a session replaces only a node that has been silent for longer than
-    /// `silence`.
+    /// `silence` is how long the new node has been silent. If `is_connected` is false, the new node
+    /// replaces only a node that has been silent for longer.
     pub(super) fn free_node_slot(&mut self, silence: Duration, is_connected: bool) -> bool {
         if self.nodes.len() < MEMBERS_MAX {
             return true;
@@ -276,7 +279,8 @@ impl Membership {
     }
 
     /// Forgets the down member that has been silent for longest, even before `forget_after` has
-    /// passed. Called when the state of silent members takes too much space on this node.
+    /// passed. A down member prevents the deletion of the records of ended children. The node calls
+    /// this method when it has too many of these records.
     pub(crate) fn forget_down(&mut self) {
         let is_down = |record: &&IncarnationRecord| {
             let known = &self.nodes[record.member_id.node()];

@@ -109,8 +109,8 @@ impl Membership {
         for row in heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX) {
             let age = Duration::from_millis(row.age_ms);
             if self.own == Some(row.member_id) {
-                // A peer ignores a heartbeat of this node unless the counter is higher than the one
-                // that the peer knows.
+                // The peer may know a higher counter for this node than the real one, and would
+                // then ignore this node's heartbeats. Catch up with the peer's value.
                 if row.counter.saturating_sub(self.heartbeat) <= JUMP_MAX {
                     self.heartbeat = self.heartbeat.max(row.counter);
                 }
@@ -119,7 +119,8 @@ impl Membership {
                 self.raise_counter(row.member_id, row.counter, age);
             }
             let Some(record) = self.incarnations.get_mut(&row.member_id) else { continue };
-            // The journal stays hidden until this node's copy has reached the reported version.
+            // A member that was down is returning. Its journal stays hidden until this node's copy
+            // has reached the version in this row.
             if record.state == (Liveness::Returning { head: None }) && record.counter <= row.counter
             {
                 record.state = Liveness::Returning { head: Some(row.head) };
@@ -136,8 +137,9 @@ impl Membership {
     /// Handles a report that another member knows `member_id`. `silence` is the time since the last
     /// heartbeat of `member_id`. Returns whether to keep the journal of `member_id`.
     ///
-    /// An unknown incarnation that has been silent for half of `forget_after` is refused. Other
-    /// members may already have forgotten that incarnation, and this node must not reintroduce it.
+    /// This node refuses an unknown incarnation that has been silent for half of `forget_after`.
+    /// Other members may already have forgotten that incarnation, and this node must not
+    /// reintroduce it.
     pub(crate) fn handle_known_incarnation(
         &mut self,
         member_id: &MemberId,
@@ -147,7 +149,8 @@ impl Membership {
         let is_fresh = silence < self.settings.forget_after / 2;
         let has_stopped = match member_id.incarnation().cmp(&self.latest(node)) {
             Ordering::Less => true,
-            // If the node is unknown, a faulty peer has reported `Incarnation::NONE`.
+            // `latest` returns `Incarnation::NONE` for an unknown node. Only a faulty peer reports
+            // that incarnation, so keep the journal only if the node is known.
             Ordering::Equal => return self.current(node).is_some(),
             Ordering::Greater if *node == self.settings.id => self.handle_rival(member_id, silence),
             Ordering::Greater => return is_fresh && self.admit(member_id, silence).is_ok(),
@@ -185,7 +188,8 @@ impl Membership {
                 self.learn_address(member_id.node(), &address);
                 self.outputs.push_back(MembershipOutput::Changed);
             }
-            // This node wrote the entry when it left, and exits without being retired.
+            // The entry is this node's own. The node is about to exit, and does not retire its own
+            // incarnation.
             Presence::Left if self.own == Some(member_id.key()) => (),
             Presence::Left => {
                 self.retire(member_id.key());
@@ -223,8 +227,9 @@ impl Membership {
     /// Returns a heartbeat with one row for each incarnation that is alive, suspect or down. The
     /// first row is that of this node.
     ///
-    /// A returning member has no row, because the row would have to contain the latest version of
-    /// the member's journal. This node does not know that version until its own copy has caught up.
+    /// A member that is returning after it was down has no row. The row would have to contain the
+    /// latest version of the member's journal. This node does not know that version until its own
+    /// copy has caught up.
     pub(super) fn heartbeat_rows(&self) -> Heartbeat {
         let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let row = |&member_id: &MemberKey| {
@@ -274,7 +279,8 @@ impl Membership {
         assert!(self.incarnations[&key].heard <= now, "a heartbeat was heard in the future");
     }
 
-    /// Makes a returning incarnation visible once the copy of its journal has caught up.
+    /// Marks an incarnation that was down as alive again, once this node's copy of its journal has
+    /// caught up.
     fn complete_return(&mut self, key: MemberKey) {
         let suspect_after = self.suspect_after();
         let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");
@@ -320,8 +326,8 @@ impl Membership {
         if let Some(before) = before {
             let older = &self.incarnations[&before];
             if older.state.is_up() {
-                // Both incarnations of the node may still run. The next greeting tells the older
-                // incarnation to stop.
+                // Both incarnations of the node may still run. This node's next `Hello` message
+                // tells the older incarnation to stop.
                 let known = self.nodes.get_mut(node).expect("the node was just inserted");
                 known.superseded = Some((older.member_id.incarnation(), older.since));
                 let until = self.now + self.succession_grace();

@@ -12,8 +12,8 @@ use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Stamp, Time, quotie
 use crate::wire::message::{Excluded, Message, Welcome};
 
 /// How many times the heartbeat counter of a rival must rise before the rival counts as alive. A
-/// rival is a higher incarnation of this node. Delayed heartbeats of a stopped rival arrive out of
-/// order, so few of them raise the counter.
+/// rival is a higher incarnation of this node. Heartbeats of a stopped rival can still arrive late.
+/// They usually arrive out of order, so only a few of them raise the highest known counter.
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 impl Membership {
@@ -52,8 +52,8 @@ impl Membership {
         joining.first_welcome.get_or_insert(self.now);
         joining.stamp = joining.stamp.max(welcome.stamp);
         // An earlier incarnation at this node's address has already stopped, because two processes
-        // cannot listen at one address. The exception is a host name that now points to another
-        // machine.
+        // cannot listen at one address. This assumption fails only if the address is a host name
+        // that now points to another machine.
         let own = (self.settings.id.clone(), self.settings.address.clone());
         joining.replaces |= welcome.replaces && !welcome.members.contains(&own);
         if welcome.counter <= JUMP_MAX {
@@ -81,8 +81,9 @@ impl Membership {
     }
 
     /// Handles a report that a peer has not heard from `member_id` for the duration `silence`.
-    /// `member_id` is a higher incarnation of this node than the current one. Returns whether
-    /// `member_id` has certainly stopped. The result is `true` only while this node joins.
+    /// `member_id` is a higher incarnation of this node than the current one. Returns whether to
+    /// treat `member_id` as stopped. This is the case only while this node is joining, because the
+    /// node then takes an incarnation above `member_id`.
     ///
     /// After this node has joined, a higher incarnation is a rival. If the rival is alive, this
     /// node stops. If the rival has stopped, this node takes an even higher incarnation.
@@ -147,7 +148,7 @@ impl Membership {
         }
     }
 
-    /// Handles the case that this node and a peer refuse each other's incarnations.
+    /// Handles a refusal from a peer that this node also refuses.
     ///
     /// After a partition that lasted longer than `forget_after`, two nodes have forgotten each
     /// other, and refuse each other's incarnations. Both nodes take new incarnations.
@@ -175,7 +176,8 @@ impl Membership {
         self.take_new_incarnation(counter);
     }
 
-    /// Returns how long the older of two nodes with the same id may take to stop its processes.
+    /// Returns how long a node may take to stop its processes after a newer node with the same id
+    /// has replaced it.
     pub(super) fn succession_grace(&self) -> Duration {
         self.settings.conflict_grace.saturating_add(self.settings.heartbeat_interval)
     }
@@ -195,8 +197,8 @@ impl Membership {
     /// Returns the time at which a joining node stops waiting for answers, or `None` if it waits
     /// without a limit.
     ///
-    /// The failure timeout starts again at the first session, so that the first peer has time to
-    /// answer the join request.
+    /// The node waits for one failure timeout. The wait starts again when the first session opens,
+    /// so that the peer has time to answer the join request.
     pub(super) fn join_deadline(&self, joining: &Joining) -> Option<Time> {
         let gives_up = self.settings.may_create_cluster || joining.refusal.is_some();
         let silent = gives_up.then(|| joining.since + self.settings.failure_timeout);
@@ -238,7 +240,8 @@ impl Membership {
         self.phase = JoinPhase::Joined;
         let member_id = self.create_incarnation(highest);
         self.outputs.push_back(MembershipOutput::Joined { member_id, stamp_floor });
-        // A node can leave only after it has joined, so an excluded node leaves at this point.
+        // An operator may already have evicted or unlisted this node. A node cannot leave before it
+        // has joined, so apply these decisions now.
         self.apply_policy();
         self.is_alone = has_seeds && !is_welcome;
         if self.is_alone {

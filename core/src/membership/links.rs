@@ -104,7 +104,8 @@ impl Membership {
             let silence = Duration::from_millis(u64::from(report.silent_ms));
             (report.link, silence, self.now.since(link_reports.at))
         };
-        // A suspect member is silent on all links, so the member has failed, not the link.
+        // No heartbeats of a suspect member arrive on any path. The cause is then the member
+        // itself, so the link does not count as broken.
         let is_silent = !self.is_own(of) && of.state == Liveness::Suspect;
         let broken = self.suspect_after() <= silence && !is_silent;
         let (observer, subject) = (by.member_id.node().clone(), of.member_id.node().clone());

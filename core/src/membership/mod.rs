@@ -1,10 +1,12 @@
 //! Membership: sessions, joining, heartbeats and failure detection.
 //!
-//! Each node counts the heartbeats that it sends, and each of its frames carries the counter.
+//! Each node counts the heartbeats that it sends, and includes the counter in each envelope.
 //! Members relay the counters of other members, so heartbeats also travel around a broken link. A
 //! node considers a member down when it has not learned of a higher counter for the failure
 //! timeout. Only the member itself raises its counter, so relayed reports cannot keep a dead member
-//! up. Each node decides for itself which members are down, and does not replicate the decision.
+//! up. Each node decides for itself which members are down, and does not replicate the decision. A
+//! node *retires* an incarnation that has left, was evicted, or was replaced by a later one. Unlike
+//! a member that is down, a retired incarnation never returns.
 //!
 //! Sources: the heartbeats follow van Renesse et al., "A Gossip-Style Failure Detection Service",
 //! Middleware '98, with an age added to each counter. The longer timeouts of a slow node follow
@@ -46,8 +48,9 @@ pub(crate) enum MembershipOutput {
     /// [`Membership::heartbeat`].
     Send { to: NodeId, message: Message },
     /// This node has joined, or has taken a higher incarnation. Stop all processes of the previous
-    /// incarnation, start a new journal, and advance the hybrid clock to `stamp_floor`. That value
-    /// is the highest clock of the peers that welcomed this node.
+    /// incarnation, start a new journal, and advance the hybrid clock to `stamp_floor`.
+    /// `stamp_floor` is the highest clock reading of the peers that accepted this node's join
+    /// request.
     Joined { member_id: MemberId, stamp_floor: Stamp },
     /// An operator has removed this node from the cluster. Leave, and exit with this reason.
     Leave(ExitReason),
@@ -59,8 +62,8 @@ pub(crate) enum MembershipOutput {
     Down { member_id: MemberId },
     /// Hide the journal of `member_id` permanently. The incarnation is retired or forgotten.
     Retired { member_id: MemberId },
-    /// The result of [`Membership::member`] has changed for at least one node. Outputs with a
-    /// `member_id` imply `Changed`.
+    /// The result of [`Membership::member`] has changed for at least one node. Treat each output
+    /// that has a `member_id` field as if `Changed` followed it.
     Changed,
     /// Return this output to the caller of the node.
     Emit(Output),
@@ -70,7 +73,8 @@ pub(crate) enum MembershipOutput {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
 pub(crate) enum SenderStatus {
-    /// The peer has not answered a greeting yet. Only [`Message::Hello`] is accepted.
+    /// The peer has not answered this node's [`Message::Hello`] yet. Only [`Message::Hello`] is
+    /// accepted.
     Unverified,
     /// The sender's incarnation is retired or refused. Only [`Message::Hello`] and reports about
     /// incarnations of this node are accepted.
@@ -86,13 +90,13 @@ pub(crate) enum SenderStatus {
 
 /// The largest accepted increase of an incarnation counter or heartbeat counter in one message.
 ///
-/// A node cannot raise a counter that has reached the maximum, so peers would ignore all later
-/// heartbeats of that node. Because of `JUMP_MAX`, a faulty peer needs 2³² messages to raise a
-/// counter to the maximum.
+/// Without this limit, a faulty peer could report `u64::MAX` as the counter of another node. That
+/// node could never send a higher counter, so its peers would ignore all its later heartbeats.
+/// Because of `JUMP_MAX`, a faulty peer needs 2³² messages to raise a counter to the maximum.
 const JUMP_MAX: u64 = 1 << 32;
 
-/// The time between two greetings on an open session, in heartbeat intervals. Greetings measure the
-/// round-trip time.
+/// The time between two greetings ([`Message::Hello`]) on an open session, in heartbeat intervals.
+/// Greetings measure the round-trip time.
 const GREETING_INTERVAL: u32 = 20;
 
 /// The state machine for joining, heartbeats and failure detection.
@@ -161,7 +165,7 @@ struct MembershipSettings {
     role: Role,
     /// Whether the node starts a cluster when no seed answers.
     may_create_cluster: bool,
-    /// Whether seeds can be added while the node runs.
+    /// Whether a node without seeds waits for seeds before it starts a cluster.
     awaits_seeds: bool,
     rule: String,
     shared_settings: SharedSettings,
@@ -215,7 +219,7 @@ struct NodeRecord {
     address: Option<Address>,
     session: Option<PeerSession>,
     redial_at: Option<Time>,
-    /// The redial delay after the end of the last session.
+    /// How long this node waits before it dials the node again after a session has ended.
     pause: Duration,
     round_trip: Option<Duration>,
     /// The time at which the last frame from the node arrived on a direct session.
@@ -226,8 +230,8 @@ struct NodeRecord {
     /// The time at which this node last took a new incarnation because the peer refused the
     /// previous one.
     denied: Option<Time>,
-    /// The last incarnation of the node that was still up when its successor joined. The time is no
-    /// earlier than the start of the superseded incarnation.
+    /// The last incarnation of the node that was still up when a later incarnation joined. The
+    /// second value is a time at which the older incarnation had already started.
     superseded: Option<(Incarnation, Time)>,
 }
 
@@ -236,7 +240,7 @@ struct PeerSession {
     since: Time,
     /// The time at which the last frame arrived on the session.
     heard: Time,
-    /// Whether the peer has answered a greeting and uses the same settings.
+    /// Whether the peer has answered a [`Message::Hello`] and uses the same settings.
     verified: bool,
     /// Whether a difference between the wall clocks was reported to the user.
     clock_reported: bool,
@@ -265,12 +269,12 @@ struct IncarnationRecord {
     heard: Time,
     /// The start of the last direct session on which the incarnation has sent a frame, if any.
     session_since: Option<Time>,
-    /// The time at which the incarnation was admitted, went down or started to return, whichever
-    /// was last. For an incarnation that was admitted as down, this is the time of its last
-    /// heartbeat.
+    /// The time at which this node learned of the incarnation, marked it as down, or saw it return,
+    /// whichever was last. If the incarnation was already down when this node learned of it, this
+    /// is the time of its last heartbeat.
     since: Time,
-    /// The start of the incarnation's silence: the time in `heard`, plus all later pauses of this
-    /// node.
+    /// The time from which failure detection measures the incarnation's silence. This is `heard`,
+    /// moved forward by the length of each later pause of this node.
     silent_since: Time,
     /// The version up to which this node's copy of the incarnation's journal is complete.
     closed: Version,
@@ -295,8 +299,8 @@ struct IncarnationRecord {
 /// The state of an incarnation, as seen by this node.
 ///
 /// A `Returning` incarnation was down and sends heartbeats again. The journal of a returning
-/// incarnation stays hidden until this node's copy has reached the version `head`. The field is
-/// `None` until a heartbeat reports that version.
+/// incarnation stays hidden until this node's copy has reached the version `head`. `head` is `None`
+/// until a heartbeat reports the latest version of the journal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 enum Liveness {
     Alive,
@@ -367,7 +371,8 @@ impl Membership {
 
     /// Returns the latest time at which to call [`handle_tick`](Self::handle_tick).
     ///
-    /// Later heartbeats do not postpone the returned time, so it can be too early.
+    /// The returned time can be earlier than necessary, because a received heartbeat does not
+    /// reschedule the next check for silent members.
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let join_deadline = match &self.phase {
             JoinPhase::Stopped => return None,
@@ -392,7 +397,7 @@ impl Membership {
             self.rival_pause = pause.min(self.settings.forget_after);
             self.take_new_incarnation(member_id.incarnation().counter);
         }
-        // Update the lateness before detecting failures, because it determines the timeouts.
+        // Update `self.lateness` first, because it scales the timeouts of failure detection.
         if self.next_heartbeat <= now {
             self.update_lateness();
         }
@@ -429,7 +434,8 @@ impl Membership {
         self.emit(Output::Event(event));
     }
 
-    /// Stores a reading of the wall clock. The node sends no greetings before the first reading.
+    /// Stores a reading of the wall clock. The node sends no [`Message::Hello`] before the first
+    /// reading.
     pub(crate) fn handle_wall(&mut self, wall: WallTime) {
         self.wall = Some((self.now, wall));
     }

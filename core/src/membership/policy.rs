@@ -2,8 +2,8 @@
 //!
 //! The member list and the evictions are shared entries. Each member applies them independently. An
 //! evicted or unlisted node leaves in the normal way, and the other members wait until it has left.
-//! They retire such a node without waiting if it is down, or if the eviction is marked as
-//! immediate. An unlisted node cannot join.
+//! If the node is down, or if the eviction is marked as immediate, the other members remove the
+//! node without waiting. An unlisted node cannot join.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -1,4 +1,5 @@
-//! Sessions: dials peers, and exchanges the greetings that open a session.
+//! Sessions: dials peers, and exchanges greetings ([`Message::Hello`]) with them. A session counts
+//! as open once the peer has answered this node's greeting.
 
 use alloc::format;
 use alloc::string::String;
@@ -102,8 +103,8 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a greeting. If the greeting is an answer, opens the session. Otherwise, sends an
-    /// answer.
+    /// Handles a greeting. If the greeting answers a greeting of this node, opens the session.
+    /// Otherwise, sends an answer.
     pub(crate) fn handle_hello(&mut self, peer: &NodeId, hello: &Hello) {
         let (now, own) = (self.now, self.incarnation());
         let Some(session) = self.session_mut(peer) else { return };
@@ -231,8 +232,8 @@ impl Membership {
     /// Replaces the seeds with `addresses`. Dials each seed that is not the address of a connected
     /// peer, and stops dialling removed seeds.
     ///
-    /// A seed that was already configured keeps its state. Takes O(n log m) time for n addresses
-    /// and m members.
+    /// For a seed that was already configured, the node remembers whether the seed has refused it.
+    /// Takes O(n log m) time for n addresses and m members.
     pub(crate) fn handle_seeds(&mut self, addresses: &[Address]) {
         if matches!(self.phase, JoinPhase::Stopped) {
             return;
@@ -352,7 +353,8 @@ impl Membership {
         session.verified = true;
         self.is_alone = false;
         if self.present(peer).is_some_and(|record| record.state.is_up()) {
-            // The last heartbeat of this node reported the link to `peer` as closed.
+            // The last heartbeat of this node reported the link to `peer` as closed, so send a new
+            // one soon.
             self.hasten_heartbeat();
         }
         if matches!(self.phase, JoinPhase::Joining(_)) {

@@ -51,9 +51,9 @@ impl Membership {
         })
     }
 
-    /// Returns the members for the quorum rules, in the order of their ids. If operators have set a
-    /// member list, only listed nodes count toward a quorum, including those that this node has
-    /// never seen.
+    /// Returns the members from which quorums are computed, in the order of their ids. If operators
+    /// have set a member list, only listed nodes count toward a quorum. A listed node counts even
+    /// if this node has never seen it.
     pub(crate) fn seen(&self) -> Vec<ObservedMember<'_>> {
         let listed = self.listed();
         let nodes = self.nodes.keys().chain(listed.into_iter().flatten());
@@ -66,7 +66,8 @@ impl Membership {
                 node,
                 is_reachable: record.is_some_and(|record| record.state.is_up()),
                 is_suspect: record.is_some_and(|record| record.state == Liveness::Suspect),
-                // A member may still be joining if its member entry has not arrived.
+                // A member publishes its status in its member entry. Until that entry arrives,
+                // assume that the member is still joining.
                 is_ready: record
                     .is_some_and(|record| record.entry.is_some() && !record.is_bootstrapping()),
                 is_leaving: record.is_some_and(IncarnationRecord::is_leaving),
@@ -87,8 +88,8 @@ impl Membership {
         self.current(node).map_or(Incarnation::NONE, MemberId::incarnation)
     }
 
-    /// Returns whether the journal of `member_id` is visible, which means that `member_id` is the
-    /// current incarnation of its node and is alive or suspect.
+    /// Returns whether the entries in the journal of `member_id` are visible to lookups. This is
+    /// the case if `member_id` is the current incarnation of its node, and is alive or suspect.
     pub(crate) fn is_visible(&self, member_id: &MemberId) -> bool {
         self.record(member_id).is_some_and(|record| record.state.is_up())
     }
@@ -139,7 +140,7 @@ impl Membership {
     }
 
     /// Returns the time since the last known heartbeat of `member_id`, or `None` if the incarnation
-    /// is not known. The time includes pauses of this node.
+    /// is not known. The result includes time during which this node was paused.
     pub(crate) fn silence(&self, member_id: &MemberId, now: Time) -> Option<Duration> {
         let record = self.record(member_id)?;
         Some(if self.is_own(record) { Duration::ZERO } else { now.since(record.heard) })
@@ -147,8 +148,9 @@ impl Membership {
 
     /// Returns whether this node knows enough about the members to place children at `now`.
     ///
-    /// A child may already run on a member with a missing journal, so placement waits up to the
-    /// failure timeout for each missing journal. A journal is missing in these cases:
+    /// If this node lacks the journal of a member, it cannot tell which children already run there.
+    /// Placement therefore waits up to the failure timeout for each missing journal. A journal is
+    /// missing in these cases:
     ///
     /// * The member is up, but its member entry has not arrived.
     /// * The member is returning after it was down.

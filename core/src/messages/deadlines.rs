@@ -46,7 +46,8 @@ impl<T> Deadlines<T> {
         self.entries.insert((at, tag))
     }
 
-    /// Removes a deadline. Returns `None` if it has passed or was removed.
+    /// Removes a deadline. Returns `None` if this method or [`Deadlines::pop_expired`] has already
+    /// removed the deadline.
     ///
     /// Does not change [`Deadlines::next`], so a caller that makes one call after another need not
     /// reset its timer for each call.

@@ -20,8 +20,8 @@ use crate::wire::message::CallFailure;
 
 /// Maximum bytes of the header of a frame.
 const HEADER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAYLOAD_BYTES_MAX;
-/// Maximum bytes of a text in a frame, such as the reason of a failure. The sender cuts longer
-/// texts.
+/// Maximum bytes of a string in a frame, such as the reason for a failure. The sender truncates
+/// longer strings.
 const TEXT_BYTES_MAX: usize = 1_024;
 /// Maximum processes in the path of a call ([`CallInfo::path`](crate::messages::CallInfo::path)).
 pub(super) const PATH_MAX: usize = 16;
@@ -49,8 +49,8 @@ pub enum AnswerWhen {
 pub enum EndReason {
     /// The process ended without a failure, and was not told to stop.
     Finished,
-    /// The process returned an error or panicked. Contains the error text. A
-    /// [`Router`](super::Router) and other nodes pass on only the first 1,024 bytes of the text.
+    /// The process returned an error or panicked. Contains the error text. The text is truncated to
+    /// 1,024 bytes if it comes from another node or through a [`Router`](super::Router).
     Failed(String),
     /// The process was told to stop.
     Stopped,

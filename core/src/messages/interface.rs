@@ -58,7 +58,7 @@ pub enum RouterInput<T> {
     Publish {
         /// The tag of the request.
         tag: T,
-        /// The set of groups.
+        /// The namespace of the group.
         scope: Scope,
         /// The group.
         group: Name,
@@ -72,8 +72,8 @@ pub enum RouterInput<T> {
         /// The process, on any node.
         process: ProcessId,
     },
-    /// A user no longer waits for a call or monitor. The router still answers a canceled call if
-    /// the call's deadline has already passed.
+    /// A user no longer waits for a call or monitor. If the deadline of the call has already
+    /// passed, the router still reports the timeout.
     Cancel {
         /// The tag of the call or monitor.
         tag: T,

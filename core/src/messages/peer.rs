@@ -48,9 +48,9 @@ pub struct RemoteCall {
 ///
 /// # Sessions
 ///
-/// Calls fail when the session with the peer ends. Monitors continue in the next session. A call
-/// that is sent in a new session before [`Peer::handle_connected`] fails too, although the peer may
-/// handle it.
+/// Calls fail when the session with the peer ends. Monitors continue in the next session. The
+/// transport can open a new session before the caller has called [`Peer::handle_connected`]. A call
+/// that is sent in that interval fails too, although the peer may handle it.
 #[derive(Debug)]
 pub struct Peer<T> {
     is_connected: bool,
@@ -91,7 +91,7 @@ pub enum Arrival<T> {
     },
     /// A message for the members of a group that run on this node.
     Group {
-        /// The set of groups that contains the group.
+        /// The namespace of the group.
         scope: Scope,
         /// The group.
         group: Name,
@@ -106,7 +106,7 @@ pub enum Arrival<T> {
         /// running, answer at once.
         monitor: RemoteCall,
     },
-    /// The peer has dropped a call or monitor, which needs no answer any more.
+    /// The peer has canceled a call or monitor, and no longer expects an answer.
     Forget {
         /// The local id of the process.
         number: u64,
@@ -159,7 +159,7 @@ impl<T> Peer<T> {
         !self.is_connected && self.open.is_empty()
     }
 
-    /// Starts a session. Returns the frames that renew the monitors.
+    /// Starts a session. Returns the frames that send all open monitors to the peer again.
     ///
     /// If the previous session has not ended, call [`Peer::handle_disconnected`] first.
     pub fn handle_connected(&mut self) -> Vec<Blob> {
@@ -296,8 +296,8 @@ impl<T> Peer<T> {
                     Err(failure) => Arrival::Refuse(self.encode_reply(key, Err(failure))),
                 }
             }
-            // A duplicate: the peer sent this monitor in the current session, and then sent it
-            // again when renewing all monitors.
+            // Ignore a duplicate. A peer resends all its open monitors when it learns of a new
+            // session, and may already have sent this monitor in that session.
             Header::Monitor { key, number, .. } if self.served.get(&key) == Some(&number) => {
                 Arrival::Nothing
             }

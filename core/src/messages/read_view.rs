@@ -29,8 +29,8 @@ pub struct ReadView {
 
 impl ReadView {
     /// Applies a change. Takes O(log n) time for n entries.
-    // With `inline`, the six B-tree types of the view are compiled only in programs that use the
-    // view.
+    // `inline` defers code generation to the calling crate. Programs that do not use `ReadView`
+    // therefore do not compile the code for its B-trees.
     #[inline]
     pub fn handle(&mut self, change: ViewChange) {
         match change {
@@ -83,8 +83,7 @@ impl ReadView {
         current.is_some_and(|current| member_id.incarnation() < current)
     }
 
-    /// Returns the incarnations that run processes in `group`, each with its number of such
-    /// processes.
+    /// Returns how many processes of `group` run on each incarnation.
     #[inline]
     pub fn nodes_of_group(&self, group: &(Scope, Name)) -> BTreeMap<MemberId, usize> {
         let mut nodes = BTreeMap::<MemberId, usize>::new();

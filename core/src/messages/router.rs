@@ -60,7 +60,7 @@ pub struct Router<T> {
     /// The state of each peer that is a member, has a session, or has open monitors. Includes this
     /// node.
     peers: Map<NodeId, Peer<T>>,
-    /// The processes of this node, and whether each receives messages.
+    /// The processes of this node, by local id. The value is whether the process accepts messages.
     processes: Map<u64, bool>,
     /// The calls and monitors that the processes of this node have not answered.
     served: Map<CallId, Served>,
@@ -77,7 +77,7 @@ pub struct Router<T> {
 struct OpenCall {
     process: ProcessId,
     key: CallKey,
-    /// The key of the deadline, and the timeout; `None` for a monitor.
+    /// The key of the call's entry in `Router::deadlines`, and the timeout; `None` for a monitor.
     deadline: Option<(u64, Duration)>,
 }
 
@@ -328,8 +328,9 @@ impl<T: Clone + Ord> Router<T> {
 
     /// Removes the state of a peer that is not a member and has no open session, call or monitor.
     ///
-    /// The state of a member stays, because the peer may still read frames of the last session. New
-    /// frames must not reuse the sequence numbers and call ids of those frames.
+    /// The router keeps the state of a peer that is a member, because the peer may still be reading
+    /// frames of the last session. A fresh state would reuse the sequence numbers and call ids of
+    /// those frames.
     fn prune(&mut self, peer: &NodeId) {
         let is_member = self.view.members.contains_key(peer);
         if !is_member && self.peers.get(peer).is_some_and(Peer::is_idle) {
@@ -344,7 +345,8 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     fn handle_frame(&mut self, from: &NodeId, frame: &Blob) {
-        // No peer knows a process of this node before the node has joined.
+        // Before this node has joined, no peer can address its processes, so a placeholder key is
+        // enough.
         let me = self.me.as_ref().map_or(MemberKey(0), MemberId::key);
         let Some(peer) = self.peers.get_mut(from) else { return };
         let Ok(arrival) = peer.handle_frame(me, frame) else {

@@ -16,7 +16,7 @@ pub(super) struct Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// Maximum slots that an empty table keeps.
+    /// When the table becomes empty, it frees its memory if it has more slots than this.
     const SPARE_MAX: usize = 64;
 
     pub(super) const fn new() -> Self {
@@ -108,7 +108,8 @@ mod tests {
     }
 
     proptest! {
-        /// The model never reuses a key, so a removed key must find nothing.
+        /// Compares the slab with a `BTreeMap`. A lookup with a removed key must find nothing, even
+        /// if the slot was reused.
         #[test]
         fn slab_behaves_like_a_map(steps in vec((0..4_u8, any::<prop::sample::Index>()), 0..400)) {
             let (mut slab, mut map, mut keys) = (Slab::new(), BTreeMap::new(), Vec::new());

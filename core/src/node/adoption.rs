@@ -109,17 +109,19 @@ impl Node {
                 && self.is_adopted_everywhere(writer)
                 // Keep the journal until the other members know that the writer has stopped.
                 && self.is_known_stopped(member_id);
-            // Delete journals without shared entries early, because a node that restarts often
-            // leaves many journals. Keep the latest journal of each node, because that journal
-            // tells all members that the node has left.
+            // Delete a journal without shared entries at once, because a node that restarts often
+            // leaves many journals behind. Keep the latest journal of each node, because that
+            // journal tells all members that the node has left.
             let is_unused = writer.has_stopped
                 && !writer.had_entries
                 && self.membership.is_superseded(member_id)
                 && self.replication.is_complete(member_id);
-            // Keep the journal until the view has hidden the journal's entries. Otherwise, the view
-            // cannot report why these entries were lost.
+            // Keep the journal until the node has removed the journal's entries from `self.view`.
+            // Otherwise, the node could not report the loss of the writer as the reason for the
+            // removal.
             let is_outdated = self.view.outdated.contains_key(member_id);
-            // A joining node still has to learn which children ran on the stopped member.
+            // Keep the journal during the bootstrap, because this node still has to read from it
+            // which children ran on the stopped member.
             let is_joining = self.own.bootstrap.is_some();
             if (is_adopted || is_unused) && !is_outdated && !is_joining {
                 let member_id = member_id.clone();

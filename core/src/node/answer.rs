@@ -139,8 +139,8 @@ impl Node {
             Wait::Terminate { key, entry } => {
                 let is_over = self.is_permanently_ended(*key, entry.as_ref());
                 is_over.then(|| {
-                    // A node that has all entries covered by the token sees the child's name as
-                    // free.
+                    // The token covers the deletion of the child's claim. A node that has caught up
+                    // with the token therefore sees the child's name as free.
                     let journals = self.view.visible.iter();
                     Reply::Terminate(Ok(self.token_of(*key, Key::Ended, journals)))
                 })
@@ -175,11 +175,11 @@ impl Node {
     }
 
     /// Returns whether the child `key` has lost the name in `spec`, or cannot start because another
-    /// child of the same supervisor runs under this name. `reply` is the reply to the request that
-    /// has started the child `key`, if the request is complete.
+    /// child of the same supervisor runs under this name. `reply` is the reply to the start request
+    /// for `key`, or `None` if that request is incomplete.
     ///
-    /// A child that cannot start may end only after the failure timeout. The request does not wait
-    /// until the child has ended.
+    /// A child that cannot start may end only after the failure timeout. The second condition lets
+    /// the request continue without waiting for that timeout.
     fn has_lost(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
         if let Some(result) = reply {
             return result.as_ref().is_err_and(is_name_conflict);
@@ -207,8 +207,8 @@ impl Node {
     /// Ends the child of the start request `request_id` if the first start of the child has failed.
     ///
     /// Only the node that received the start request may end the child. During a network partition,
-    /// the child can start on that node's side and fail on the other side. That failure must not
-    /// end the child.
+    /// the child can start on the side of that node and fail on the other side. A failure on the
+    /// other side must not end the child.
     fn end_child_that_failed_to_start(&mut self, request_id: u64) {
         let Some(&Wait::Start { key, .. }) = self.requests.open.wait(request_id) else { return };
         let failure = self.supervisor.child(&key).and_then(Child::start_failure);
@@ -384,8 +384,9 @@ impl Node {
         }
         let holds = |by: &&MemberId| self.holds(by, journal, version);
         let holders = self.membership.counting().filter(holds).count();
-        // If the writer is a client, count it too, because `Membership::counting` omits clients. If
-        // the client fails, the second holder still has the entry.
+        // If the writer is a client, count it too, because `Membership::counting` omits clients.
+        // The client and one member are enough, because the member still has the entry if the
+        // client fails.
         let client = replicas == Replicas::Two && !self.membership.counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
     }

@@ -20,7 +20,8 @@ impl Node {
         let after = change.after.value();
         if self.retention.adoption.has_stopped(member_id) {
             if !Key::is_shared_key(&change.key) {
-                // The view may still contain the previous value.
+                // Treat the entry as deleted, because its writer has stopped. `self.view` may still
+                // contain the previous value, which must be removed.
                 let entries = (change.before.as_ref(), None);
                 return self.handle_owned(member_id, key, entries, DeletionReason::NodeLost);
             }
@@ -92,7 +93,8 @@ impl Node {
                 let key = (scope, child);
                 let claims = |entry: &ClaimEntry| claims_of_child(member_id, key, entry);
                 let entry: Option<ClaimEntry> = decode(after);
-                // The supervisor has decoded the previous entry, unless this node has just joined.
+                // Reuse the supervisor's decoded copy of the previous entry. The copy can be
+                // missing if this node has just joined.
                 let known = self.supervisor.child(&key).and_then(|known| known.claim_of(member_id));
                 let before = before.and_then(|bytes| {
                     known.map(claims).or_else(|| ClaimEntry::decode(bytes).as_ref().map(claims))
@@ -106,7 +108,8 @@ impl Node {
             Key::Assigned(scope, child) => {
                 let entry: Option<AssignedEntry> = decode(after);
                 if let Some(entry) = &entry {
-                    // A later assignment by this node needs a greater timestamp.
+                    // Advance the clock, so that a later assignment by this node gets a greater
+                    // timestamp.
                     self.clock.handle_stamp(entry.stamp);
                 }
                 self.update_child((scope, child), |child| {
@@ -116,7 +119,8 @@ impl Node {
             Key::Handover(scope, child, number) => {
                 let entry: Option<HandoverEntry> = decode(after);
                 if let Some(entry) = &entry {
-                    // A later state of the child needs a greater timestamp.
+                    // Advance the clock, so that a later handover by this node gets a greater
+                    // timestamp.
                     self.clock.handle_stamp(entry.stamp);
                 }
                 self.update_child((scope, child), |child| {
@@ -186,8 +190,8 @@ impl Node {
         self.view.outdated.insert(member_id.clone(), 0);
     }
 
-    /// Updates the view for the next journal entry of a member that came up, went down or stopped.
-    /// Returns `false` if the view is up to date.
+    /// Adds one journal entry to `self.view`, or removes one entry from it. The entry belongs to a
+    /// member that came up, went down or stopped. Returns `false` if the view is up to date.
     pub(super) fn update_next_entry(&mut self) -> bool {
         let Some((member_id, done)) = self.view.outdated.pop_first() else { return false };
         let journal = self.replication.journal(&member_id);
@@ -285,8 +289,8 @@ impl Node {
             let name = (scope, name);
             for other in self.supervisor.handle_name(&name) {
                 if child != Some(other) {
-                    // A request that waits for the child `other` may now return the name's holder
-                    // instead.
+                    // The child `other` needs the same name. A request that waits for `other` may
+                    // now return the holder of the name instead.
                     self.check_child_requests(other);
                 }
             }

@@ -100,8 +100,8 @@ impl Node {
     /// Leaves the cluster if too many children have failed on this node, but run on other nodes.
     /// `Config::unfit_after` sets the limit. Runs at every heartbeat.
     pub(super) fn check_fitness(&mut self) {
-        // Count the children even if no limit is set, because counting removes the records of ended
-        // children.
+        // Count the children even if no limit is set, because `count_recovered_elsewhere` also
+        // stops tracking children that have ended.
         let children = self.supervisor.count_recovered_elsewhere(self.now, &self.config);
         let Some(limit) = self.config.unfit_after else { return };
         if limit.max(1) <= children && self.own.presence == Presence::Active {
@@ -146,7 +146,8 @@ impl Node {
     }
 
     /// Returns the child that `target` refers to, if the child runs or can start again. If a
-    /// message has not reached such a child, a retry can succeed. Returns `None` for a process id.
+    /// message to the returned child was not delivered, a retry can succeed. Returns `None` for a
+    /// process id.
     pub fn expected_child(&self, target: &Target) -> Option<ChildId> {
         let is_expected = |key: &ChildKey| {
             let has_owner = |child: &Child| child.owner(key.1, &self.view.candidates).is_some();

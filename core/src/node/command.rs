@@ -380,8 +380,8 @@ impl Node {
     pub(super) fn handle_forwarded(&mut self, from: &MemberId, forwarded: Forwarded) {
         let Forwarded { id: request_id, result } = forwarded;
         let wait = match (self.requests.open.wait(request_id).cloned(), result) {
-            // If the peer refuses the restart, it no longer runs the child. The request then waits
-            // until another node runs the child.
+            // A peer refuses the restart if it no longer runs the child, or if it is leaving. The
+            // request then waits until another node runs the child.
             (Some(Wait::Restarted { key, at: Some(at), after: None }), result) if at == *from => {
                 Wait::Restarted { key, at: Some(at), after: result.ok() }
             }

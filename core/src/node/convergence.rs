@@ -24,8 +24,8 @@ const ROUND: Duration = Duration::from_secs(1);
 /// The delay before the next round of probes if the cluster has not converged.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The convergence check, which all waiting requests share. The node answers a request after two
-/// successful rounds that started after the request.
+/// The state of the check whether the cluster has converged. All waiting requests share one check.
+/// The node answers a request after two successful rounds that started after the request.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ConvergenceCheck {
     /// The number of the last round of probes.

@@ -15,8 +15,8 @@ use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// The maximum number of effects that the node carries out in a row. More effects mean that two
-/// state machines trigger each other endlessly.
+/// The maximum number of effects that the node carries out in a row. If the node reaches this
+/// limit, two state machines are triggering each other endlessly.
 const ROUNDS_MAX: u64 = 10_000_000;
 
 impl Node {
@@ -32,7 +32,8 @@ impl Node {
             self.check_bootstrap();
             self.carry_out_effects();
         }
-        // The delay before this node may take over children can end without a membership change.
+        // Check these conditions even without a membership change. For instance, the delay before
+        // this node may take over children ends by time alone.
         let may_take_over = self.membership.may_take_over(self.now);
         let cluster_health = self.view.candidates.cluster_health();
         if self.view.members_changed
@@ -57,7 +58,8 @@ impl Node {
             } else if self.own.steps == STEPS_MAX {
                 return;
             } else if self.update_next_entry() {
-                // Do not place children while claims of other members are missing.
+                // Update the view before placing children, because the view may still lack claims
+                // of other members.
                 self.own.steps += 1;
             } else if self.own.bootstrap.is_none()
                 // Do not place children while the set of candidates is outdated.
@@ -121,8 +123,8 @@ impl Node {
             }
             Effect::Running { number } => {
                 self.registry.handle_running(number);
-                // A nested child that has exceeded its restart budget can make this child fail
-                // again, so let such nested children restart.
+                // Release the quarantined nested children that make their parent fail. Otherwise,
+                // they would make the newly started parent fail again.
                 for key in self.supervisor.escalating(number, &self.view.candidates) {
                     self.clear_given_up(key);
                 }
@@ -231,7 +233,8 @@ impl Node {
             MembershipOutput::Send { to, message } => self.send(&to, message),
             MembershipOutput::Joined { member_id, stamp_floor } => {
                 self.clock.handle_stamp(stamp_floor);
-                // Apply the queued changes first, because `Self::begin` reads newer state.
+                // Apply the queued journal changes first. `Self::begin` reads the current journals,
+                // so a change that is applied afterwards could be outdated.
                 while let Some(output) = self.replication.outputs.pop_front() {
                     self.carry_out_replication(output);
                 }

@@ -20,7 +20,7 @@ pub struct Tables {
     /// Processes on this node that have lost a conflict and wait for the winner to merge their
     /// state.
     pub unmerged_losers: usize,
-    /// Conflict notices that arrived before the winner's claim.
+    /// Messages that report a lost conflict, and that arrived before the winner's claim.
     pub notices: usize,
     /// Processes that have lost a conflict and still have a claim, although a winner on this node
     /// has merged their state.
@@ -31,8 +31,8 @@ pub struct Tables {
     pub orphans: usize,
     /// Processes of children that are starting, stopping or waiting for a restart.
     pub not_running: usize,
-    /// States of moving children that this node is fetching, or still keeps although the child runs
-    /// again.
+    /// States of moving children that this node is fetching, plus states that this node still keeps
+    /// although their child already runs again.
     pub handovers: usize,
     /// Journal copies with an update that has arrived only in part.
     pub staged: usize,
@@ -137,7 +137,7 @@ impl Node {
         self.supervisor.views(&self.config.rule)
     }
 
-    /// Iterates over the moving children for which this node keeps a state.
+    /// Iterates over the moving children for which this node keeps the last state.
     pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.kept_states().map(|(key, _)| key)
     }
@@ -167,8 +167,8 @@ impl Node {
     /// Returns the state of the connections between the members that are up. The result is ordered
     /// by the reporting member, then by its peer.
     ///
-    /// Each member reports its connections in its heartbeats. The result omits the reports of a
-    /// member if none of its heartbeats has arrived on a direct session.
+    /// Each member reports its connections in its heartbeats. The result omits a member's
+    /// connections if this node has received no heartbeat directly from that member.
     pub fn links(&self) -> Vec<LinkView> {
         self.membership.links()
     }

@@ -124,7 +124,7 @@ impl Node {
 
     /// Expires leases and stops the processes that ran under them. This function runs before the
     /// node handles the input, so the set of live members may be outdated. The function therefore
-    /// places no children.
+    /// does not place any children on members.
     pub(super) fn expire_leases(&mut self) {
         self.leasing.holder.expire_leases(self.now);
         if !self.leasing.holder.outputs.is_empty() {
@@ -183,8 +183,8 @@ impl Node {
     /// Deletes lease state that is no longer needed. Runs at every heartbeat.
     pub(super) fn tidy_leases(&mut self) {
         let has_ended = |key: &ClaimKey| {
-            // Unlike a child, a name has no record of its end, so the voter forgets a name some
-            // time after its last claim.
+            // No journal entry records that a name has ended. The voter therefore forgets a name a
+            // fixed time after its last claim was removed.
             let ClaimKey::Child(scope, child) = *key else { return None };
             self.supervisor.child(&(scope, child)).map(|child| child.end.is_some())
         };

@@ -18,7 +18,8 @@ impl Node {
         request: NameRequest,
     ) -> Result<Wait, WriteError> {
         if let Some(earlier) = self.leasing.name_requests.get(&claim_key) {
-            // A request has no claim while it waits for a retry, so `Self::obstacle` would miss it.
+            // Check the pending requests here. `Self::obstacle` sees only claims, and a request has
+            // no claim while it waits for a retry.
             let holder = NameHolder::Process(self.own_process(earlier.number));
             return Err(WriteError::NameTaken { name: claim_key.1, holder });
         }
@@ -67,7 +68,8 @@ impl Node {
         let lease = Some(Lease { token: FencingToken::from_u64(ballot), until });
         let (scope, name) = claim_key.clone();
         self.outputs.push_back(Output::Hold { number, scope, name, lease });
-        // Write the entry directly, because an effect would recurse for each granted name.
+        // Write the entry directly instead of queuing an effect. Carrying out the effect here would
+        // also handle the next grant, so the stack would grow with each granted name.
         let version = self.replication.put(key, value);
         let journal = self.me.clone().expect("only a node that has joined holds leases");
         let wait = Wait::Written { journal, version, replicas: request.replicas };

@@ -27,8 +27,8 @@ impl Node {
     }
 
     /// Continues to leave the cluster. The node announces that it has left once it has handed over
-    /// all children. The node exits once the other members have received this announcement and
-    /// all entries that they need.
+    /// all children. The node exits once its connected peers have acknowledged this announcement,
+    /// and no journal entries would be lost with the node.
     pub(super) fn check_leave(&mut self) {
         if self.own.presence == Presence::Leaving && self.remaining_children() == 0 {
             self.write_member(Presence::Left);
@@ -39,15 +39,16 @@ impl Node {
         }
     }
 
-    /// Returns how many children run on this node, or have their state here.
+    /// Returns how many children this node still claims, plus how many states it keeps for children
+    /// that move to other nodes.
     fn remaining_children(&self) -> usize {
         self.supervisor.instances().len() + self.supervisor.kept_states().len()
     }
 
     /// Returns the connected members that have not acknowledged this node's member entry.
     ///
-    /// Ignores later entries of this node. A member no longer acknowledges them once it knows that
-    /// this node has left.
+    /// Ignores the entries that this node wrote after its member entry. A member stops
+    /// acknowledging entries once it knows that this node has left.
     pub(super) fn unaware(&self) -> Vec<NodeId> {
         let me = self.me.as_ref().expect("only a node that has joined can leave");
         let version =

@@ -64,9 +64,9 @@ impl Node {
         }
     }
 
-    /// Handles a message from a member that has left. Ignores what the message says about the
-    /// sender. Accepts the sender's copies of other journals, because the sender can be the only
-    /// member that has them.
+    /// Handles a message from a member that has left. Ignores the parts of the message that concern
+    /// the sender's own journal. Accepts the sender's copies of other journals, because the sender
+    /// can be the only member that has them.
     fn handle_departed_sender(&mut self, from: &MemberId, message: Message) {
         self.replication.handle_peer(self.now, from);
         if let Message::Heartbeat(mut heartbeat) = message {
@@ -91,8 +91,8 @@ impl Node {
     /// Answers a heartbeat of the incarnation `sender`, which this node considers stopped.
     ///
     /// If this node knows a newer incarnation of the sender's node, the answer contains that
-    /// incarnation. The sender then starts an even newer one. If the sender has left the cluster,
-    /// the answer acknowledges the sender's whole journal.
+    /// incarnation. The sender then starts an incarnation that is newer than the reported one. If
+    /// the sender has left the cluster, the answer acknowledges the sender's whole journal.
     fn answer_stopped_incarnation(&mut self, sender: &MemberId, heartbeat: &Heartbeat) {
         let node = sender.node();
         let Some(highest) = self.membership.current(node).cloned() else { return };
@@ -114,9 +114,9 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Reads this node's latest incarnation from the digest of a peer that this node considers
-    /// stopped. Without this step, two nodes that consider each other stopped would ignore each
-    /// other forever.
+    /// Reads from `digest` which incarnation of this node the sender knows as the latest. Called
+    /// for senders that this node considers stopped. Without this step, two nodes that consider
+    /// each other stopped would ignore each other forever.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());

@@ -64,7 +64,7 @@ pub use crate::node::inspect::Tables;
 const TIMER_ROUNDS_MAX: usize = 8;
 
 /// The maximum number of steps for one input. A step applies one journal entry to the view of the
-/// cluster, or places one child. The next inputs continue the work.
+/// cluster, or places one child. Any remaining steps are left for the following inputs.
 const STEPS_MAX: usize = 512;
 
 /// The purpose of a timer of a [`Node`].
@@ -86,7 +86,7 @@ pub enum TimerKind {
     Lease,
     /// Proposes a change of the voter set.
     Proposal,
-    /// Continues work that was too long for one input. Due at once.
+    /// Continues work that one input could not finish. This timer is always due immediately.
     Backlog,
 }
 
@@ -247,7 +247,8 @@ impl Node {
             self.handle_timeouts();
             self.complete_input();
             let next = self.poll_timeout();
-            // Leave the backlog for the next input. All other due timers fire before the backlog.
+            // Leave unfinished steps for the next input. `poll_timeout` returns `Backlog` only if
+            // no other timer is due.
             if next.is_none_or(|(at, kind)| now < at || kind == TimerKind::Backlog) {
                 break;
             }
@@ -265,8 +266,9 @@ impl Node {
     /// Returns the latest time for the next call of [`handle`](Self::handle), and the timer that
     /// requires this call. Returns `None` once the node has stopped.
     ///
-    /// If the last input has left unfinished work, the result is the time of that input. Work
-    /// remains, for instance, after the failure of a member with many children.
+    /// If the last input has left unfinished work, the returned time is the `now` of that input, so
+    /// the next call is due immediately. Work remains, for instance, after the failure of a member
+    /// with many children.
     pub fn poll_timeout(&self) -> Option<(Time, TimerKind)> {
         if self.own.has_stopped {
             return None;

@@ -32,8 +32,8 @@ impl Node {
     ///
     /// In the first phase, the node copies the state of the other members and announces that it is
     /// ready. In the second phase, the node copies the state again before it places children. The
-    /// second copy is necessary because other members may have claimed children that belong on this
-    /// node before the announcement arrived.
+    /// second copy shows which children the other members claimed before the announcement reached
+    /// them. Some of these children may belong on this node, which must not start them again.
     pub(super) fn check_bootstrap(&mut self) {
         if !self.is_bootstrapped() {
             return;
@@ -98,7 +98,8 @@ impl Node {
     pub(super) fn handle_digest(&mut self, from: &MemberId, digest: &Digest) {
         let member_entry_version = self.member_entry_version();
         let Some(bootstrap) = &mut self.own.bootstrap else { return };
-        // Ignore a partial digest, which lists a single journal and omits the sender's own.
+        // Ignore a digest that omits the sender's own journal, because that digest does not list
+        // all of the sender's journals.
         if digest.rows.iter().all(|row| row.member_id != *from) {
             return;
         }

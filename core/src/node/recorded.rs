@@ -29,7 +29,8 @@ impl Node {
     /// Discards the pending outputs, and calls `visit` for every payload that the node keeps
     /// between two inputs.
     ///
-    /// The recorded state must not depend on how many outputs the caller has taken.
+    /// The outputs are discarded because the recorded state must not depend on how many outputs the
+    /// caller has taken.
     pub(crate) fn redact(&mut self, mut visit: impl FnMut(&mut Blob)) {
         self.outputs.clear();
         assert!(self.next_effect().is_none(), "no effects are pending between two inputs");

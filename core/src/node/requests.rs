@@ -24,8 +24,9 @@ pub(crate) enum Wait {
     /// Waits until a child runs and two members hold its specification.
     ///
     /// `entry` is the journal and version of the specification; `None` once two members hold the
-    /// specification. `retry_spec` is set if the request has looked for a child by name. If another
-    /// process wins the name, the request looks up the name again with `retry_spec`.
+    /// specification. `retry_spec` is set if the request first looked for an existing child of the
+    /// same name. If another process wins the name, the request looks up the name again with
+    /// `retry_spec`.
     Start { key: ChildKey, entry: Option<(MemberId, Version)>, retry_spec: Option<Box<ChildSpec>> },
     /// Waits until the child that the request has found by name runs. If the child ends or no
     /// longer holds the name, the request looks up the name again with `spec`.
@@ -154,7 +155,8 @@ impl Requests {
         ids.map(|(_, request_id)| *request_id).collect()
     }
 
-    /// Returns the requests that wait for a journal entry with a version up to `held(journal)`.
+    /// Returns the requests that wait for a journal entry. Includes a request only if the version
+    /// of its entry is at most `held(journal)`.
     pub(crate) fn of_journals(&self, held: impl Fn(&MemberId) -> Version) -> Vec<u64> {
         let journals = self.by_journal.iter();
         let waiting = journals.flat_map(|(of, waiting)| waiting.range(..=(held(of), u64::MAX)));

@@ -154,14 +154,14 @@ impl Node {
         let mut export = Export::default();
         for ((scope, child), known) in self.supervisor.children.active() {
             if let Some(entry) = &known.spec {
-                // Several nodes can restore the same child, so mark its start as repeatable.
+                // Set `is_repeatable`, because several nodes can restore a child with the same id.
                 let entry = SpecEntry { is_repeatable: true, ..entry.clone() };
                 export.children.push((Key::Spec(*scope, *child).encode(), entry.encode()));
             }
         }
         for (key, value) in self.view.shared_entries.values() {
-            // Omit evictions, exceeded restart budgets and paused moves, which concern only this
-            // cluster.
+            // Omit evictions, records of exceeded restart budgets, and pauses of rebalancing. These
+            // entries have no meaning in another cluster.
             if let SharedKey::Meta(scope, name) = key {
                 export.metadata.push((*scope, name.clone(), value.clone()));
             } else if *key == SharedKey::Members {

@@ -27,8 +27,8 @@ impl Node {
         Ok(self.accept(scope, &encoded, None))
     }
 
-    /// Starts a child with the request key `bytes`. Requests with the same key refer to the same
-    /// child.
+    /// Starts a child, with `bytes` as the idempotency key of the request. Requests with the same
+    /// key refer to the same child.
     pub(super) fn start_once(
         &mut self,
         scope: Scope,
@@ -62,8 +62,8 @@ impl Node {
         Ok(Wait::Start { key, entry, retry_spec: None })
     }
 
-    /// Repeats the name lookup of each start request if the awaited child has ended or lost the
-    /// name. Starts a new child if no child holds the name.
+    /// Looks up the name again for each start request, if its child has ended or lost the name.
+    /// Starts a new child if no child holds the name.
     ///
     /// The caller must carry out all effects before this call, because the call can start children.
     pub(super) fn retry_lookups(&mut self) {
@@ -108,8 +108,8 @@ impl Node {
 
     /// Finds the child with the name in `spec`, or starts a new child.
     ///
-    /// Several nodes can start a child of the same name at the same moment. The name therefore
-    /// determines the position of the children on the ring, so that all of them are placed on the
+    /// Several nodes can start a child of the same name at the same moment. By default, the name
+    /// determines a child's position on the ring, so all children with that name are placed on the
     /// same node. That node starts the first of these children, and ends the others.
     pub(super) fn find_or_start(
         &mut self,

@@ -45,7 +45,8 @@ pub(super) struct OwnStatus {
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     pub(super) exit_reason: Option<ExitReason>,
     pub(super) has_stopped: bool,
-    /// How many steps the current input has used. At most `STEPS_MAX`.
+    /// How many journal entries the node has applied to the view, plus how many children it has
+    /// tried to place, during the current input. At most `STEPS_MAX`.
     pub(super) steps: usize,
 }
 

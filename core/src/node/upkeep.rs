@@ -14,11 +14,11 @@ use crate::types::limits::ENDED_CHILDREN_MAX;
 use crate::types::{MemberId, Time};
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// A version of this node's journal. Up to this version, the node can delete end records, which
-/// state that a child has ended.
+/// The version of this node's journal up to which the node can delete end records. An end record
+/// states that a child has ended.
 ///
-/// All members have these end records. All members also have every entry that was written before
-/// its writer received the end records. No entry that arrives late can therefore start an ended
+/// All members have these end records. All members also have every entry that any member wrote
+/// before it received these end records. No entry that arrives late can therefore start an ended
 /// child again.
 ///
 /// The watermark advances in rounds. Each round waits for two acknowledgements and one heartbeat
@@ -88,10 +88,10 @@ impl Node {
     /// Updates this node's member entry, which states whether the node has free capacity and can
     /// get leases.
     ///
-    /// The node announces free capacity only at heartbeats, so that frequent starts and stops do
-    /// not move children back and forth. A leaving node does not update its member entry, because
-    /// it waits until peers have acknowledged the last version of that entry. Each update would
-    /// restart this wait.
+    /// The node announces that it has free capacity again only at heartbeats. Otherwise, frequent
+    /// starts and stops would move children back and forth. A leaving node does not update its
+    /// member entry, because it waits until peers have acknowledged the last version of that entry.
+    /// Each update would restart this wait.
     pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
         let is_new = (is_full, can_lease) != (self.own.is_full, self.own.can_lease);
         if self.own.presence == Presence::Active && is_new {
@@ -114,7 +114,8 @@ impl Node {
         let is_stuck = self.retention.watermark.advanced_at + STUCK_AFTER <= self.now;
         if is_stuck && 2 * ENDED_CHILDREN_MAX < self.supervisor.children.ended().len() {
             // A member that is down blocks the watermark, and thus the deletion of ended children.
-            // There are too many ended children, so forget one such member.
+            // There are too many ended children, so forget the down member that has been silent for
+            // longest.
             self.membership.forget_down();
             self.retention.watermark = Watermark::new(self.now);
         }
@@ -153,8 +154,8 @@ impl Node {
     /// Returns whether this node has every journal that the other members have.
     ///
     /// After this node last lacked a journal, the result stays `false` for one failure timeout, and
-    /// then until every member has sent a new digest. During the timeout, a member can still be
-    /// receiving a journal that the journal's sender has already deleted.
+    /// then until every member has sent a new digest. The wait is necessary because a member can
+    /// still be receiving a journal that the sender has already deleted.
     fn is_all_shared(&mut self) -> bool {
         let others = self.others();
         let heard: Option<Vec<Time>> =
@@ -171,8 +172,9 @@ impl Node {
     /// child. Keeps records that are newer than the version in `seen`, because an entry that starts
     /// the child again can still arrive.
     ///
-    /// If a child was started with a request key, its record also stays while it is newer than the
-    /// version in `old`. This rule does not apply if there are too many ended children.
+    /// If a child was started with an idempotency key, the node also keeps the record while the
+    /// record is newer than the version in `old`. This rule does not apply if there are too many
+    /// ended children.
     fn collect_child_ends(&mut self, seen: Version, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let ended = self.supervisor.children.ended();
@@ -199,8 +201,8 @@ impl Node {
     }
 
     /// Deletes outdated values of metadata and other cluster-wide entries from this node's journal.
-    /// Keeps a write that supersedes other writes if its version is higher than the version in
-    /// `old`.
+    /// A delete, or a write that lists the writes it supersedes, is cleaned up only if its version
+    /// is at most `old`.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);

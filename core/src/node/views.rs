@@ -1,4 +1,5 @@
-//! Handles membership changes, and updates the members in the read view.
+//! Handles membership changes, and updates the members in the read view. The read view is the copy
+//! of the cluster state that users read. The node updates it through [`ViewChange`] outputs.
 
 use alloc::vec::Vec;
 use core::mem;

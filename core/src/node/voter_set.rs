@@ -118,10 +118,12 @@ impl Node {
             return;
         };
         if !theirs.is_sound() || !theirs.is_related(&ours) {
-            // If the voter sets do not match, the next handshake ends the session.
+            // Ignore a voter set that is invalid or unrelated to this node's set. If the sets do
+            // not match, the next handshake ends the session.
             return;
         }
-        // If two copies of a voter set differ in their history, prefer the longer history.
+        // Prefer the higher epoch. If the epochs are equal, prefer the voter set with the longer
+        // `lineage`.
         if (ours.epoch, ours.lineage.len()) < (theirs.epoch, theirs.lineage.len()) {
             self.adopt_voter_set(theirs);
         } else if theirs.epoch < ours.epoch {
@@ -136,7 +138,7 @@ impl Node {
         }
     }
 
-    /// Adopts a decided voter set, unless it is older than the current voter set.
+    /// Adopts a decided voter set, which must not be older than the current voter set.
     fn adopt_voter_set(&mut self, voter_set: VoterSet) {
         let (Some(acceptor), Some(voters)) = (&mut self.leasing.acceptor, &mut self.config.voters)
         else {
@@ -162,8 +164,8 @@ impl Node {
     /// Starts or stops granting leases, depending on whether this node is in `voters`.
     ///
     /// A node that remains a voter keeps its promises, which are the leases that it has granted. A
-    /// node that is removed and added again needs two changes of the voter set. A promise expires
-    /// before the second change, so that node has no earlier promises to keep.
+    /// node that is removed and added again can start without promises. Removal and addition are
+    /// two changes of the voter set, and all promises expire between two changes.
     fn update_voter_role(&mut self, voters: &Voters) {
         if !voters.nodes.contains(&self.config.id) {
             self.leasing.voter = None;

@@ -25,7 +25,8 @@ pub(crate) struct CandidateSet {
 /// What this node knows about the state of the cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClusterHealth {
-    /// Whether this node knows enough about the members to place children.
+    /// Whether this node may place children. The node first waits, for a limited time, until enough
+    /// members are up and their member entries have arrived.
     pub(crate) is_informed: bool,
     /// Whether this node may take over the children of members that are down.
     pub(crate) may_take_over: bool,

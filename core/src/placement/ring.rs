@@ -2,10 +2,10 @@
 //! [`PROBES`] positions. The key belongs to the point with the shortest forward distance from any
 //! of these positions.
 //!
-//! With one position for each key, a member owns too many keys if its points follow wide gaps. With
-//! 128 points for each of 128 members, the busiest member then has 25 % more than its share. With
-//! several positions, 256 points for each member give a distribution that would need 8,000 points
-//! with one position.
+//! With only one position for each key, a point owns all keys in the gap before it. A member with
+//! wide gaps before its points then owns too many keys. For example, with 128 members of 128 points
+//! each, the busiest member has 25 % more than its share. With several positions, 256 points per
+//! member spread the keys as evenly as 8,000 points do with one position.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ use crate::spec::Weight;
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Map, NodeId, hash64, hash128};
 
-/// Number of positions of each key. All nodes must use the same number.
+/// Number of ring positions to which each key is hashed. All nodes must use the same number.
 const PROBES: usize = 16;
 
 /// Number of low bits in a point that hold the member's rank. The rank is the member's index in the
@@ -46,8 +46,8 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Version of the hash function, the points, and the positions of keys. All nodes must use the
-    /// same version.
+    /// Version of the algorithm that computes the positions of members and keys on the ring. All
+    /// nodes must use the same version.
     pub const VERSION: u16 = 1;
 
     /// Returns the member that owns `key`, or `None` on an empty ring.
@@ -72,7 +72,7 @@ impl Ring {
     /// Iterates over all members, in the order of preference for `key`. Each member would own the
     /// key if the members before it were not on the ring.
     ///
-    /// Takes O(1) time for the first member, and O(n log n) on average for all n members.
+    /// Takes O(n) time for the first member, and O(n log n) on average for all n members.
     pub fn candidates<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a NodeId> + use<'a> {
         // The positions of the key, each with the index of the next point to consider.
         let mut probes = [(0, 0); PROBES];
@@ -81,8 +81,8 @@ impl Ring {
         }
         let (mut seen, mut left) = (vec![false; self.members.len()], self.members.len());
         core::iter::from_fn(move || {
-            // The loop terminates: each member has a point, and each probe eventually passes all
-            // points.
+            // The loop terminates, because each member has a point, and each entry of `probes`
+            // eventually visits all points.
             while left > 0 {
                 let (place, next) =
                     probes.iter_mut().min_by_key(|(place, next)| self.distance(*next, *place))?;
@@ -107,8 +107,8 @@ impl Ring {
     fn next_at(&self, place: u64) -> usize {
         let place = place & !RANK_MASK;
         let mut next = self.starts[(place >> self.shift) as usize] as usize;
-        // A bucket of `starts` holds half a point on average, so two steps without a branch usually
-        // suffice.
+        // Each element of `starts` covers a section of the ring with half a point on average. Two
+        // branch-free steps therefore usually find the point, and the loop seldom runs.
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         while self.points.get(next).is_some_and(|&point| point < place) {
@@ -118,7 +118,8 @@ impl Ring {
     }
 
     /// Returns the distance from the position `place` to the point at index `next`. The upper 48
-    /// bits of the result hold the distance, and the lower 16 hold the rank of the point's member.
+    /// bits of the result hold the distance, and the lower 16 hold the index of the point's member
+    /// in `members`.
     fn distance(&self, next: usize, place: u64) -> u64 {
         self.points[next].wrapping_sub(place & !RANK_MASK)
     }
@@ -153,7 +154,8 @@ impl FromIterator<(NodeId, Weight)> for Ring {
         }
         points.sort_unstable();
 
-        // `starts` has about two buckets for each point.
+        // Divide the ring into equal sections (buckets), about two for each point. `starts` holds
+        // the index of the first point in or after each bucket.
         let bits = (2 * points.len()).next_power_of_two().ilog2().max(1);
         let shift = u64::BITS.saturating_sub(bits);
         let mut starts = Vec::with_capacity(1 << bits);
@@ -169,7 +171,7 @@ impl FromIterator<(NodeId, Weight)> for Ring {
     }
 }
 
-/// Returns the points of `node`, with 0 in the bits for its rank.
+/// Returns the points of `node`. The low bits, which later hold the member's index, are 0.
 ///
 /// Each point is a hash of the node's name and the number of the point. If the number were the seed
 /// of the hash, "n10" to "n19" would have the same points. The cause is that for a three-byte

@@ -29,8 +29,8 @@ pub(crate) struct Registry {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LocalProcess {
-    /// The values from which the rank of the process is computed. Only a supervised process has an
-    /// origin.
+    /// The values from which the rank of the process is computed. `rank_inputs.origin` is set only
+    /// for a supervised process.
     rank_inputs: RankInputs,
     /// Whether the process has started. `false` while its start function runs.
     has_started: bool,
@@ -54,8 +54,8 @@ impl LocalProcess {
     fn name_entry(&self, name: &Name, lease: Option<NameLease>, value: Blob) -> NameEntry {
         let mut rank_inputs = self.rank_inputs.clone();
         if let Some(lease) = lease {
-            // Give all claimants of a leased name the same origin, so that their ballots decide
-            // which claimant wins.
+            // Give all processes that claim this name the same `origin` in their rank, so that
+            // their ballots decide which process wins.
             rank_inputs.origin = Some(Origin { stamp: Stamp::default(), id: id_of_name(name) });
             rank_inputs.ballot = Some(lease.ballot);
         }
@@ -106,8 +106,8 @@ impl Registry {
     ///
     /// # Errors
     ///
-    /// Refuses the name if any process holds it, or if the process `number` already requests it.
-    /// Also refuses the name if the process `number` has ended or was told to stop.
+    /// Refuses the name if `holder` is set. Also refuses the name if the process `number` has ended
+    /// or was told to stop.
     pub(crate) fn register(
         &mut self,
         holder: Option<NameHolder>,
@@ -285,7 +285,8 @@ impl Registry {
             .flat_map(|(number, local)| local.groups.iter().map(|group| (group.clone(), *number)))
     }
 
-    /// Adds a process. A process without an origin is unsupervised, and already runs.
+    /// Adds a process. If `rank_inputs.origin` is `None`, the process is unsupervised and counts as
+    /// started.
     pub(crate) fn insert(&mut self, number: u64, rank_inputs: RankInputs) {
         let local = LocalProcess {
             has_started: rank_inputs.origin.is_none(),

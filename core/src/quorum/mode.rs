@@ -23,10 +23,10 @@ pub enum Mode {
     /// For a registry, the node releases the names of its processes, tells these processes to stop
     /// ([`StopReason::NoQuorum`](crate::StopReason::NoQuorum)), and registers no names.
     ///
-    /// A child can still run twice, and a name can still have two holders. After a clean split,
-    /// duplicates last until the smaller side has detected the split and its processes have
-    /// stopped. With broken links, or loss in one direction, duplicates can last as long as the
-    /// fault.
+    /// A child can still run twice, and a name can still have two holders. If the network splits
+    /// into two disconnected sides, duplicates last until the side without a quorum has detected
+    /// the split and has stopped its processes. With broken links, or loss in one direction,
+    /// duplicates can last as long as the fault.
     Stopping(Quorum),
     /// A child runs only under a lease, which more than half of the [voters](crate::Voters) must
     /// grant. Two leases on the same child never overlap, if the rate of each clock is correct to
@@ -48,7 +48,8 @@ impl Mode {
     }
 }
 
-/// What a [`Mode`] applies to. A supervisor and a registry with the same name are two domains.
+/// What a [`Mode`] applies to. A supervisor and a registry with the same name can have different
+/// modes.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Domain {

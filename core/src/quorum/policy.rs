@@ -25,10 +25,11 @@ use crate::types::{NodeId, Stamp};
 /// The rule by which a node decides whether it has a quorum.
 ///
 /// A member is up if it sends heartbeats, is ready and is not leaving. Silent and joining members
-/// count only towards the total. Members that have left, were evicted or are forgotten
-/// ([`Config::forget_after`](crate::Config::forget_after)) do not count.
-/// [Clients](crate::Role::Client) never count. If there is a list of members, only listed nodes
-/// count, including those that were never seen.
+/// are not up, but count towards the total number of members. Members do not count if they have
+/// left or were evicted, or if this node has forgotten them
+/// ([`Config::forget_after`](crate::Config::forget_after)). [Clients](crate::Role::Client) never
+/// count. If the cluster has a list of allowed members, only listed nodes count, including those
+/// that were never seen.
 ///
 /// The guarantees of the rules hold if the network splits cleanly into two sides, and all members
 /// know each other. No rule guarantees that a child never runs twice
@@ -36,8 +37,8 @@ use crate::types::{NodeId, Stamp};
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Quorum {
-    /// The node must hear more than half of [`Config::voters`](crate::Config::voters). A node that
-    /// is a voter counts itself.
+    /// The node must receive heartbeats from more than half of
+    /// [`Config::voters`](crate::Config::voters). A node that is a voter counts itself.
     ///
     /// At most one side has a quorum, even if members join or leave, because the voters stay the
     /// same. No side has a quorum if each side has half of the voters, or if half of the voters are
@@ -113,8 +114,8 @@ pub(crate) struct Tally {
     pub(crate) is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
     /// only if this field is `true`. If most members go silent at once, this node marks them down
-    /// one by one. It must not take over the children of the first such member just before it loses
-    /// the quorum.
+    /// one by one, and loses the quorum only after several of them. Until then, this field prevents
+    /// the node from taking over the children of the members that are already down.
     pub(crate) is_met_without_suspects: bool,
     /// The number of counted members that are up.
     pub(crate) up: usize,
@@ -399,9 +400,9 @@ mod tests {
     }
 
     proptest! {
-        /// B35. After a clean partition, exactly one side has a quorum. With [`Quorum::Voters`] or
-        /// [`Quorum::Static`], both sides may lack a quorum. If all members are leaving, no side
-        /// has a quorum.
+        /// Behaviour B35 in `BEHAVIOURS.md`: after a clean partition, exactly one side has a
+        /// quorum. With [`Quorum::Voters`] or [`Quorum::Static`], both sides may lack a quorum. If
+        /// all members are leaving, no side has a quorum.
         #[test]
         fn at_most_one_side_of_split_has_quorum(
             members in prop::collection::vec((any::<bool>(), prop::bool::weighted(0.2)), 2..12),

@@ -75,8 +75,8 @@ impl Quorums {
         (!tally.is_met).then_some((tally.up, tally.of))
     }
 
-    /// Returns the tally that decides whether children of the supervisor `scope` may run on this
-    /// node; `None` if children may always run, or need leases instead.
+    /// Returns the result of the quorum rule that decides whether children of the supervisor
+    /// `scope` may run on this node; `None` if children may always run, or need leases instead.
     pub(crate) fn tally(&self, scope: Scope) -> Option<Tally> {
         let tracked = self.tracked.get(&Domain::Supervisor(scope))?;
         (!tracked.mode.is_exclusive()).then_some(tracked.tally)
@@ -84,7 +84,8 @@ impl Quorums {
 
     /// Applies all quorum rules to the members in `seen`, which must be sorted by name.
     ///
-    /// Returns each changed tally, and whether its quorum was gained or lost. Omits domains in the
+    /// Returns each supervisor or registry with a changed [`Tally`], and the new tally. The
+    /// flag is `true` if the quorum was gained or lost. Omits supervisors and registries in the
     /// exclusive mode, which use leases instead.
     pub(crate) fn update(
         &mut self,

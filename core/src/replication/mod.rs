@@ -59,9 +59,8 @@ pub struct ReplicationSettings {
     /// messages sooner, but uses more bandwidth.
     pub digest_interval: Duration,
     /// How long a node remembers a member that sends no heartbeats. A node copies the journal of an
-    /// unknown member only if the member's last heartbeat is more recent than half this time. The
-    /// journal of a member with a longer silence could bring back a member that other nodes have
-    /// forgotten.
+    /// unknown member only if that member has been silent for less than half this time. Otherwise,
+    /// the copy could bring back a member that other nodes have forgotten.
     pub forget_after: Duration,
     /// Maximum size of one delta.
     pub budget: DeltaLimits,
@@ -122,7 +121,7 @@ pub struct Replication {
     forgotten: ForgottenKeys,
     /// Whether this node's journal may have entries that the next flush must send.
     unsent: bool,
-    /// The copies that the next flush must acknowledge, by peer.
+    /// For each peer, the journals that this node must acknowledge at the next flush.
     acks_due: Map<NodeId, Set<MemberId>>,
     next_digest: Option<Time>,
     /// Actions that the node has not carried out yet, in order.
@@ -137,7 +136,9 @@ struct CopyState {
     request: Option<PendingRequest>,
     /// The time at which the copy was created or last extended by a delta.
     last_progress: Time,
-    /// The last head at which the copy was known to be equal to the owner's journal.
+    /// The head at which this copy was last known to equal the owner's journal. Set when a digest
+    /// from the owner has the same head and fingerprint, or when this node has fetched the whole
+    /// journal again from the owner.
     confirmed: Option<Version>,
     /// Set while the copy has a higher head than the owner of the journal reports. Contains the
     /// time when the owner first reported a lower head, and the head of the copy at that time.
@@ -161,9 +162,9 @@ struct PeerState {
     /// The journals of other members that this node cannot send yet, because too many bytes are in
     /// flight to the peer.
     waiting: Set<MemberId>,
-    /// Limits how many digests the peer gets on request.
+    /// Limits how often this node answers the peer's requests for a digest.
     answers: TokenBucket,
-    /// Limits how often the peer gets the same entries again.
+    /// Limits how often this node resends entries to the peer.
     repeats: TokenBucket,
 }
 
@@ -378,8 +379,8 @@ impl Replication {
     }
 
     /// Returns whether the copy of `member_id`'s journal is complete. A complete copy has no staged
-    /// entries and is not being fetched again. In addition, no other member has reported a higher
-    /// head for the journal.
+    /// entries, and this node is not fetching the journal again from the start. In addition, no
+    /// other member has reported a higher head for the journal.
     pub fn is_complete(&self, member_id: &MemberId) -> bool {
         let Some(CopyState { copy, .. }) = self.held.get(member_id) else { return false };
         let names_it = |(_, listed): &(_, Set<_>)| listed.contains(&member_id.key());
@@ -438,8 +439,9 @@ impl Replication {
     /// Drops the tombstones of this node's journal that all members have acknowledged.
     ///
     /// If the journal has too many tombstones (`is_long`), the acknowledgements of the members that
-    /// are up are enough. A member that missed the dropped tombstones gets the whole journal, which
-    /// is shorter than the missed deltas.
+    /// are up are enough. A member that has missed a dropped tombstone later receives the whole
+    /// journal instead. The whole journal is then shorter than the deltas that the member has
+    /// missed.
     fn collect_tombstones(&mut self) {
         let Some(me) = &self.me else { return };
         if self.members.is_empty() && !(self.held.is_empty() && self.peers.is_empty()) {

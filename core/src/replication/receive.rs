@@ -19,17 +19,18 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// longer than [`RETRY_AFTER`], because a peer is probably still sending the missing entries.
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
-/// How many digests a peer can request in a burst. The peer regains one request per half digest
-/// interval, or per 100 ms if that is shorter.
+/// How many digests a peer can request in a burst. After a burst, the peer can request one digest
+/// per half digest interval, or per 100 ms if that is shorter.
 const ANSWERS_MAX: u32 = 8;
 
-/// How many times in a row a peer can make this node send the same entries again. The peer regains
-/// one repetition every [`REPEATS_EVERY`]. Each repetition sends at most one window of deltas.
+/// How many times in a row a peer can make this node send the same entries again. After that, the
+/// peer can cause one repetition every [`REPEATS_EVERY`]. Each repetition sends at most one window
+/// of deltas.
 const REPEATS_MAX: u32 = 32;
 const REPEATS_EVERY: Duration = Duration::from_millis(50);
 
-/// Number of digest intervals after which a node fetches a copy again, if the copy still has a
-/// higher head than the owner of the journal reports.
+/// How many digest intervals a copy's head may stay above the head that the journal's owner
+/// reports. After this time, the node fetches the whole journal again.
 const AHEAD_INTERVALS_MAX: u32 = 10;
 
 impl Replication {
@@ -88,8 +89,8 @@ impl Replication {
                 self.send_more(now, &peer, me);
             }
         }
-        // Digest requests above the limit are not reported as invalid, because a stalled link can
-        // deliver many requests at once.
+        // Silently ignore digest requests above the rate limit. They do not prove that the peer is
+        // faulty, because a stalled link can deliver many requests at once.
         let every = (self.settings.digest_interval / 2).min(RETRY_AFTER / 2);
         let answers = &mut self.peers.get_mut(&peer).expect("the session is up").answers;
         if digest.answer && answers.take(now, ANSWERS_MAX, every) {
@@ -106,8 +107,8 @@ impl Replication {
             }
             self.listed.insert(from.clone(), (now, journals));
         }
-        // Handle the latest incarnation of a node first, so that this node already knows that the
-        // earlier incarnations have stopped when it handles their rows.
+        // Handle the rows in reverse order, so that the latest incarnation of each node comes
+        // first. This node then already knows that the earlier incarnations have stopped.
         for row in digest.rows.iter().rev() {
             if Some(&row.member_id) != me.as_ref() {
                 self.handle_row(now, from, &peer, row);
@@ -265,7 +266,8 @@ impl Replication {
         if is_ours {
             let stream = peer.streams.get_or_insert_with(of.clone(), || Stream::new(now, head));
             stream.arrived(head);
-            // With relays, another peer may lack entries because the relay trees have changed.
+            // If writes are relayed, always schedule a send. The relay trees may have changed, so
+            // this node may have new targets that lack entries.
             self.unsent |= head < known || self.is_relaying();
         } else if let Some(stream) = peer.streams.get_mut(of) {
             stream.arrived(head);
@@ -305,7 +307,7 @@ impl Replication {
     /// During a session with the owner, this node accepts a higher head only from the owner,
     /// because a forged head would hide the owner's next writes. Deltas from a relay are accepted
     /// too ([`is_relay`](Self::is_relay)). If a relay has forged a delta, the owner's heartbeats
-    /// report a lower head than the copy has, and this node fetches the copy again.
+    /// report a lower head than the copy has. This node then fetches the whole journal again.
     fn is_credible(&self, from: &MemberId, owner: &MemberId, head: Version) -> bool {
         from == owner || self.peer_of(owner).is_none() || head <= self.acked(owner, owner)
     }
@@ -332,8 +334,8 @@ impl Replication {
         true
     }
 
-    /// Fetches the copy of `owner`'s journal again, if the head of the copy stays above the head
-    /// that the owner reports for longer than a timeout.
+    /// Compares the copy of `owner`'s journal with the `head` that the owner reports. If the copy
+    /// stays ahead for [`AHEAD_INTERVALS_MAX`] digest intervals, fetches the whole journal again.
     fn compare_with_owner(&mut self, now: Time, owner: &MemberId, head: Version) {
         if head < self.acked(owner, owner) {
             // The owner has already reported a higher head, so this message is outdated.
@@ -353,12 +355,13 @@ impl Replication {
         }
     }
 
-    /// Fetches a copy again if the peer `from` has a different copy with the same head.
+    /// Fetches a whole journal again if the peer `from` reports the same head as this node's copy,
+    /// but a different fingerprint.
     ///
-    /// If the owner's digest has confirmed the copy, a different copy on another peer causes no
-    /// fetch. During a session with the owner, this node fetches the owner's journal. Without a
-    /// session with the owner, this node decides at random whether to fetch the peer's copy. If
-    /// both nodes always fetched, they would only swap their copies.
+    /// If this node's copy is known to match the owner's journal at this head, a different
+    /// fingerprint from another peer is ignored. During a session with the owner, this node fetches
+    /// the owner's journal. Without a session with the owner, this node decides at random whether
+    /// to fetch the peer's copy. If both nodes always fetched, they would only swap their copies.
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
@@ -427,7 +430,7 @@ impl Replication {
         self.outputs.push_back(ReplicationOutput::Send { to: peer.clone(), message });
     }
 
-    /// Reports the changes of a journal copy that has just received a complete update. The next
+    /// Reports the changes of a journal copy that now has all entries up to a new head. The next
     /// flush acknowledges the copy to the owner of the journal and to `sender`.
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
         let head = self.closed_head(&member_id);

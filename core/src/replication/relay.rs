@@ -41,7 +41,7 @@ const TREES: usize = 2;
 /// Both trees are binomial. The position of a member in a tree is its *place*. The writer has place
 /// 0. The other members follow from place 1 on, in the cyclic order of their ids. The writer relays
 /// to the places 1, 2, 4, and so on. The member at place `p` relays to the places `p + 1`, `p + 2`,
-/// `p + 4`, and so on, as long as the offset is less than the value of the lowest set bit of `p`.
+/// `p + 4`, and so on. The added offset must be less than the value of the lowest set bit of `p`.
 /// No member is more than ⌈log₂ n⌉ hops from the writer. No member relays to more than ⌈log₂ n⌉
 /// others.
 ///
@@ -74,8 +74,8 @@ impl<'a> RelayTrees<'a> {
         Self { live, writer, first, others }
     }
 
-    /// Returns the members to which `node` relays. An unreachable member is replaced by the members
-    /// to which it would relay.
+    /// Returns the members to which `node` relays. If one of these members is unreachable, the
+    /// result instead contains the members to which the unreachable member would relay.
     pub(super) fn next(
         self,
         node: &NodeId,

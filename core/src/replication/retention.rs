@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::types::Time;
 
-/// How long a journal keeps the deletes of shared entries. If a child was started with an
-/// idempotency key, the record of how the child ended is kept equally long. A start request that
+/// How long a journal keeps the record that a shared entry was deleted. If a child was started with
+/// an idempotency key, the record of how the child ended is kept equally long. A start request that
 /// repeats the key within this time returns how the child ended.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 

@@ -14,7 +14,8 @@ use crate::types::{MemberId, NodeId, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Message};
 
 /// Number of digest intervals after which a copy drops its staged entries, if no delta has extended
-/// the copy. A peer with the missing entries would have sent a digest within this time.
+/// the copy. If a peer had the missing entries, this node would expect a digest from that peer
+/// within this time.
 const STAGED_INTERVALS: u32 = 10;
 
 /// Maximum bytes of other members' journals in flight to one peer, not counting the last delta.

@@ -20,8 +20,8 @@ use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 pub(crate) struct SharedEntries {
     entries: Map<SharedKey, SharedEntry>,
     cleanup_candidates: Set<SharedKey>,
-    /// The shared entries with changes that are not reported to readers yet, each with the last
-    /// reported value.
+    /// The shared entries with changes that this node has not reported to readers yet. Each key
+    /// maps to the value that was last reported.
     changed: Map<SharedKey, Option<Blob>>,
     pending_cleanup: Option<PendingCleanup>,
     /// Effects that the node has not carried out yet, in order.
@@ -29,9 +29,9 @@ pub(crate) struct SharedEntries {
 }
 
 /// Writes that wait for cleanup until every member has copied all journals up to the versions in
-/// `heads`. Cleanup removes a delete entirely. From a value, cleanup removes only the list of
-/// superseded writes. When `heads` was recorded, no journal contained a write that these writes
-/// supersede.
+/// `heads`. If a write deletes its key, cleanup removes the whole write. If a write sets a value,
+/// cleanup removes only its list of superseded writes. When `heads` was recorded, no journal
+/// contained a write that these writes supersede.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PendingCleanup {
     heads: Vec<(MemberId, Version)>,
@@ -81,7 +81,7 @@ impl SharedEntries {
         self.entries.get(key).is_some_and(|entry| entry.of(me).next().is_some())
     }
 
-    /// Returns the number of shared entries of a registry, including deleted ones.
+    /// Returns the number of metadata keys in the registry `scope`, including deleted keys.
     pub(crate) fn count(&self, scope: Scope) -> usize {
         let is_of_it = |key: &&SharedKey| matches!(key, SharedKey::Meta(of, _) if *of == scope);
         self.entries.keys().filter(is_of_it).count()
@@ -109,8 +109,9 @@ impl SharedEntries {
         };
         if let Some(me) = me.filter(|me| !entry.of(me).all(is_of_use)) {
             self.cleanup_candidates.insert(key.clone());
-            // Remove deleted values from this node's journal immediately. A peer may drop the
-            // delete once this node has acknowledged it. Any remaining values would then reappear.
+            // If a delete supersedes values in this node's journal, remove these values
+            // immediately. A peer may drop the delete once this node has acknowledged it. A value
+            // that remained in the journal would then become visible again.
             let deleted = entry.outdated(me, |_| false);
             self.effects.extend(deleted.map(|dot| delete(key, dot)));
         } else {
@@ -155,15 +156,15 @@ impl SharedEntries {
 
     /// Removes obsolete writes from this node's journal.
     ///
-    /// A delete is removed in two steps. The first step waits until every member has the delete,
-    /// and no journal contains a write that the delete supersedes. This node then records the heads
-    /// of all journals. The second step waits until every member has copied all journals up to
-    /// these heads. This node then removes the delete, because no outdated copy can bring back a
-    /// superseded write.
+    /// A delete is a write that deletes its key. This node removes a delete in two steps. The first
+    /// step waits until every member has the delete, and no journal contains a write that the
+    /// delete supersedes. This node then records the heads of all journals. The second step waits
+    /// until every member has copied all journals up to these heads. This node then removes the
+    /// delete, because no outdated copy can bring back a superseded write.
     ///
-    /// The list of superseded writes that a value contains is removed in the same two steps. The
-    /// parameter `old` is the highest version in this node's journal that is old enough for these
-    /// steps.
+    /// A write that sets a value also lists the writes that it supersedes. This node removes that
+    /// list in the same two steps. Both steps apply only to writes with a journal version of at
+    /// most `old`.
     pub(crate) fn handle_heartbeat(
         &mut self,
         me: &MemberId,
@@ -205,8 +206,8 @@ impl SharedEntries {
         }
     }
 
-    /// Removes a delete from this node's journal. If the write is a value, removes only its list of
-    /// superseded writes.
+    /// Removes the write `dot` from this node's journal if the write deletes its key. If the write
+    /// sets a value, removes only its list of superseded writes.
     fn clean_up(&mut self, me: &MemberId, key: &SharedKey, dot: Dot) {
         let held = self.entries[key].of(me).find(|held| held.dot == dot);
         let value = held.and_then(|held| held.write.value.clone());

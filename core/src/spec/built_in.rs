@@ -32,9 +32,9 @@ impl PlacementStrategy for Placement {
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
             Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
-            // A child stays until the member's load exceeds the member's share by twice the margin
-            // that `percent` allows. With a stricter limit, children would move back and forth
-            // whenever a child starts or ends.
+            // For new children, `percent` allows a member a margin above its share of the children.
+            // A running child moves only if its member exceeds the share by twice this margin. With
+            // a stricter limit, children would move back and forth whenever a child starts or ends.
             Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }
@@ -54,8 +54,9 @@ fn choose_at_random<'a>(choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
 }
 
 /// Returns a function that tells whether a member has fewer children than its limit. The limit is
-/// the member's share, plus `factor` times the excess that `percent` allows. A share is
-/// proportional to the member's weight, and includes the child that is being placed.
+/// the member's share of all children, plus a margin of `factor * (percent - 100)` percent. The
+/// share is proportional to the member's weight. The total number of children includes the child
+/// that is being placed.
 fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidate<'_>) -> bool {
     let excess = u64::from(percent).saturating_sub(100).saturating_mul(factor);
     let percent = excess.saturating_add(100);
@@ -145,8 +146,8 @@ mod tests {
     }
 
     proptest! {
-        /// Behaviours B32, B33 and B34: a strategy chooses a member that can run the child. A
-        /// strategy returns `None` only if no member can run the child.
+        /// Behaviours B32, B33 and B34 in `BEHAVIOURS.md`: a strategy chooses a member that can run
+        /// the child. A strategy returns `None` only if no member can run the child.
         #[test]
         fn strategies_choose_an_able_member(
             placement in ours(),

@@ -76,15 +76,15 @@ impl ChildSpec {
 /// The restart budget: how often a child may fail.
 ///
 /// If a child exceeds its budget on a node, the node stops restarting the child, and another node
-/// runs it. The child is quarantined once it has exceeded its budget on the number of nodes that
-/// the field `nodes` sets, or on all nodes that could run it. A quarantined child stays stopped
-/// until an operator releases it ([`Command::Release`](crate::Command::Release)).
+/// runs it. The child is quarantined once it has exceeded its budget on [`nodes`](Self::nodes)
+/// different nodes, or on all nodes that could run it. A quarantined child stays stopped until an
+/// operator releases it ([`Command::Release`](crate::Command::Release)).
 ///
 /// Failed starts and failed runs count as failures. For a permanent child, a normal exit is a
 /// failure too.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Budget {
-    /// Maximum number of failures on one node during the time window that the field `within` sets.
+    /// Maximum number of failures on one node in a period of length [`within`](Self::within).
     /// Default: 5.
     pub failures: u16,
     /// How long a failure counts towards the budget. Default: 30 s.

@@ -8,8 +8,8 @@ use crate::spec::rule::{Contender, Precedence};
 use crate::types::{ChildId, ProcessId, Stamp};
 
 /// The origin of a process: the id of the child that the process runs, and the time when a member
-/// accepted that child. The origin of an unsupervised process contains the spawn time, and an id
-/// that belongs to that process.
+/// accepted that child. For an unsupervised process, the origin contains the time of the spawn and
+/// an id derived from the process id.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Origin {
     /// The time at which the child was accepted, or the unsupervised process was spawned.
@@ -30,10 +30,10 @@ pub struct Origin {
 /// [`Rule`](crate::Rule) sees only `origin`, `takeovers` and `precedence`. If the custom rule
 /// treats two processes as equal, the default order decides.
 ///
-/// After a planned move, the new process wins against the old one under every rule. After a
-/// takeover from a node that was considered down, the old process wins, unless a custom rule
-/// decides otherwise. If an isolated node has taken over all children, its processes therefore lose
-/// their conflicts when the node reconnects.
+/// After a child was moved on purpose, its new process wins against the old one under every rule.
+/// After a takeover from a node that was considered down, the old process wins, unless a custom
+/// rule decides otherwise. If an isolated node has taken over all children, its processes therefore
+/// lose their conflicts when the node reconnects.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Rank {
     /// The origin of the process.
@@ -44,7 +44,8 @@ pub struct Rank {
     /// ([`Mode::Exclusive`](crate::Mode::Exclusive)). Later leases have higher ballots. `None` if
     /// the process needs no lease.
     pub ballot: Option<u64>,
-    /// How often the child was moved on purpose since the last takeover. 0 under a lease.
+    /// How often the child was moved on purpose since the last takeover. Always 0 if the process
+    /// needs a lease.
     pub moves: u64,
     /// The time at which the node claimed the child, or the unsupervised process was spawned.
     pub stamp: Stamp,

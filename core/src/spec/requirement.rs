@@ -47,8 +47,8 @@ impl Requirement {
 )]
 #[non_exhaustive]
 pub enum Exclusion {
-    /// The member has no code for the child's kind, or the member's role does not allow it to run
-    /// children.
+    /// The member has not registered the child's process kind, or the member's role does not allow
+    /// it to run children.
     #[error("has no code for the child's kind")]
     Kind,
     /// The member has no code for the child's placement strategy.

@@ -78,8 +78,8 @@ impl<'a> Contender<'a> {
 /// name.
 ///
 /// The rule must be a total order, except that it can treat different contenders as equal. The
-/// default order decides between equal contenders. The result must depend only on the arguments,
-/// and not on a clock, randomness or other state.
+/// default order of [`Rank`] decides between equal contenders. The result must depend only on the
+/// arguments, and not on a clock, randomness or other state.
 /// [`laws::lawful_rule`](crate::testing::laws::lawful_rule) tests whether a rule is valid. All
 /// nodes must have the same rule: a node refuses peers that have a rule with a different name.
 ///
@@ -149,12 +149,13 @@ impl Rule {
     const OLDEST: &'static str = "oldest/1";
     const NEWEST: &'static str = "newest/1";
 
-    /// Returns the rule `oldest/1`: the child or process that was accepted first continues.
+    /// Returns the rule `oldest/1`: the process with the earlier [`Origin`] continues. The origin
+    /// is the time at which a child was accepted, or an unsupervised process was spawned.
     pub const fn oldest() -> Self {
         Self(Kind::Oldest)
     }
 
-    /// Returns the rule `newest/1`: the child or process that was accepted last continues. For two
+    /// Returns the rule `newest/1`: the process with the later [`Origin`] continues. For two
     /// processes that run the same child, the result is the same as with `oldest/1`.
     pub const fn newest() -> Self {
         Self(Kind::Newest)

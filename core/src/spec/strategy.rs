@@ -26,8 +26,8 @@ use crate::types::{ChildId, Labels, Map, NodeId, check_text};
 #[non_exhaustive]
 pub enum Placement {
     /// Consistent hashing: the first member on the ring that can run the child, starting at the
-    /// child's placement key. Shares are proportional to weight. When a member joins or leaves,
-    /// only its own share of the children moves.
+    /// child's placement key. Each member's share of the children is proportional to its weight.
+    /// When a member joins or leaves, only its own share of the children moves.
     #[default]
     Ring,
     /// A random member, with probabilities proportional to the weights.
@@ -45,7 +45,8 @@ pub enum Placement {
     /// to the first member on the ring.
     ///
     /// A child without a placement key is placed as with `Ring`. Ring owners that choose at the
-    /// same time can choose the same member. Running children do not move to improve the spread.
+    /// same time can choose the same member. Running children do not move to make the distribution
+    /// more even.
     #[non_exhaustive]
     Spread {
         /// The key of a label, for example `zone`. Children are spread over the values of the label
@@ -126,8 +127,9 @@ pub trait PlacementStrategy: Send + Sync {
     /// If the strategy returns `None`, the child waits. The strategy is called again at the next
     /// heartbeat, and whenever members change. While a child waits, the cluster has not converged.
     ///
-    /// If the child needs a lease and is not claimed in time, each of the other members calls the
-    /// strategy with itself as the only member that can run the child.
+    /// If the child needs a lease, the chosen member may fail to claim the child in time. Each of
+    /// the other members then calls the strategy with itself as the only member that can run the
+    /// child.
     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>>;
 
     /// Returns whether a child that runs on `candidate` may stay there after a membership change.
@@ -191,14 +193,16 @@ pub struct Candidate<'a> {
     /// Children with the placement `Ring` are not included. 0 if the child to place has no
     /// placement key.
     pub with_same_key: usize,
-    /// Whether the member can run the child: it has the code, meets the requirements, has room, and
-    /// has not stopped restarting the child after too many failures. If the child needs a lease,
-    /// the member must also be able to get one.
+    /// Whether the member can run the child. The member must have the child's code, meet the
+    /// child's requirements, and be below its maximum number of children. The child must not have
+    /// exceeded its restart budget on the member. If the child needs a lease, the member must also
+    /// be able to get one.
     pub able: bool,
 }
 
 impl<'a> Candidate<'a> {
-    /// Creates a member for a test. The member has no children, and can run the child to place.
+    /// Creates a candidate for a test. The candidate has no children, and [`able`](Self::able) is
+    /// `true`.
     pub const fn new(node: &'a NodeId, labels: &'a Labels) -> Self {
         Self { node, labels, weight: Weight::DEFAULT, children: 0, with_same_key: 0, able: true }
     }
@@ -233,8 +237,8 @@ impl UserStrategies {
         self.0.iter().find(|(_, code)| code.is_none()).map(|(name, _)| &**name)
     }
 
-    /// Returns the first name that is empty, over 64 bytes, built-in, or contains control
-    /// characters.
+    /// Returns the first invalid name. A name must have 1 to 64 bytes, contain no control
+    /// characters, and differ from the names of the built-in strategies.
     pub(crate) fn invalid_name(&self) -> Option<&str> {
         let ours =
             [Placement::Ring, Placement::Random, Placement::bounded(100), Placement::spread()];

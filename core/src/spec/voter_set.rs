@@ -42,9 +42,9 @@ impl VoterSet {
         self.lineage.first().copied().unwrap_or_else(|| self.fingerprint())
     }
 
-    /// Returns whether this voter set equals `other` or descends from it. If two voter sets have
-    /// the same first ancestor, the later set descends from the earlier set, because the voters
-    /// decide only one set for each epoch.
+    /// Returns whether this voter set equals `other` or descends from it. The voters agree on only
+    /// one set for each epoch, so the history of a voter set never branches. If two sets have the
+    /// same first ancestor, the later set therefore descends from the earlier set.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         let fingerprint = other.fingerprint();
         let is_later = other.epoch < self.epoch;

@@ -25,15 +25,15 @@ const MILLION: u32 = 1_000_000;
 ///
 /// Two leases on the same child or name never overlap if these conditions hold:
 /// * All running nodes have the same configuration. To change the lease duration, or to configure
-///   other voters, stop all nodes and wait until old promises have expired
-///   ([`promise`](Self::promise)).
+///   other voters, stop all nodes and wait for the duration that [`promise`](Self::promise)
+///   returns.
 /// * The rate of every node's clock deviates from true time by at most `rate_error_ppm`, even while
 ///   the machine sleeps ([`Runtime`](crate::api::transport::Runtime)).
 /// * No two running nodes have the same voter id.
 /// * A voter restarts as a new [`Node`](crate::Node). If the voter has a store, it restarts with
-///   the last stored record ([`VoterStore`](crate::VoterStore)). If a former or current voter has
-///   lost its store since the voters were changed, it must restart under a new id, or with the
-///   current voters and their epoch.
+///   the last stored record ([`VoterStore`](crate::VoterStore)). After a change of the voters, a
+///   former or current voter that loses its store must restart under a new id, or be configured
+///   with the current voters and their epoch.
 ///
 /// Leases are safe even if clocks show different times or nodes pause. They are also safe if
 /// messages are delayed, lost, duplicated or reordered.
@@ -50,8 +50,8 @@ pub struct Voters {
     /// failures.
     pub lease: Duration,
     /// How far the rate of a node's clock may deviate from true time, in parts per million.
-    /// Default: 10,000 (1 %). Maximum: 100,000. With a higher value, voters keep their promises for
-    /// longer.
+    /// Default: 10,000 (1 %). Maximum: 100,000. With a higher value, voters wait longer before they
+    /// grant an expired lease to another node.
     pub rate_error_ppm: u32,
 }
 
@@ -167,7 +167,8 @@ pub enum VotersError {
         /// The maximum duration.
         most: Duration,
     },
-    /// The epoch is too high. Later voter sets need higher epochs.
+    /// The epoch is too high. Each change of the voters increases the epoch, which must not
+    /// overflow.
     #[error("voter set epoch {epoch} is too high; number voter sets from 1")]
     Epoch {
         /// The configured epoch.

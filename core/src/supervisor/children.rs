@@ -41,7 +41,7 @@ impl ChildClaim {
         self.entry.rank_inputs.rank(&self.member_id)
     }
 
-    /// Returns the record that this node keeps after a deletion with the reason `released`.
+    /// Returns the record to keep after this claim was deleted. `released` is the reason.
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
         let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
@@ -132,7 +132,7 @@ impl Child {
         })
     }
 
-    /// Returns whether the last deleted claim came from `node`, and the next process is running.
+    /// Returns whether the last deleted claim came from `node`, and the child has since started.
     pub(super) fn has_just_moved_from(&self, node: &NodeId) -> bool {
         let last = self.deleted_claim.as_ref().filter(|last| last.node == *node);
         let epoch = last.and_then(|last| last.epoch.checked_add(1));
@@ -146,7 +146,7 @@ impl Child {
             && self.open_handovers().next().is_none()
     }
 
-    /// Returns whether this node knows the handover `id`, or the claim of its source process.
+    /// Returns whether this node knows the handover `id`, or a claim of the process that wrote it.
     pub(super) fn may_hand_over(&self, id: HandoverId) -> bool {
         let is_source = |of: &ChildClaim| (of.member_id.key(), of.entry.rank_inputs.number) == id;
         self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
@@ -182,7 +182,7 @@ impl Child {
         self.latest_choice(|node| is_able(node) && can_claim(node))
     }
 
-    /// Returns the node on which the child counts as load. This is the node that claims the child,
+    /// Returns the node that counts the child in its load. This is the node that claims the child,
     /// or else the node that the placement strategy has chosen.
     pub(crate) fn location(&self, scope: Scope) -> Option<ChildLocation> {
         let claimed = self.visible_claims().next().map(|claim| claim.member_id.node());
@@ -249,14 +249,14 @@ impl Child {
         self.succession().0 == StartReason::FailedOver
     }
 
-    /// Returns the best visible claim on the child. Claims of running processes rank first.
+    /// Returns the winning visible claim. Running processes rank first, then `rule` decides.
     fn best_claim(&self, rule: &Rule) -> Option<&ChildClaim> {
         self.visible_claims().min_by(|a, b| {
             b.entry.running.cmp(&a.entry.running).then_with(|| rule.compare(&a.rank(), &b.rank()))
         })
     }
 
-    /// Returns the incarnation with the best visible claim on the child.
+    /// Returns the incarnation with the winning visible claim on the child.
     pub(crate) fn runner(&self, rule: &Rule) -> Option<&MemberId> {
         self.best_claim(rule).map(|claim| &claim.member_id)
     }
@@ -485,10 +485,10 @@ impl Children {
     /// Records which process of the child `key` readers see.
     pub(super) fn set_shown(&mut self, key: ChildKey, shown: Option<Option<ProcessId>>) {
         if shown.is_some() {
-            // No index depends on the process.
+            // Skip `Self::change`, because no index depends on `shown`.
             self.table.get_or_default(&key).shown = shown;
         } else {
-            // A child without entries is removed once readers no longer see it.
+            // `Self::change` also removes the child if no journal has an entry for it.
             self.change(key, |child| child.shown = None);
         }
     }

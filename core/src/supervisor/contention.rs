@@ -18,9 +18,9 @@
 //!
 //! If a placement strategy places the child, the member that the strategy has chosen is the first
 //! in the order. Before the strategy has chosen a member, the ring owner is first in the order,
-//! because the ring owner calls the strategy. All other members wait a fifth of the lease duration
-//! longer, so that the choice can reach the chosen member. The other members claim the child only
-//! if it stays unclaimed for this time.
+//! because the ring owner calls the strategy. All other members wait for an extra fifth of the
+//! lease duration, so that the chosen member has time to learn of the choice. The other members
+//! claim the child only if it stays unclaimed for this time.
 
 use core::time::Duration;
 
@@ -40,7 +40,8 @@ const STEP: Duration = Duration::from_millis(100);
 /// Whether this node should claim a child now.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ClaimTurn {
-    /// This node owns the child, and decides where the child runs.
+    /// This node is the first in the order of members for the child, and decides where the child
+    /// runs.
     Owns,
     /// This node should claim the child, because no member with an earlier turn has claimed it.
     StandsIn,
@@ -52,7 +53,8 @@ pub(super) enum ClaimTurn {
 
 impl Supervisor {
     /// Returns whether this node should claim the unclaimed child `key`. If the turn of this node
-    /// comes later, sets a timer. Only the owner claims a child that needs no lease.
+    /// comes later, sets a timer. If the child needs no lease, only the member that
+    /// [`Child::owner`] returns claims it.
     pub(super) fn turn(&mut self, context: &Context<'_>, key: ChildKey) -> ClaimTurn {
         let child = self.children.child(&key).expect("unclaimed children are known");
         let owner = || child.owner(key.1, context.candidate_set);
@@ -63,7 +65,8 @@ impl Supervisor {
                 None => ClaimTurn::Nowhere,
             };
         }
-        // This node checks the child again when it reaches a majority of the voters.
+        // Without sessions with a majority of the voters, this node cannot get the lease. It checks
+        // the child again once it has these sessions.
         if !context.candidate_set.cluster_health().reaches_majority {
             return ClaimTurn::Waits;
         }
@@ -140,8 +143,9 @@ impl Supervisor {
         self.set_phase(number, RunPhase::Starting);
         self.start_or_fetch(context, number, Some(until));
         let child = self.children.child(&key).expect("claimed children are known");
-        // Do not treat a child with a placement strategy as misplaced. The strategy's choice may
-        // already be deleted, and then `place_of` does not show where the child belongs.
+        // Schedule rebalancing only if the ring places the child. With another placement strategy,
+        // the entry that names the chosen member may already be deleted. `place_of` then does not
+        // show where the child belongs.
         let is_ours = !self.is_placed_by_ring(&key)
             || place_of(child, key.1, context.candidate_set, context.me.node()) == Some(0);
         if is_first && !is_ours {

@@ -22,8 +22,9 @@
 //!   to a member that has a session.
 //! * If no chunk arrives for the failure timeout, the target assigns the child back to the source.
 //!   If the source cannot run the child, the target starts the child without the state.
-//! * If the child already runs without the state, its process fetches and merges the state. Under a
-//!   lease, the source discards the state instead, because the later owner takes precedence.
+//! * If the child already runs without the state, its process fetches and merges the state. If the
+//!   child needs a lease, the source discards the state instead, because the process with the later
+//!   lease takes precedence.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -43,7 +44,7 @@ use crate::wire::message::{ChunkId, ClaimKey, Message, StateChunk};
 /// The states that this node keeps for the next processes of their children.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeptStates {
-    /// The key is the child and the local id of the process that left the state.
+    /// The map key consists of the child and the local id of the process that left the state.
     pub(super) states: Map<(ChildKey, u64), KeptState>,
     /// The time at which this node last added a state, sent a new chunk, or saw a child finish its
     /// move from this node.
@@ -69,7 +70,7 @@ fn move_timeout(config: &Config) -> Duration {
     config.failure_timeout.saturating_add(config.start_timeout)
 }
 
-/// The source of a move.
+/// Methods for the source of a move, which is the node that the child leaves.
 impl Supervisor {
     /// Keeps and announces the state of the process `number`, which has stopped for a move. Call
     /// this before deleting the claim, so that every member sees the claim or the handover.
@@ -105,8 +106,9 @@ impl Supervisor {
         let state = self.kept.states.get_mut(&(key, id.number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
-            // A recent request also reserves the state, because a request can arrive before the
-            // claim of its sender.
+            // The state is reserved for the last requester while that member claims the child. A
+            // recent request is also enough, because a request can arrive before the claim of its
+            // sender.
             let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != from && (is_recent || has_claim())
@@ -162,7 +164,8 @@ impl Supervisor {
         } else if !self.is_leaving {
             None
         } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
-            // A remaining member may be about to announce that it is ready, or that it has room.
+            // No member can run the child now. Wait anyway, because a remaining member may be about
+            // to announce that it is ready or has free capacity.
             let has_waited = context.config.failure_timeout <= context.now.since(state.since);
             let is_last = context.membership.staying().next().is_none();
             (has_waited || is_last).then_some(StateLoss::NoEligibleMember)
@@ -204,7 +207,7 @@ impl Supervisor {
     }
 }
 
-/// The target of a move.
+/// Methods for the target of a move, which is the node that runs the child next.
 impl Supervisor {
     /// Starts the process `number`, or first fetches the state that an earlier process has left.
     /// `until` is the expiry time of the lease, if the process needs one.
@@ -279,9 +282,9 @@ impl Supervisor {
         instance.initial_state.take().map(|id| self.include(number, id)).is_some()
     }
 
-    /// Records in the claim of the process `number` that the process has the state `id`, and all
-    /// states which that state includes. Removes a state from the claim once the source has deleted
-    /// that state.
+    /// Records in the claim of the process `number` that the process has the state `id`, and the
+    /// earlier states from which the state `id` was derived. Removes a state from the claim once
+    /// the source has deleted that state.
     fn include(&mut self, number: u64, id: HandoverId) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let Some(child) = self.children.child(&instance.key) else { return };
@@ -314,7 +317,8 @@ impl Supervisor {
             transfer.is_some_and(|own| child.open_handovers().any(|of| of.id() == own.id()));
         let phase = self.instances[&number].phase;
         if phase == RunPhase::Fetching {
-            // Place the child again, because another member may have received the state.
+            // Withdraw the claim if the state is no longer available, or if another member runs the
+            // child. Another member may have received the state.
             if !is_open || has_running_rival {
                 self.withdraw_request(number);
             }
@@ -329,8 +333,8 @@ impl Supervisor {
     }
 
     /// Stops waiting for the state of the child `key`, because the member `source` does not answer.
-    /// Passes the child to a member that can get the state. If there is none and `is_overdue` is
-    /// set, starts the child without the state.
+    /// Passes the child to a member that can get the state. If no member can get the state and
+    /// `is_overdue` is set, starts the child without the state.
     fn abort_fetch(
         &mut self,
         context: &mut Context<'_>,
@@ -371,14 +375,15 @@ impl Supervisor {
     }
 }
 
-/// Both ends of a move.
+/// Methods for both the source and the target of a move.
 impl Supervisor {
     /// Continues the moves of the child `key`, after the child has changed.
     pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
         if self.is_leaving && child.has_just_moved_from(context.me.node()) {
-            // Count any finished move as progress. A target starts only a few children at once, so
-            // it may start stateless children before it fetches a state.
+            // Count any finished move as progress, even a move without a state. A target starts
+            // only a few children at once, so it may start stateless children before it fetches a
+            // state.
             self.kept.progress_at = context.now;
         }
         if child.handovers.is_empty() && self.transfers.get(&key).is_none() {
@@ -393,7 +398,8 @@ impl Supervisor {
         }
     }
 
-    /// Repeats lost requests, and ends the moves that take too long. Runs at every heartbeat.
+    /// Repeats unanswered requests for chunks, and ends the moves that take too long. Runs at every
+    /// heartbeat.
     pub(crate) fn check_handovers(&mut self, context: &mut Context<'_>) {
         let (now, config) = (context.now, context.config);
         let stalled = self.transfers.stalled(now, config.heartbeat_interval);

@@ -49,8 +49,9 @@ impl Supervisor {
             if is_disputed && is_ours { child.spec.clone() } else { None }
         });
         if let Some(entry) = correction {
-            // Replace the outdated specification in this node's journal, because the outdated entry
-            // would prevent other members from adopting the valid specification.
+            // Two journals have different specifications for the child. Write the winning one into
+            // this node's journal. Otherwise, other members would see a specification in a live
+            // member's journal, and would not adopt the winning one.
             self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1), &entry));
         }
         self.stop_outdated_process(key);
@@ -191,8 +192,8 @@ impl Child {
             && why != DeletionReason::Ungranted
             && self.deleted_claim.as_ref().is_none_or(|last| last.epoch <= deleted.epoch)
         {
-            // Ignore a deleted claim that was not granted a lease, because no process ran under the
-            // claim.
+            // The condition above skips a claim that was never granted a lease, because no process
+            // ran under that claim.
             self.deleted_claim = Some(deleted);
         }
     }

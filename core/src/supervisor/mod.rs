@@ -96,11 +96,12 @@ pub(crate) struct Supervisor {
     pub(crate) children: Children,
     /// Unclaimed children that this node must check, and may have to claim.
     due: Set<ChildKey>,
-    /// The cursor of a scan over the unclaimed children, in key order. The scan checks this key
-    /// next.
+    /// The next child to check in a scan of all unclaimed children, in key order. `None` if no scan
+    /// is in progress.
     next_recheck: Option<ChildKey>,
-    /// Unclaimed children that this node checks again at the next heartbeat. Either the placement
-    /// strategy chose no member, or another child with the same name was assigned to a member.
+    /// Unclaimed children that this node checks again at the next heartbeat. A child is in this set
+    /// if its placement strategy chose no member, or if another child with the same name was
+    /// assigned to a member.
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
@@ -119,8 +120,8 @@ pub(crate) struct Supervisor {
     /// the process that now runs the child on another node, and the time when this node first saw
     /// that process.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
-    /// The time of the last change that may have misplaced children on this node, such as a new
-    /// member. `None` if no child on this node is misplaced.
+    /// The time of the last change, such as a new member, after which children on this node may
+    /// belong on another node. `None` if all children on this node belong here.
     misplaced_since: Option<Time>,
     is_leaving: bool,
     /// Timers of unclaimed children, and the back-offs of their lease requests.
@@ -222,8 +223,8 @@ impl Supervisor {
         instances.into_keys().collect()
     }
 
-    /// Schedules new checks of unclaimed and misplaced children, after a membership change or a
-    /// pause of rebalancing.
+    /// Schedules new checks of the unclaimed children, and of whether the children on this node
+    /// belong elsewhere. Called after a membership change, and when a pause of rebalancing ends.
     pub(crate) fn recheck_placement(&mut self, now: Time) {
         self.misplaced_since = Some(now);
         self.next_recheck = self.children.unclaimed.first().copied();
@@ -288,8 +289,8 @@ impl Supervisor {
         true
     }
 
-    /// Records that the process `number` has merged the state of a conflict's loser. Raises the
-    /// epoch of the process's claim above the epochs of all other claims on the same child.
+    /// Records that the process `number` has merged the state of a conflict's loser. Raises the run
+    /// number (`epoch`) in the process's claim above that of all other claims on the same child.
     pub(crate) fn handle_merged(&mut self, number: u64) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
         let known = self.children.child(&instance.key).map_or(0, Child::epoch);
@@ -299,8 +300,8 @@ impl Supervisor {
     }
 
     /// Handles a change of the quorum for the supervisor `scope`. Without a quorum, this node stops
-    /// the children of `scope`. This node starts children only if it has a quorum without counting
-    /// suspect members.
+    /// the children of `scope`. This node starts children only if the members that are not suspect
+    /// form a quorum.
     ///
     /// Processes that have lost a conflict are not stopped, because the winner needs their state.
     pub(crate) fn handle_quorum(&mut self, scope: Scope, tally: Tally) {
@@ -342,10 +343,10 @@ impl Supervisor {
     /// An unclaimed child is not counted while its supervisor has no quorum. An unclaimed child
     /// that needs a lease is not counted while no majority of the voters is up.
     ///
-    /// A child is not counted while another process holds its name and the child may still run on
-    /// an unreachable member. In that case, one of the two processes must stop first. The result is
-    /// approximate, because the ring owner may know of a run of the child that this node has not
-    /// seen.
+    /// A child is also not counted if another process holds its name, and the child may still run
+    /// on an unreachable member. The child then waits until its own process or the name's holder
+    /// has stopped. The result is approximate, because the ring owner may know of a run of the
+    /// child that this node has not seen.
     pub(crate) fn pending(
         &self,
         config: &Config,
@@ -438,8 +439,8 @@ impl Supervisor {
         Some(*instance)
     }
 
-    /// Schedules checks of the postponed children, if this node has few enough pending lease
-    /// requests.
+    /// Schedules checks of the postponed children, if fewer than `starts_at_once` lease requests of
+    /// this node are pending.
     fn place_postponed(&mut self) {
         if self.instance_index.awaiting_lease.len() < self.starts_at_once {
             self.due.append(&mut self.postponed);
@@ -490,7 +491,8 @@ impl Supervisor {
                 RunPhase::AwaitingLease | RunPhase::Fetching | RunPhase::Waiting { .. },
                 AfterStop::Frozen,
             ) => {
-                // A resumed process that still waits for its lease has not received its state yet.
+                // Pass on the state that the instance still holds. A process that resumes after a
+                // conflict receives its state only once its lease is granted.
                 let state = instance.state.take();
                 self.set_frozen(number, state);
             }

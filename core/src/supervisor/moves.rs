@@ -1,4 +1,5 @@
-//! Rebalancing: moves each misplaced child to the node where the child belongs.
+//! Rebalancing: moves each child that runs on the wrong node to the node where the child belongs. A
+//! child on the wrong node is called *misplaced*.
 
 use alloc::vec::Vec;
 
@@ -18,8 +19,8 @@ impl Supervisor {
     /// belongs, in the order of the child ids. If the argument `without` names a node, the plan
     /// treats that node as if it had left.
     ///
-    /// A child with the option `stays` moves only if it runs on that node. Takes O(c) time for c
-    /// children of all supervisors.
+    /// A child with the option `stays` moves only if it runs on the node that `without` names.
+    /// Takes O(c) time for c children of all supervisors.
     pub(crate) fn plan(
         &self,
         scope: Scope,

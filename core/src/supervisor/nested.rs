@@ -68,7 +68,7 @@ impl Supervisor {
         })
     }
 
-    /// Takes the longest grace period on each nesting level below `parent`, and returns the sum.
+    /// Returns the sum of the longest grace periods of all nesting levels below `parent`.
     fn grace_of_nested(&self, parent: ChildKey) -> Duration {
         let (mut level, mut seen) = (Vec::from([parent]), Set::from_iter([parent]));
         let mut grace = Duration::ZERO;

@@ -95,7 +95,8 @@ impl Supervisor {
         let (child, SpecEntry { spec, stamp, .. }) = self.children.unclaimed_child(&key);
         match turn {
             ClaimTurn::Owns => (),
-            // Only the owner ends a temporary child that was lost with its node.
+            // A temporary child ends if its node is lost. Only the first member in the order ends
+            // the child, so this node does not claim it.
             ClaimTurn::StandsIn if !lost || spec.restart != Restart::Temporary => {
                 return self.claim_if_free(context, key, turn);
             }
@@ -122,11 +123,11 @@ impl Supervisor {
             // see. Once both processes are visible, the conflict rule decides between them.
             return;
         }
-        // Wait before ending the child, because a process of the child may run without being
-        // visible yet, and because the claim on the name may be outdated. Neither case is possible
-        // if this node sees all members, and runs the process that holds the name. The wait still
-        // applies to a child that is older than the failure timeout. Such a child may run in
-        // another cluster that this node is just discovering.
+        // Wait before ending the child, for two reasons. A process of the child may run without
+        // being visible yet. The claim on the name may also be outdated. Neither case is possible
+        // if this node sees all members, and runs the process that holds the name. Even then, wait
+        // if the child is older than the failure timeout. An older child may run in another cluster
+        // that this node is just discovering.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let is_certain = u128::from(age_ms) < self.detection_time.as_millis()
@@ -156,8 +157,8 @@ impl Supervisor {
         if let Some((scope, name)) = spec.name.clone()
             && context.claim_index.processes(&ClaimKey::Name(scope, name)).next().is_some()
         {
-            // Reset the wait for this node's turn, so that the most preferred member claims the
-            // child when the name becomes free.
+            // Restart the wait for this node's turn. When the name becomes free, the first member
+            // in the order then claims the child before the other members do.
             self.lease_retries.stop_waiting(&key);
             return;
         }
@@ -218,8 +219,8 @@ impl Supervisor {
     }
 
     /// Calls the placement strategy of the child `key`, and returns the chosen member, if any. If
-    /// this node acts because no member with an earlier turn has claimed the child, the strategy
-    /// can only choose this node. If this node has no code for the strategy, returns this node.
+    /// `turn` is [`ClaimTurn::StandsIn`], the strategy can only choose this node. If this node has
+    /// no code for the strategy, returns this node.
     fn choose(&mut self, context: &Context<'_>, key: ChildKey, turn: ClaimTurn) -> Option<NodeId> {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let me = context.me.node();
@@ -279,7 +280,8 @@ fn is_held_here(context: &Context<'_>, name: Option<&(Scope, Name)>) -> bool {
     holder.is_some_and(|holder| holder.has_run && holder.rank.process.member_id == *context.me)
 }
 
-/// Returns the outcome of the child `key` if another process holds its name, else `None`.
+/// Returns the outcome with which the child `key` must end if another process holds its name.
+/// Returns `None` if no other process holds the name.
 ///
 /// Ignores processes that have never run, unless `was_blocked` is `true`.
 pub(super) fn name_conflict_outcome(

@@ -31,7 +31,8 @@ pub(crate) struct Instance {
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
-    /// The handover from which the process starts. Cleared once the claim records the handover.
+    /// Identifies the handed-over state from which the process starts. Cleared once the claim
+    /// records that the process has this state.
     pub(crate) initial_state: Option<HandoverId>,
     /// The number of failed runs in a row. A run that lasts for the maximum back-off resets this
     /// number.
@@ -178,8 +179,9 @@ impl Supervisor {
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
                 let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
-                // This loser's state contains the state from which it started. Record that in the
-                // claim, so that the winner does not also fetch the earlier state.
+                // The process has lost a conflict, and the winner will merge its final state. The
+                // final state already includes the state from which the process started. Record the
+                // initial state in the claim, so that the winner does not fetch it too.
                 let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
                 if fits && self.include_initial_state(number) {
                     self.write_claim(number);
@@ -247,7 +249,8 @@ impl Supervisor {
         let includes = Vec::new();
         let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
         if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
-            // Another member has reassigned the child, so the child may belong elsewhere.
+            // An assignment overrides the ring for this child, so the child may belong on another
+            // node.
             self.misplaced_since = Some(context.now);
         }
         let instance = Instance {
@@ -310,8 +313,8 @@ impl Supervisor {
             Restart::Transient => !has_failed,
             Restart::Temporary => true,
         };
-        // Do not restart a process that was only waiting for its nested children before its own
-        // stop.
+        // Do not restart the process if it was about to be stopped, and was only waiting for its
+        // nested children to stop first.
         if !is_last && !is_stopping {
             return self.back_off(context, number, end);
         }

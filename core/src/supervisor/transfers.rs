@@ -39,7 +39,7 @@ pub(super) struct Transfer {
     began: Time,
 }
 
-/// Limits the concurrent transfers from one member.
+/// Limits the bytes that this node has requested from one member and not yet received.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Window {
     /// The sum of [`Transfer::cost`] over the transfers that have sent a request.

@@ -2,8 +2,9 @@
 
 use crate::spec::{ConflictRule, Contender, Rank};
 
-/// Checks that a conflict rule is a total preorder: it must be reflexive, antisymmetric and
-/// transitive, but different contenders may be equal.
+/// Checks that a conflict rule is a total preorder. Each contender must be equal to itself.
+/// Swapping the arguments must reverse the result. The order must be transitive. Different
+/// contenders may be equal.
 ///
 /// # Example
 ///

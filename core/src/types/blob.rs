@@ -23,8 +23,8 @@ pub struct Blob(Bytes);
 
 /// The content of a [`Blob`].
 ///
-/// Invariant: bytes are shared only if they do not fit inline. The inline array is padded with
-/// zeros. Equal blobs therefore have equal fields.
+/// Invariant: the variant `Shared` is used only if the bytes do not fit into `Inline`. The inline
+/// array is padded with zeros. Equal blobs therefore have equal fields.
 #[derive(Clone, Eq, PartialEq)]
 enum Bytes {
     /// The number of bytes, and the bytes.

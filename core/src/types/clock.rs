@@ -49,9 +49,9 @@ impl fmt::Display for Stamp {
 /// A hybrid logical clock, which respects causality and stays close to wall time.
 ///
 /// Invariant: a peer's stamp never moves the field `last` more than [`AHEAD_MAX`](Self::AHEAD_MAX)
-/// past the highest reading of the wall clock. Stamps that this clock creates can exceed the bound,
-/// because each new stamp is higher than the last stamp. Stamps only break ties, so safety does not
-/// depend on the bound.
+/// past the highest reading of the wall clock. Stamps that this clock creates can be further ahead,
+/// because each new stamp is higher than the last stamp. Stamps only break ties, so no safety
+/// guarantee depends on `AHEAD_MAX`.
 ///
 /// Source: Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
 /// Distributed Databases", OPODIS 2014. Differences: the time and the counter share one word, and

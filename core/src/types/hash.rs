@@ -25,7 +25,7 @@ pub(crate) fn identity(kind: &str, parts: &[&[u8]]) -> [u8; 16] {
 
 /// Returns the first 64 bits of [`identity`], for ids that occur in many messages.
 ///
-/// An attacker needs 2⁶⁴ attempts to find another input with a given id.
+/// An attacker needs 2⁶⁴ attempts to find a second input that hashes to a given id.
 pub(crate) fn identity64(kind: &str, parts: &[&[u8]]) -> u64 {
     (u128::from_be_bytes(identity(kind, parts)) >> 64) as u64
 }

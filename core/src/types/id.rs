@@ -128,8 +128,8 @@ short_text! {
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
 pub struct Incarnation {
-    /// A joining node receives a counter that is higher than all its earlier counters. The counter
-    /// is 0 if the node has not joined.
+    /// The sequence number of the run. When a node joins, it takes a counter that is higher than
+    /// the counters of its earlier runs. The counter is 0 if the node has not joined.
     pub counter: u64,
     /// A random number that distinguishes incarnations with the same counter.
     pub nonce: u64,
@@ -238,10 +238,11 @@ impl fmt::Display for ProcessId {
     }
 }
 
-/// A registry or a supervisor. Names in different scopes are independent.
+/// The id of a registry, of a supervisor, or of a namespace for process groups. Equal names in
+/// different scopes do not conflict.
 ///
-/// A scope is the hash of the name of the registry or supervisor, so all nodes compute the same
-/// scope.
+/// A scope is the hash of the name of the registry, supervisor or namespace. All nodes therefore
+/// compute the same scope from the same name.
 #[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Scope(u64);
 

@@ -11,21 +11,21 @@ pub const VALUE_BYTES_MAX: usize = 64 << 10;
 /// Maximum metadata entries of a registry, including recently deleted ones. Concurrent writes can
 /// exceed this limit, because each member checks only the entries that it has received.
 pub const METADATA_ENTRIES_MAX: usize = 1_024;
-/// Maximum bytes of the precedence that a process passes to the conflict rule.
+/// Maximum bytes of a [`Precedence`](crate::Precedence), which a custom conflict rule can compare.
 pub const PRECEDENCE_BYTES_MAX: usize = 64;
 /// Maximum bytes of the name of a conflict rule or placement strategy.
 pub const RULE_BYTES_MAX: usize = 64;
 /// Maximum custom placement strategies of a node.
 pub const STRATEGIES_MAX: usize = 64;
 /// Maximum ended children that a node remembers for ten minutes. A repeated start request does not
-/// start a remembered child again. Above this number, the node forgets an ended child as soon as
-/// all members know of its end. Above twice this number, the node also forgets the member that has
-/// been silent for longest. That member cannot confirm that it knows of the ends, so the node would
-/// otherwise keep the ended children.
+/// start a remembered child again. Above this number, the node forgets a child as soon as all
+/// members know that the child has ended. A member that is down cannot acknowledge that a child has
+/// ended, and so prevents this cleanup. If the cleanup is stuck above twice this number, the node
+/// forgets the down member that has been silent for longest.
 pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
-/// Maximum bytes of the idempotency key of a start.
+/// Maximum bytes of the idempotency key in a request to start a child.
 pub const REQUEST_KEY_BYTES_MAX: usize = 256;
 /// Maximum bytes of a frame, including its header.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;

@@ -1,9 +1,9 @@
 //! An ordered map that is cheap to compile.
 //!
 //! The core has about 70 combinations of key and value types. The compiler generates the code of a
-//! `BTreeMap` once for each combination. These copies would make up half of this crate's code. A
-//! list of sorted chunks needs far less code. The Python library Sorted Containers uses the same
-//! structure.
+//! `BTreeMap` once for each combination. With `BTreeMap`, the generated code would make up half of
+//! this crate's code. A list of sorted chunks needs far less code. The Python library Sorted
+//! Containers uses the same structure.
 
 use alloc::vec::{self, Vec};
 use core::borrow::Borrow;

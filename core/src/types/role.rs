@@ -19,10 +19,11 @@ use crate::types::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MA
 )]
 #[non_exhaustive]
 pub enum Role {
-    /// The member runs children, and counts in majorities ([`Role::counts`]).
+    /// The member runs children. Quorum rules count the member when they compute a majority
+    /// ([`Role::counts`]).
     #[default]
     Worker,
-    /// The member runs no children, but counts in majorities.
+    /// The member runs no children, but quorum rules count it when they compute a majority.
     Keeper,
     /// The member runs no children and does not count in majorities, so it can join and leave at
     /// any time. A client never copies the entries of stopped members into its own journal, and

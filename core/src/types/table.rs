@@ -132,8 +132,8 @@ mod tests {
     use crate::wire::message::ClaimKey;
 
     /// Returns names that would have the same hash for every seed if tables used `foldhash`.
-    /// `foldhash` combines the last words with a known number by `xor`, and then multiplies. These
-    /// names end in that number, so the product is 0.
+    /// `foldhash` combines the last words with a known number by `xor`, and then multiplies. The
+    /// returned names end in the known number, so the `xor` and the product are 0.
     fn name(number: u32) -> Name {
         let known = 0xc0ac_29b7_c97c_50dd_u64.to_le_bytes();
         Name::new([number.to_le_bytes().as_slice(), &known, &known].concat()).unwrap()

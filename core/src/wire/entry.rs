@@ -2,8 +2,9 @@
 //!
 //! An *owned* entry, such as a name or a claim, belongs to one incarnation and is deleted with its
 //! process. A *shared* entry, such as the specification of a child, outlives its writer, because
-//! other members copy the entry into their journals. Keys start with a class byte, and entries with
-//! a format byte. A node also stores and relays entries that it cannot decode.
+//! other members copy the entry into their journals. The first byte of a key is its class, which
+//! identifies the kind of entry. The first byte of an entry is the version of its format. A node
+//! also stores and relays entries that it cannot decode.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -36,8 +37,8 @@ pub(crate) enum Key {
     Spec(Scope, ChildId),
     /// A child that has ended for good.
     Ended(Scope, ChildId),
-    /// A process that lost a conflict, identified by its incarnation and local id. A process of
-    /// this node has merged the loser's state.
+    /// The record that a process of this node has merged the state of a process that lost a
+    /// conflict. The fields are the incarnation and the local id of the loser.
     Merged(MemberKey, u64),
     /// The membership of a process in a group, with the local id of the process. The entry contains
     /// the metadata of the membership.
@@ -55,7 +56,8 @@ pub(crate) enum Key {
 pub(crate) enum SharedKey {
     /// Metadata of a registry.
     Meta(Scope, Name),
-    /// The nodes that may be members, as a [`BTreeSet`](alloc::collections::BTreeSet).
+    /// The ids of the nodes that are allowed to be members, as a
+    /// [`BTreeSet`](alloc::collections::BTreeSet).
     Members,
     /// The evicted incarnations of a node.
     Evicted(NodeId),
@@ -219,7 +221,8 @@ impl<T: Serialize + DeserializeOwned> Entry for T {}
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
     /// The rank of the process. If the name needs a lease, the `origin` of the rank is derived from
-    /// the name.
+    /// the name. All claims on the name then have the same origin, so their ballots decide the
+    /// winner.
     pub(crate) rank_inputs: RankInputs,
     /// Whether the lease on the name was granted; `None` if the name needs no lease.
     pub(crate) granted: Option<bool>,
@@ -230,7 +233,8 @@ pub(crate) struct NameEntry {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClaimEntry {
     pub(crate) rank_inputs: RankInputs,
-    /// The number of the run: one more than the child's highest epoch known to the node.
+    /// A counter of the child's runs. A new claim takes the highest epoch that the node knows for
+    /// the child, plus one. Restarts and merges also increase the epoch.
     pub(crate) epoch: u64,
     /// Whether the process is running. `false` while it starts, or waits for a lease or a restart.
     pub(crate) running: bool,
@@ -239,13 +243,13 @@ pub(crate) struct ClaimEntry {
     pub(crate) value: Blob,
     /// Why the last start of the child failed; `None` once the child has run.
     pub(crate) failure: Option<String>,
-    /// The states of earlier processes that this run of the child has received.
+    /// The ids of the states that earlier processes of the child have handed over to this run.
     pub(crate) includes: Vec<HandoverId>,
 }
 
 impl ClaimEntry {
-    /// Returns whether the child is known to have run. If the child was moved or taken over, runs
-    /// on earlier nodes are not detected.
+    /// Returns whether the child is known to have run. If the child was moved or taken over, the
+    /// result ignores its runs on earlier nodes.
     ///
     /// The field `running` alone is not enough: after a short run, the entry can be overwritten
     /// before other members have copied it.
@@ -256,8 +260,8 @@ impl ClaimEntry {
     }
 }
 
-/// The [`Rank`] of a process, without the incarnation. The incarnation is always the writer of the
-/// journal.
+/// The [`Rank`] of a process, without the incarnation. The incarnation is not stored, because it is
+/// always the writer of the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RankInputs {
     /// The local id of the process.
@@ -290,10 +294,11 @@ impl RankInputs {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
     pub(crate) stamp: Stamp,
-    /// The specification. The child's process on this node shares the allocation.
+    /// The specification. If this node runs the child, the running instance holds a clone of this
+    /// `Arc`.
     pub(crate) spec: Arc<ChildSpec>,
-    /// Whether another request can have the same child id, because the id comes from an idempotency
-    /// key or an export.
+    /// Whether another start request can have the same child id. The id can repeat if it comes from
+    /// an idempotency key, or if the child was restored from an export.
     pub(crate) is_repeatable: bool,
 }
 
@@ -317,11 +322,13 @@ pub(crate) struct EndedEntry {
     pub(crate) is_repeatable: bool,
 }
 
-/// Confirms that the winner of a conflict has merged the state of the loser.
+/// The record that the winner of a conflict has merged the state of the loser. The winner's node
+/// writes the record, and the loser's node reads it as an acknowledgement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MergedEntry {
     pub(crate) winner: u64,
-    /// The number of the conflict. The losing process can resume, and then lose another conflict.
+    /// The sequence number of the conflict on the loser's node. The number is needed because a
+    /// losing process can resume, and then lose another conflict.
     pub(crate) round: u64,
 }
 
@@ -329,8 +336,8 @@ pub(crate) struct MergedEntry {
 /// produced the state.
 pub(crate) type HandoverId = (MemberKey, u64);
 
-/// Announces that the writer keeps the state of a moving child. The journal does not contain the
-/// state, because only the child's next node needs it.
+/// Announces that the node which wrote this entry holds the state of a moving child. The journal
+/// does not contain the state, because only the child's next node needs it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HandoverEntry {
     /// The time at which the process stopped.
@@ -339,12 +346,14 @@ pub(crate) struct HandoverEntry {
     pub(crate) ballot: Option<u64>,
     /// The length of the state.
     pub(crate) bytes: u64,
-    /// The states of earlier processes that this state replaces.
+    /// The ids of the states that the stopped process had received from earlier processes. This
+    /// state replaces them.
     pub(crate) includes: Vec<HandoverId>,
 }
 
-/// The member that must run a child. Either a placement strategy has chosen the member, or the
-/// writer could not fetch the state of the child.
+/// The member that must run a child. A node writes this entry when its placement strategy has
+/// chosen another member. A node also writes the entry to pass a moving child on, if the node
+/// cannot fetch the child's state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AssignedEntry {
     /// The time at which the member was chosen. The latest choice for a child applies.

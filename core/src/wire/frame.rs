@@ -102,8 +102,8 @@ pub enum Plane {
 /// The lowest type byte of the data plane.
 const DATA_TYPE_MIN: u8 = 64;
 
-/// Returns the plane that handles `frame`. Reads only the first byte. An empty frame belongs to the
-/// control plane, which rejects it.
+/// Returns the part of the node that handles `frame`. Reads only the first byte. An empty frame
+/// belongs to the control plane, which rejects it.
 pub fn plane_of(frame: &[u8]) -> Plane {
     if frame.first().is_some_and(|kind| DATA_TYPE_MIN <= *kind) {
         Plane::Data

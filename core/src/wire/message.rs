@@ -36,8 +36,8 @@ pub struct Envelope {
 /// [data plane](crate::messages).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    /// Compares clocks and settings. A node handles other messages of a peer only after this
-    /// greeting.
+    /// Carries the sender's clocks and settings, which the receiver compares with its own. A node
+    /// handles other messages of a peer only after the peer's `Hello`.
     Hello(Hello),
     /// Asks to join the cluster. The sender repeats this message until the peer answers.
     Join,
@@ -58,7 +58,8 @@ pub enum Message {
     ConflictNotice(ConflictNotice),
     /// Carries the state of the loser of a conflict to the winner.
     LoserState(LoserState),
-    /// Requests a change that only the receiver can make.
+    /// Asks the receiver to change one of its own processes or children, for example to register a
+    /// name.
     Forward(Forward),
     /// Answers [`Message::Forward`].
     Forwarded(Forwarded),
@@ -87,22 +88,22 @@ pub enum Message {
 /// A greeting: the sender's clocks, and the settings that must be the same on all nodes.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The time at which the greeting was sent, on the sender's monotonic clock. The peer returns
+    /// The time at which this message was sent, on the sender's monotonic clock. The peer returns
     /// this time in `echo`.
     pub sent: Time,
     /// The sender's wall clock.
     pub wall: WallTime,
     /// The name and version of the sender's conflict rule, such as `oldest/1`.
     pub rule: String,
-    /// The value of `sent` in the greeting that this greeting answers.
+    /// If this message answers a `Hello` of the receiver: the value of `sent` in that `Hello`.
     pub echo: Option<Time>,
     /// The version of the hash ring that the sender uses to place children
     /// ([`Ring::VERSION`](crate::placement::Ring::VERSION)).
     pub ring: u16,
     /// The sender's voters, lease settings and modes.
     pub shared_settings: SharedSettings,
-    /// The earlier and the later incarnation, if two nodes with the receiver's name were up at the
-    /// same time. The earlier incarnation must stop.
+    /// Set if two nodes with the receiver's name were up at the same time. Contains the earlier
+    /// incarnation, then the later one. The earlier incarnation must stop.
     pub superseded: Option<(Incarnation, Incarnation)>,
 }
 
@@ -119,8 +120,8 @@ pub struct LeaseRequest {
 /// A voter's answer to a [`LeaseRequest`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct LeaseReply {
-    /// The incarnation that sent the request. A later incarnation of the same node may use the same
-    /// request numbers.
+    /// The incarnation that sent the request. The field is needed because a later incarnation of
+    /// the same node may reuse the request numbers.
     pub session: MemberKey,
     /// The epoch of the voter set that the voter knows.
     pub epoch: u64,
@@ -147,8 +148,8 @@ pub struct UngrantedClaim {
     pub scope: Scope,
     /// The id of the child, or a hash of the name.
     pub child: ChildId,
-    /// How long the lease is still promised to another incarnation, in milliseconds. The value is 0
-    /// if the claim's ballot is too low, or if the voter cannot decode the claim.
+    /// How long the voter still reserves the lease for another incarnation, in milliseconds. The
+    /// value is 0 if the claim's ballot is too low, or if the voter cannot decode the claim.
     pub remaining_ms: u64,
     /// The highest ballot for which the voter has granted a lease on this child or name.
     pub ballot: u64,
@@ -165,20 +166,20 @@ pub struct Welcome {
     /// The addresses of the members. If an earlier incarnation of the receiver is a member, the
     /// list includes its address.
     pub members: Vec<(NodeId, Address)>,
-    /// Whether another running node has the same name as the joining node. The joining node
-    /// replaces that node.
+    /// Whether another running node has the same name as the joining node. If so, the joining node
+    /// replaces the running node.
     pub replaces: bool,
 }
 
 /// Why the receiver is not a member.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Excluded {
-    /// The receiver asked to join, and is not on the list of members.
+    /// The receiver asked to join, but is not on the list of allowed members.
     NotListed,
     /// An operator evicted the receiver's incarnations up to and including the given one.
     Evicted(Incarnation),
     /// The given incarnation of the receiver was removed from the cluster, because its node is not
-    /// on the list of members.
+    /// on the list of allowed members.
     Delisted(Incarnation),
 }
 
@@ -285,7 +286,7 @@ pub struct ConflictNotice {
 }
 
 /// The state of the loser of a conflict, which the winner merges. The sender repeats this message
-/// until the winner's journal confirms the merge.
+/// until the journal of the winner's node contains a record of the merge.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct LoserState {
     /// The child or name that both processes claim.
@@ -294,7 +295,8 @@ pub struct LoserState {
     pub winner: u64,
     /// The local id of the losing process, which was stopped on the sender.
     pub loser: u64,
-    /// The number of the conflict. The losing process can resume, and then lose another conflict.
+    /// The sequence number of the conflict on the sender. The number is needed because a losing
+    /// process can resume, and then lose another conflict.
     pub round: u64,
     /// The final state of the loser; `None` if the loser returned no state.
     pub state: Option<Blob>,
@@ -322,7 +324,7 @@ pub struct StateChunk {
     pub bytes: Blob,
 }
 
-/// A request for a change that only the receiver can make.
+/// A request that the receiver change one of its own processes or children.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Forward {
     /// The id of the request, chosen by the sender.
@@ -370,7 +372,7 @@ pub enum Operation {
     },
     /// Adds a process on the receiver to a group.
     JoinGroup {
-        /// The set of groups that contains the group.
+        /// The namespace of the group. Groups in different namespaces are independent.
         scope: Scope,
         /// The group to join.
         group: Name,
@@ -381,15 +383,15 @@ pub enum Operation {
     },
     /// Removes a process of the receiver from a group.
     LeaveGroup {
-        /// The set of groups that contains the group.
+        /// The namespace of the group. Groups in different namespaces are independent.
         scope: Scope,
         /// The group to leave.
         group: Name,
         /// The local id of the process.
         number: u64,
     },
-    /// Restarts the process of a child on the receiver. The answer does not wait until the new
-    /// process runs.
+    /// Restarts the process of a child on the receiver. The receiver answers without waiting until
+    /// the new process runs.
     RestartChild {
         /// The supervisor of the child.
         scope: Scope,
@@ -527,9 +529,9 @@ pub enum VoteAnswer {
     },
     /// The voter has accepted the proposal.
     Accepted,
-    /// The voter has promised to take part only in higher ballots.
+    /// The voter rejects the proposal, because it has already made a promise for a higher ballot.
     Rejected {
-        /// The lowest ballot in which the voter takes part.
+        /// The ballot of the voter's promise. The voter rejects all lower ballots.
         ballot: Ballot,
     },
     /// The voter does not vote yet, because leases of the previous voter set may still be valid.

@@ -9,7 +9,7 @@ use ordu_core::{Blob, ChildId, ChildView, Holder, MemberId, Name, ProcessId};
 
 use crate::view::SeenChild;
 
-/// The registry, the supervisor and the set of groups that belong to one scope.
+/// The registry, the supervisor and the namespace of groups that belong to one scope.
 #[derive(Debug, Default)]
 pub(crate) struct ScopeView {
     pub(crate) names: BTreeSet<Name>,

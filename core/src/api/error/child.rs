@@ -48,7 +48,7 @@ pub enum StartChildError {
     /// The start function reported that there is nothing to run. The child has ended.
     #[error("the start function of the child returned nothing to run")]
     Ignored,
-    /// The child ended before this node saw it run.
+    /// The child ended before this node learned that the child was running.
     #[error("the child ended at once: {outcome:?}")]
     Ended {
         /// How the child ended.
@@ -129,8 +129,9 @@ pub enum StartChildError {
         /// is a quorum. Wait for the child, or terminate it by its id.
         child: Option<ChildId>,
     },
-    /// Children cannot hold names of this registry, because the mode of the registry can revoke the
-    /// names of running processes. Nothing was started. Use a name of another registry.
+    /// Children cannot hold names in this registry, because a running process can lose its name
+    /// under the registry's [`Mode`](crate::Mode). Nothing was started. Use a name of another
+    /// registry.
     #[error("children cannot hold names of registry {registry:?}, because of its mode")]
     NameNotAllowed {
         /// The registry.

@@ -26,8 +26,8 @@ pub enum LeaveError {
         remaining: usize,
         /// The connected members that had not acknowledged this node's latest status.
         unaware: Vec<NodeId>,
-        /// The stopped nodes with writes that no other member is known to hold. These writes may be
-        /// lost.
+        /// The stopped nodes with writes that may be lost. This node had a copy of their journals,
+        /// but no remaining member had acknowledged all entries of that copy.
         unshared: Vec<NodeId>,
     },
     /// The node has left, but the remaining members did not receive the states of some children.
@@ -70,8 +70,8 @@ pub enum ChangeVotersError {
         /// The voters without a store.
         nodes: Vec<NodeId>,
     },
-    /// The change of the voter set was not decided by the deadline. It may still take effect.
-    /// Repeat the request to find out whether the voter set has changed.
+    /// The voters did not agree on the change before the deadline. It may still take effect. Repeat
+    /// the request to find out whether the voter set has changed.
     #[error("the voters were not changed in time: {}", missing_answers(silent, *leases_expire_in))]
     TimedOut {
         /// The voters that did not answer.
@@ -143,8 +143,8 @@ pub enum WaitError {
     NoMajority {
         /// Number of members that were up and ready at the deadline, as seen by this node.
         up: usize,
-        /// Number of nodes on the member list. Without a member list, the number of members that
-        /// [count](crate::Role::counts) and are not forgotten.
+        /// Number of nodes on the member list. Without a member list, the number of members with a
+        /// [role that counts](crate::Role::counts), including members that are down.
         of: usize,
     },
     /// The node did not carry out the request.

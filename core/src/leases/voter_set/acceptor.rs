@@ -33,9 +33,10 @@ pub(crate) struct Acceptor {
     old_leases_expire_at: Time,
     /// The sequence number of the last request to persist the record.
     stored: u64,
-    /// The vote to send once a record is persisted. The tuple also holds the number of the record
-    /// and the recipient of the vote. A later vote replaces a waiting one. Losing a vote is
-    /// harmless, because a proposer repeats unanswered proposals.
+    /// The vote to send once a record is persisted. The tuple holds the sequence number of the
+    /// request to persist the record, the recipient of the vote, and the vote. A later vote
+    /// replaces a waiting one. Losing a vote is harmless, because a proposer repeats unanswered
+    /// proposals.
     waiting: Option<(u64, NodeId, Vote)>,
 }
 
@@ -113,7 +114,8 @@ impl Acceptor {
             }
         };
         let message = vote(answer);
-        // A repeated proposal does not persist the record again, so that a slow disk can catch up.
+        // Do not persist the record again for a repeated proposal. Otherwise, the repetitions could
+        // queue writes faster than a slow disk completes them.
         if self.waiting.as_ref().is_some_and(|(_, to, waits)| (to, waits) == (from, &message)) {
             return Ok(None);
         }

@@ -12,12 +12,13 @@
 //! ```
 //!
 //! Each change adds or removes one voter, so any majority of the old set shares a voter with any
-//! majority of the new set. The shared voter keeps its promises, so leases granted by the two sets
-//! never overlap. A voter that has adopted the new set grants no leases under the old one.
+//! majority of the new set. The voter that is in both majorities keeps its promises, so leases
+//! granted by the two sets never overlap. A voter that has adopted the new set grants no leases
+//! under the old one.
 //!
-//! Voter sets that differ by more than one change can have disjoint majorities. To prevent them
-//! from granting leases at the same time, a voter rejects further changes until all leases granted
-//! under the previous set have expired.
+//! Voter sets that differ by more than one change can have disjoint majorities. Two disjoint
+//! majorities must not grant leases at the same time. A voter therefore rejects further changes
+//! until all leases granted under the previous set have expired.
 //!
 //! Voters persist the voter set and their votes. A node must restart with its last persisted
 //! record, even if it is no longer a voter. A node that has lost its record must be started under

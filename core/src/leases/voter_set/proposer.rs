@@ -237,8 +237,11 @@ impl Proposer {
     }
 
     /// Completes the current phase if a majority of the old voters and a majority of the new voters
-    /// have agreed. The new voters must already agree in the first phase: an accepted proposal
-    /// cannot be withdrawn, so it would block all other changes if those voters were unreachable.
+    /// have agreed.
+    ///
+    /// The first phase also needs the new voters, to check that they are reachable. An accepted
+    /// proposal cannot be withdrawn. If its new voters were unreachable, the proposal would block
+    /// all other changes.
     fn advance(&mut self, now: Time) {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.is_answered()) else {
             return;
@@ -248,8 +251,8 @@ impl Proposer {
             (self.attempt, self.next) = (None, None);
             return self.outputs.push_back(ProposerOutput::Decided(after));
         }
-        // Ignore the proposal that a joining voter has accepted, because that voter is not in the
-        // old voter set.
+        // Only old voters count when choosing among the proposals that were accepted earlier.
+        // Ignore the report of a voter that is being added.
         let voters =
             attempt.answers.iter().filter(|(node, _)| attempt.before.nodes.contains(*node));
         let accepted = voters.filter_map(|(_, accepted)| accepted.as_ref());
