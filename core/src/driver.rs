@@ -92,10 +92,12 @@ impl<T: Clone + Ord> Driver<T> {
             | Input::Flush
             | Input::Tick
             | Input::Persisted { .. }
+            | Input::Load { .. }
+            | Input::Stored { .. }
             | Input::Seeds(_) => RouterInput::Tick,
         };
         self.route(now, routed);
-        self.is_unflushed = input != Input::Flush;
+        self.is_unflushed = !matches!(input, Input::Flush | Input::Load { .. });
         self.node.handle(now, input);
     }
 
@@ -165,6 +167,7 @@ impl<T: Clone + Ord> Driver<T> {
             | Output::Stop { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
+            | Output::Store { .. }
             | Output::Hold { .. }
             | Output::Merge { .. }
             | Output::Reply { .. }

@@ -4,9 +4,9 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Event, NameConflict, Output};
+use crate::api::{Event, NameConflict, Output, StoredValue};
 use crate::spec::Outcome;
-use crate::types::{Blob, MemberId};
+use crate::types::{Blob, ChildKey, MemberId};
 use crate::wire::entry::{DeletionReason, Entry, Key, RankInputs};
 use crate::wire::message::Message;
 
@@ -23,6 +23,13 @@ pub(crate) enum Effect {
     Delete { key: Blob, reason: DeletionReason },
     /// Send a message to one incarnation of a node. Later incarnations ignore the message.
     SendToIncarnation { to: MemberId, message: Message },
+    /// Like `SendToIncarnation`, but wait until all earlier changes of the store are durable.
+    SendWhenStored { to: MemberId, message: Message },
+    /// Change the record of a child's copy in the store, if the node has one.
+    StoreCopy { key: ChildKey, value: Option<StoredValue> },
+    /// The copies of a child's state are stored, so the requests that wait for them may be
+    /// complete.
+    Copied { key: ChildKey },
     /// Pass an output to the caller of the node, unchanged.
     Emit(Output),
     /// The process of a child is starting, and can now join groups.

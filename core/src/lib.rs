@@ -37,11 +37,11 @@ pub mod wire;
 
 pub use crate::api::{
     CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove, ChildView,
-    ClaimView, Command, Config, ConfigError, Conflict, Delay, Event, EvictError, ExitReason,
-    Explanation, Export, GivenUp, Holder, Input, Lease, LeaveError, LinkView, MemberStatus,
-    MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined, Replicas, Reply,
-    RequestError, Start, StartChildError, StartReason, StartedChild, StateLoss, StopReason, Target,
-    UnknownRegistry, ViewChange, WaitError, WriteError, transport,
+    ClaimView, Command, Config, ConfigError, Conflict, CopyError, Delay, Event, EvictError,
+    ExitReason, Explanation, Export, GivenUp, Holder, Input, Lease, LeaveError, LinkView,
+    MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined, Replicas,
+    Reply, RequestError, Start, StartChildError, StartReason, StartedChild, StateLoss, StopReason,
+    StoredValue, Target, UnknownRegistry, ViewChange, WaitError, WriteError, transport,
 };
 pub use crate::codec::DecodeError;
 pub use crate::crdt::CausalToken;
@@ -49,9 +49,9 @@ pub use crate::driver::{Driver, DriverOutput};
 pub use crate::node::{Node, Tables, TimerKind};
 pub use crate::quorum::{Domain, Mode, Quorum, QuorumView, SharedSettings};
 pub use crate::spec::{
-    Budget, ChildSpec, ConflictRule, Contender, FencingToken, Origin, Outcome, Precedence, Rank,
-    Restart, Rule, VoterChange, VoterRecord, VoterRecordError, VoterSet, VoterStore, Voters,
-    VotersError,
+    Budget, ChildSpec, ConflictRule, Contender, Copies, CopyTrigger, FencingToken, Origin, Outcome,
+    Precedence, Rank, Restart, Rule, VoterChange, VoterRecord, VoterRecordError, VoterSet,
+    VoterStore, Voters, VotersError,
 };
 pub use crate::testing::laws;
 #[cfg(feature = "proptest")]

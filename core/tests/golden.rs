@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use ordu_core::crdt::{Delta, DeltaEntry, Written};
 use ordu_core::message::{
-    Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, Digest,
-    DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
-    LeaseRequest, Link, LoserState, Message, Need, Operation, Probe, Proposal, Refusal, StateChunk,
-    UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
+    Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, CopyHeader,
+    CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion, Digest, DigestRow, Envelope, Excluded,
+    Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply, LeaseRequest, Link, LoserState,
+    Message, Need, Operation, Probe, Proposal, Refusal, StateChunk, UngrantedClaim, Vote,
+    VoteAnswer, VoterSet, Welcome,
 };
 use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Peer, TraceContext};
 use ordu_core::wire::{Greeting, Plane, decode, decode_frame, encode, encode_frame, plane_of};
@@ -155,6 +156,20 @@ fn messages() -> Vec<Message> {
     ]
 }
 
+fn copy_messages() -> [Message; 5] {
+    let (scope, child) = (Scope::named("default"), ChildId::from_bytes([9; 16]));
+    let version = CopyVersion { ballot: Some(1), epoch: 2, writer: MemberKey(7), sequence: 3 };
+    let (origin, saved_at) = (Stamp::default(), WallTime::from_millis(1_000));
+    let header = CopyHeader { version, origin, saved_at, number: 4, bytes: 3 };
+    [
+        Message::CopyOffer(CopyOffer { scope, child, header, state: Some(Blob::from("xyz")) }),
+        Message::CopyHeld(CopyId { scope, child, version }),
+        Message::CopyRelease(CopyId { scope, child, version }),
+        Message::CopyQuery(CopyQuery { id: 5, children: vec![(scope, child)] }),
+        Message::CopyList(CopyList { id: 5, copies: vec![((scope, child), Some(header))] }),
+    ]
+}
+
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -164,7 +179,7 @@ fn hex(bytes: &[u8]) -> String {
 fn frame_encoding_is_stable() {
     let golden: Vec<&str> = include_str!("golden/frames.txt").lines().collect();
     let incarnation = Incarnation { counter: 1, nonce: 77 };
-    let frames = messages().into_iter().map(|message| {
+    let frames = messages().into_iter().chain(copy_messages()).map(|message| {
         let envelope = Envelope { incarnation, heartbeat: 6, to: Some(MemberKey(5)), message };
         let frame = encode_frame(&envelope);
         assert_eq!(plane_of(&frame), Plane::Control);

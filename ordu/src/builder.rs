@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,25 +22,28 @@ use ordu_core::{
 };
 use ordu_transport_tcp::{Tcp, TokioNet};
 
+use crate::blocking::run_blocking;
 pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::{RegistryConfig, SupervisorConfig};
 use crate::builder::thread::NodeThread;
 use crate::context::Context;
 use crate::discovery::{Discovery, DiscoveryTask};
+use crate::disk::{self, Store, StoreWriter};
 use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::events::Broadcast;
 use crate::flight::Flight;
 #[cfg(feature = "flight")]
 use crate::flight::FlightRecorder;
+use crate::kind::Kind;
 use crate::lifecycle::Lifecycle;
 use crate::links::Links;
 use crate::machine::Machine;
 use crate::node::processes::Processes;
 use crate::node::{Node, Shared};
 use crate::panics::Contained;
-use crate::process::{Process, Termination};
-use crate::runner::{ProcessFn, function_code, process_code};
+use crate::process::{Process, Termination, kind_of};
+use crate::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::scopes::Scopes;
 use crate::store::{self, RecordSaver, RecordStore};
 use crate::timeouts::Timeouts;
@@ -57,7 +61,9 @@ pub struct NodeBuilder {
     tcp: ordu_transport_tcp::Config,
     /// The first error of a builder method, which [`NodeBuilder::start`] returns.
     error: Option<StartNodeError>,
-    kinds: BTreeMap<String, Arc<ProcessFn>>,
+    kinds: Kinds,
+    /// The path of the store, and the function that opens it.
+    store: Option<(PathBuf, disk::OpenStore)>,
     metadata: Vec<(String, Name, Blob)>,
     messages_max: usize,
     registries: Scopes,
@@ -95,6 +101,7 @@ impl Node {
             tcp: ordu_transport_tcp::Config::new("ordu", id, listen),
             error: None,
             kinds: BTreeMap::new(),
+            store: None,
             metadata: Vec::new(),
             messages_max: 1_024,
             registries: Scopes::default(),
@@ -141,7 +148,7 @@ impl NodeBuilder {
 
     /// Registers the process type `P`, so that the node can run it.
     pub fn kind<P: Process>(self) -> Self {
-        self.add_kind(P::KIND, process_code::<P>())
+        self.add_kind(&kind_of::<P>(), &process_code::<P>())
     }
 
     /// Registers the function `process` as the process kind `kind`, so that the node can run it.
@@ -153,14 +160,43 @@ impl NodeBuilder {
         F: Fn(Context) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Termination> + Send + 'static,
     {
-        self.add_kind(kind, function_code(process))
+        self.add_kind(&Kind::new(kind, Vec::new()), &function_code(process))
     }
 
-    fn add_kind(mut self, kind: &str, code: Arc<ProcessFn>) -> Self {
-        if self.kinds.insert(kind.to_owned(), code).is_some() {
-            self.error.get_or_insert(StartNodeError::DuplicateKind { kind: kind.to_owned() });
+    fn add_kind(mut self, kind: &Arc<Kind>, code: &Arc<ProcessFn>) -> Self {
+        let replaced = kind.replaced.iter().map(|old| old.name.to_owned());
+        self.config.replaced_kinds.extend(replaced.clone().map(|old| (old, kind.name.clone())));
+        for name in replaced.chain([kind.name.clone()]) {
+            if self.kinds.insert(name.clone(), (Arc::clone(kind), Arc::clone(code))).is_some() {
+                self.error.get_or_insert(StartNodeError::DuplicateKind { kind: name });
+            }
         }
         self
+    }
+
+    /// Keeps the node's [copies](crate::Copies) of states, the specifications of all children, and
+    /// metadata in the file at `path`. Needs the feature `store`. Give each worker its own file, in
+    /// a directory that exists.
+    ///
+    /// A cluster with stores survives a power loss, or a stop of all nodes. Afterwards, each node
+    /// waits up to [`Config::min_members_wait`] for the other workers before it is ready.
+    ///
+    /// Copies, starts and terminations are acknowledged only when they are on disk. If a write
+    /// fails, the node stops with [`ExitReason::StoreFailed`](crate::ExitReason::StoreFailed).
+    #[cfg(feature = "store")]
+    pub fn store(mut self, path: impl Into<PathBuf>) -> Self {
+        self.store = Some((path.into(), disk::OPEN));
+        self
+    }
+
+    async fn open_store(&mut self) -> Result<Option<Store>, StartNodeError> {
+        self.config.has_store = self.store.is_some();
+        let Some((path, open)) = self.store.take() else { return Ok(None) };
+        let (file, cluster, node) =
+            (path.clone(), self.tcp.cluster.clone(), self.config.id.clone());
+        let opened = run_blocking(move || Ok(open(&file, &cluster, node.as_str()))).await;
+        let opened = opened.unwrap_or_else(|source| Err(disk::StoreError::Io { path, source }));
+        opened.map(Some).map_err(|source| StartNodeError::Store { source })
     }
 
     /// Declares a namespace of process groups called `name`, in addition to `default`. Operations
@@ -323,9 +359,9 @@ impl NodeBuilder {
         self.configure(|config| config.max_children = Some(children))
     }
 
-    /// Sets whether children on this node move when new members join. By default, children stay
-    /// where they run. With [`Rebalance::ACTIVE`], new members receive their share of the children,
-    /// a few children at a time.
+    /// Sets whether children on this node move when new members join. With the default
+    /// [`Rebalance::ACTIVE`], new members receive their share of the children, a few children at a
+    /// time. With [`Rebalance::Passive`], children stay where they run.
     pub fn rebalance(self, rebalance: Rebalance) -> Self {
         self.configure(|config| config.rebalance = rebalance)
     }
@@ -417,6 +453,7 @@ impl NodeBuilder {
             None => VoterStore::Absent,
         };
         self.check()?;
+        let mut store = self.open_store().await?;
         self.tcp.node.clone_from(&self.config.id);
         let (transport, runtime) = self.bind().await?;
         let own_runtime = self.thread.as_ref().map_or(&runtime, |thread| &thread.runtime).clone();
@@ -456,7 +493,7 @@ impl NodeBuilder {
             }),
         };
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
-        let effects = Effects::new(
+        let mut effects = Effects::new(
             node.clone(),
             Arc::clone(&transport),
             self.kinds,
@@ -464,7 +501,11 @@ impl NodeBuilder {
             watchdog,
             conflict_grace,
         );
-        engine.start(Box::new(Machine::new(node.clone(), core, flight, effects)));
+        let records = store.as_mut().map(|store| std::mem::take(&mut store.records));
+        effects.store_writer = store.map(|store| StoreWriter::new(store, node.clone()));
+        let mut machine = Machine::new(node.clone(), core, flight, effects);
+        machine.load(records.unwrap_or_default());
+        engine.start(Box::new(machine));
         if let Some(messages) = self.messages {
             runtime.spawn(Box::pin(receive_messages(messages, node.clone())));
         }

@@ -1,8 +1,8 @@
 //! Messages to processes on any node.
 
 mod retry;
+mod versions;
 
-use std::marker::PhantomData;
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use ordu_core::messages::{AnswerWhen, CallInfo, Payload, TraceContext};
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::decode;
 use ordu_core::{Blob, CallError, MemberId, MemberKey, ProcessId, RequestError, Time};
-use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
 
@@ -99,8 +98,23 @@ impl Node {
         let left = until.map_or(TIMEOUT, |until| until.since(self.shared.runtime.now()));
         let timeout = TIMEOUT.min(left);
         let settings = CallSettings { trace, fails_fast: false };
-        let (node, attempt, reply) = (self.clone(), None, PhantomData);
-        let code = Calling::<P::Reply> { node, to, message, settings, timeout, attempt, reply };
+        if !P::replaces().is_empty() {
+            return self.call_any_version::<P>(to, message, settings, timeout);
+        }
+        self.call_encoded(to, message, settings, timeout, |reply| decode(reply).ok())
+    }
+
+    /// Calls a process with an encoded message. `read` decodes the reply.
+    fn call_encoded<R: 'static>(
+        &self,
+        to: Result<Recipient, RequestError>,
+        message: Vec<u8>,
+        settings: CallSettings,
+        timeout: Duration,
+        read: fn(&[u8]) -> Option<R>,
+    ) -> Call<R> {
+        let (node, attempt) = (self.clone(), None);
+        let code = Calling { node, to, message, settings, timeout, attempt, read };
         Call::with_code(settings, timeout, Box::new(code))
     }
 
@@ -113,7 +127,12 @@ impl Node {
         let (node, message) = (self.clone(), encode_message(P::KIND, message));
         SendMessage::new(SendSettings::default(), TIMEOUT, |settings, timeout| async move {
             let sender = node.clone();
-            let send = async move { sender.send_message(to?, message, settings, timeout).await };
+            let send = async move {
+                if P::replaces().is_empty() {
+                    return sender.send_message(to?, message, settings, timeout).await;
+                }
+                Box::pin(sender.send_to_any_version::<P>(to?, message, settings, timeout)).await
+            };
             node.on_machine(send).await
         })
     }
@@ -370,10 +389,10 @@ struct Calling<R> {
     timeout: Duration,
     /// The time of the first poll, and the pending answer.
     attempt: Option<(Time, PendingAnswer)>,
-    reply: PhantomData<fn() -> R>,
+    read: fn(&[u8]) -> Option<R>,
 }
 
-impl<R: DeserializeOwned + 'static> Code<Result<R, CallError>, CallSettings> for Calling<R> {
+impl<R: 'static> Code<Result<R, CallError>, CallSettings> for Calling<R> {
     fn start(
         mut self: Box<Self>,
         settings: CallSettings,
@@ -384,11 +403,11 @@ impl<R: DeserializeOwned + 'static> Code<Result<R, CallError>, CallSettings> for
     }
 }
 
-impl<R: DeserializeOwned> Future for Calling<R> {
+impl<R> Future for Calling<R> {
     type Output = Result<R, CallError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { node, to, message, settings, timeout, attempt, .. } = self.get_mut();
+        let Self { node, to, message, settings, timeout, attempt, read } = self.get_mut();
         let to = to.as_ref().map_err(RequestError::clone)?;
         let (began, answer) = attempt.get_or_insert_with(|| {
             let is_last = settings.fails_fast || matches!(to, Recipient::Process(_));
@@ -403,7 +422,7 @@ impl<R: DeserializeOwned> Future for Calling<R> {
         loop {
             match ready!(Pin::new(&mut *answer).poll(context)) {
                 Ok(reply) => {
-                    return Poll::Ready(decode(&reply).map_err(|_| CallError::MalformedReply));
+                    return Poll::Ready(read(&reply).ok_or(CallError::MalformedReply));
                 }
                 Err(error) if message.is_empty() || !is_undelivered(&error) => {
                     return Poll::Ready(Err(error));

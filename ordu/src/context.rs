@@ -171,7 +171,7 @@ impl Context {
     ///
     /// Panics if `state` cannot be encoded.
     pub fn set_state<S: Serialize>(&self, state: &S) {
-        self.instance.save_state(Some(Blob::from(encode(state))));
+        self.instance.save_state(Some(self.instance.kind.pack(Blob::from(encode(state)))));
     }
 }
 

@@ -15,13 +15,14 @@ use ordu_core::{
 };
 use tokio::sync::oneshot;
 
+use crate::disk::StoreWriter;
 use crate::events::add_conflict;
 use crate::lifecycle::Phase;
 use crate::locks::lock;
 use crate::node::Node;
 use crate::node::instance::Instance;
 use crate::node::mail::ProcessFnOnce;
-use crate::runner::ProcessFn;
+use crate::runner::Kinds;
 use crate::store::RecordSaver;
 use crate::watchdog::Watchdog;
 
@@ -34,8 +35,7 @@ use crate::watchdog::Watchdog;
 pub(crate) struct Effects {
     node: Node,
     transport: Arc<dyn Transport>,
-    /// The code of each kind of process, by name.
-    kinds: BTreeMap<String, Arc<ProcessFn>>,
+    kinds: Kinds,
     leased: BTreeSet<u64>,
     /// Watches the processes of supervisors with `OnLeaseExpiry::Abort`.
     watchdog: Option<Watchdog>,
@@ -47,6 +47,7 @@ pub(crate) struct Effects {
     member_id: Option<MemberId>,
     /// Saves the voter records, if the node has a store.
     record_saver: Option<RecordSaver>,
+    pub(crate) store_writer: Option<StoreWriter>,
     /// Inputs that result from carrying out outputs. The caller passes these inputs to the state
     /// machine.
     pub(crate) inputs: Vec<Input>,
@@ -64,7 +65,7 @@ impl Effects {
     pub(crate) fn new(
         node: Node,
         transport: Arc<dyn Transport>,
-        kinds: BTreeMap<String, Arc<ProcessFn>>,
+        kinds: Kinds,
         record_saver: Option<RecordSaver>,
         watchdog: Option<Watchdog>,
         conflict_grace: Duration,
@@ -79,6 +80,7 @@ impl Effects {
             pending: BTreeMap::new(),
             last_request_id: 0,
             record_saver,
+            store_writer: None,
             member_id: None,
             inputs: Vec::new(),
             exit: None,
@@ -125,6 +127,10 @@ impl Effects {
                 let record_saver = self.record_saver.as_ref();
                 record_saver.expect("only nodes with a store persist records").save(number, record);
             }
+            Output::Store { number, key, value } => {
+                let writer = self.store_writer.as_ref();
+                writer.expect("only nodes with a store write records").write(number, key, value);
+            }
             Output::Hold { number, scope, name, lease } => {
                 if let Some(instance) = self.node.shared.processes.get(number) {
                     self.leased.insert(number);
@@ -161,16 +167,16 @@ impl Effects {
     }
 
     fn start(&mut self, start: Start) {
-        let (number, kind) = (start.number, start.kind.clone());
-        let Some(begin) = self.kinds.get(&kind).cloned() else {
-            let reason = format!("this node has no code for kind {kind:?}");
+        let number = start.number;
+        let Some((kind, begin)) = self.kinds.get(&start.kind).cloned() else {
+            let reason = format!("this node has no code for kind {:?}", start.kind);
             let event = ProcessEvent::StartFailed { reason };
             self.inputs.push(Input::Process { number, event });
             return;
         };
         let (scope, has_lease) = (start.scope, start.lease.is_some());
         let process = self.process(number);
-        let instance = Instance::new(self.node.clone(), process, Some(kind), Some(start));
+        let instance = Instance::new(self.node.clone(), process, kind, Some(start));
         if has_lease {
             self.leased.insert(number);
             if let Some(watchdog) = &self.watchdog {
@@ -283,6 +289,9 @@ impl Effects {
         self.transport.close().await;
         if let Some(record_saver) = self.record_saver.take() {
             record_saver.finish(&self.node).await;
+        }
+        if let Some(store_writer) = self.store_writer.take() {
+            store_writer.finish(&self.node).await;
         }
     }
 

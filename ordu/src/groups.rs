@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use ordu_core::messages::Payload;
 use ordu_core::{
-    Blob, CausalToken, Command, Name, NameError, ProcessId, Published, RequestError, Scope,
+    Blob, CausalToken, Command, Name, NameError, NodeId, ProcessId, Published, RequestError, Scope,
     UnknownRegistry, WriteError,
 };
 
+use crate::kind::{Kind, OldKind};
 use crate::node::Node;
 use crate::node::instance::delivery::Delivery;
 use crate::operation::{Operation, TIMEOUT};
-use crate::process::Process;
+use crate::process::{Process, kind_of};
 use crate::recipient::Recipient;
 use crate::typed_message::{Message, encode_message};
 
@@ -176,8 +177,10 @@ impl Groups {
         let message = encode_message(P::KIND, message);
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let sender = node.clone();
-            node.on_machine(async move { sender.publish_to_group(&key?, &message, timeout).await })
-                .await
+            node.on_machine(async move {
+                sender.publish_to_group(&key?, &kind_of::<P>(), &message, timeout).await
+            })
+            .await
         })
     }
 
@@ -187,19 +190,34 @@ impl Groups {
 }
 
 impl Node {
+    /// Returns the kind that `node` runs instead of `kind`, during an upgrade.
+    fn old_kind_on<'a>(&self, node: &NodeId, kind: &'a Kind) -> Option<&'a OldKind> {
+        if kind.replaced.is_empty() {
+            return None;
+        }
+        kind.old_among(&self.shared.view.read().members.get(node)?.kinds)
+    }
+
     /// Sends `message` to all members of `group`. Each node receives the message once, and delivers
     /// it to its own members.
     async fn publish_to_group(
         &self,
         group: &(Scope, Name),
+        kind: &Kind,
         message: &[u8],
         timeout: Duration,
     ) -> Result<Published, RequestError> {
         self.ready_for(message, self.shared.runtime.now() + timeout).await?;
-        let payload = Payload::from(Blob::from(message));
         let mut published = Published::default();
         for (member_id, numbers) in self.shared.view.members_by_node(group.0, &group.1) {
+            let converted = self.old_kind_on(member_id.node(), kind);
+            let converted = converted.map(|old| old.convert_message(message));
+            let Some(message) = converted.as_ref().map_or(Some(message), Option::as_deref) else {
+                published.unreachable += numbers.len();
+                continue;
+            };
             if self.is_me(&member_id) {
+                let payload = Payload::from(Blob::from(message));
                 for number in &numbers {
                     let payload = Message::Shared(payload.clone());
                     self.receive(*number, Delivery::new(payload, None));

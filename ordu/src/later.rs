@@ -114,7 +114,8 @@ impl<P: Process> Context<P> {
     /// Takes over the reply to the current call. The process can then handle other messages before
     /// it replies. The caller does not receive the result of [`Process::handle`].
     ///
-    /// Returns `None` if the sender of the message does not wait for a reply.
+    /// Returns `None` if the sender of the message does not wait for a reply. The later reply does
+    /// not wait for [copies](crate::Copies), so await [`Context::save_copy`] before you send it.
     ///
     /// # Example
     ///

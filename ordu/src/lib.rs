@@ -7,9 +7,10 @@
 //! * [`Groups`] publish messages to all processes that share a name.
 //!
 //! If a node leaves, its children continue on other nodes with their [state](Process::state). If a
-//! node fails, other nodes restart its children. A [`Mode`] defines what happens to children and
-//! names when the network splits. If two processes claim the same child or name, a [conflict
-//! rule](NodeBuilder::conflict_rule) decides which process continues.
+//! node fails, other nodes restart its children, from [`Copies`] of their state if they have any. A
+//! [`Mode`] defines what happens to children and names when the network splits. If two processes
+//! claim the same child or name, a [conflict rule](NodeBuilder::conflict_rule) decides which
+//! process continues.
 //!
 //! ```
 //! use std::net::Ipv4Addr;
@@ -92,8 +93,11 @@ mod blocking;
 mod builder;
 mod call;
 mod context;
+mod copies;
 mod current;
 mod discovery;
+mod disk;
+mod drain;
 mod effects;
 mod engine;
 mod events;
@@ -103,6 +107,7 @@ mod flight;
 #[path = "no_flight.rs"]
 mod flight;
 mod groups;
+mod kind;
 mod later;
 mod lifecycle;
 mod links;
@@ -129,6 +134,7 @@ mod testing;
 mod timeouts;
 mod transport_events;
 mod typed_message;
+mod upgrade;
 mod view;
 mod waits;
 mod watchdog;
@@ -136,8 +142,8 @@ mod watchdog;
 /// Where children run: strategies, requirements, weights and moves.
 pub mod placement {
     pub use ordu_core::placement::{
-        Candidate, Choice, Exclusion, Move, MovePlan, Placement, PlacementStrategy, Rebalance,
-        Requirement, Weight,
+        Candidate, Choice, Cordon, CordonView, Exclusion, Move, MovePlan, Placement,
+        PlacementStrategy, Rebalance, Requirement, Weight,
     };
 }
 
@@ -149,13 +155,14 @@ pub use ordu_core::transport::{BoxFuture, Runtime, Transport};
 pub use ordu_core::{
     Address, Blob, Budget, CallError, CandidateView, CausalToken, ChangeVotersError, ChildError,
     ChildId, ChildMove, ChildView, ClaimView, Config, ConfigError, Conflict, ConflictRule,
-    Contender, DecodeError, Delay, DeletionReason, Domain, Event, EvictError, ExitReason,
-    Explanation, Export, FencingToken, GivenUp, Holder, IdError, Incarnation, LabelError, Labels,
-    LeaveError, LinkView, MemberId, MemberStatus, MemberView, Mode, Name, NameConflict, NameError,
-    NameHolder, NodeId, Origin, Outcome, Precedence, ProcessId, Published, Quarantined, Quorum,
-    QuorumView, Rank, Replicas, RequestError, Restart, Role, Rule, Scope, Stamp, StartChildError,
-    StartReason, StateLoss, StopReason, Time, UnknownRegistry, VoterRecordError, VoterSet, Voters,
-    VotersError, WaitError, WallTime, WriteError,
+    Contender, Copies, CopyError, CopyTrigger, DecodeError, Delay, DeletionReason, Domain, Event,
+    EvictError, ExitReason, Explanation, Export, FencingToken, GivenUp, Holder, IdError,
+    Incarnation, LabelError, Labels, LeaveError, LinkView, MemberId, MemberStatus, MemberView,
+    Mode, Name, NameConflict, NameError, NameHolder, NodeId, Origin, Outcome, Precedence,
+    ProcessId, Published, Quarantined, Quorum, QuorumView, Rank, Replicas, RequestError, Restart,
+    Role, Rule, Scope, Stamp, StartChildError, StartReason, StateLoss, StopReason, Time,
+    UnknownRegistry, VoterRecordError, VoterSet, Voters, VotersError, WaitError, WallTime,
+    WriteError,
 };
 
 pub use ordu_transport_tcp::{Secret, SecretError};
@@ -167,10 +174,13 @@ pub use crate::context::{Clock, Context};
 #[cfg(feature = "dns")]
 pub use crate::discovery::DnsSeeds;
 pub use crate::discovery::{DiscoverError, Discovery, SeedFile};
+pub use crate::disk::StoreError;
+pub use crate::drain::DrainError;
 pub use crate::events::{Events, Missed};
 #[cfg(feature = "flight")]
 pub use crate::flight::{DumpFlightError, FlightRecorder};
 pub use crate::groups::{GroupMember, Groups, JoinGroup};
+pub use crate::kind::Replaces;
 pub use crate::later::{PendingReply, Timer};
 pub use crate::membership::Evict;
 pub use crate::monitor::ProcessEnd;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Event, Input, Output, Time, WallTime};
+use ordu_core::{Blob, Event, Input, Output, StoredValue, Time, WallTime};
 
 use crate::effects::Effects;
 use crate::engine::Handler;
@@ -44,6 +44,13 @@ impl Machine {
         let now = node.shared.runtime.now();
         let (wall, is_unflushed, is_aborted) = (None, false, false);
         Self { node, core, flight, effects, now, wall, is_unflushed, is_aborted }
+    }
+
+    /// Passes the records of the node's store to the core. Call this before any other input.
+    pub(crate) fn load(&mut self, records: Vec<(Blob, StoredValue)>) {
+        for (key, value) in records {
+            self.pass_to_core(Input::Load { key, value });
+        }
     }
 
     /// Reads the clocks. Reports the wall time to the core once at the start, and after each change

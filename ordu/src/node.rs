@@ -134,7 +134,7 @@ impl Node {
     /// children, the metadata of registries, and the list of members if there is one. Takes time
     /// and memory in proportion to the size of this state.
     ///
-    /// The state is lost when all nodes of a cluster have stopped. To keep the state, store the
+    /// Without stores, the state is lost when all nodes have stopped. To keep the state, save the
     /// encoded export ([`Export::encode`]), and [restore](crate::NodeBuilder::restore) the export
     /// in a new cluster. The export does not contain the memory of processes: each child starts
     /// with its original arguments.
@@ -229,6 +229,18 @@ impl Node {
             self.ready_by(deadline).await?;
         }
         self.send_mail(|answer| Mail::Request { command, deadline, code, answer }).await
+    }
+
+    /// Sends `command` to the state machine, and returns the receiver of the reply.
+    pub(crate) async fn submit(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> oneshot::Receiver<Reply> {
+        let ((answer, answered), deadline) =
+            (oneshot::channel(), self.shared.runtime.now() + timeout);
+        self.shared.engine.send(Mail::Request { command, deadline, code: None, answer }).await;
+        answered
     }
 
     /// Reads the state machine between two inputs. Returns `None` if the node has stopped.

@@ -5,12 +5,14 @@ use std::error::Error;
 use std::fmt;
 use std::iter::successors;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
-use ordu_core::StopReason;
+use ordu_core::{Copies, StopReason};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::context::Context;
+use crate::kind::{Kind, Replaces};
 use crate::panics::Contained;
 use crate::state::State;
 
@@ -30,10 +32,14 @@ use crate::state::State;
 pub trait Process: Sized + Send + 'static {
     /// The kind: the name of this type of process, which must be the same on all nodes.
     ///
-    /// Use a new name, such as `cart/2`, when the arguments or messages change. A child only runs
-    /// on nodes that have its kind, so a cluster can be upgraded node by node. Each message names
-    /// the kind of its receiver, and a process of another kind rejects the message.
+    /// A child only runs on nodes that have its kind, and rejects messages for other kinds. When
+    /// the arguments, the state or the messages change, use a new name such as `cart/2`, and
+    /// declare that it [replaces](Process::replaces) the old one.
     const KIND: &'static str;
+
+    /// The copies of the [state](Process::state) that new children of this type get. Default: none.
+    /// [`ChildSpec::copies`](crate::ChildSpec::copies) overrides this setting for one child.
+    const COPIES: Option<Copies> = None;
 
     /// The arguments of [`Process::start`]. The cluster stores the arguments until the child ends
     /// permanently.
@@ -80,9 +86,9 @@ pub trait Process: Sized + Send + 'static {
     /// declared field, before the process handles a message. If the state cannot be decoded, the
     /// start fails, and the previous node keeps the state for the next attempt.
     ///
-    /// The state is lost if the process or its node fails, or if the current message outlasts the
-    /// grace period. The child then starts from its arguments, and so does a child that is
-    /// restarted on request.
+    /// Without [copies](Process::COPIES), the state is lost if the process or its node fails, or if
+    /// the current message outlasts the grace period. The child then starts from its arguments, and
+    /// so does a child that is restarted on request.
     ///
     /// # Example
     ///
@@ -118,6 +124,47 @@ pub trait Process: Sized + Send + 'static {
         State::NONE
     }
 
+    /// Declares the older kinds that this type replaces. By default, it replaces none.
+    ///
+    /// A node with this type runs the children of these kinds, and converts their arguments, states
+    /// and messages. Callers of each kind reach processes of each kind. A call of this type to an
+    /// old process takes one more round trip.
+    ///
+    /// # Example
+    ///
+    /// ```
+    /// use ordu::{Context, Process, Replaces, StartError, State};
+    ///
+    /// /// The kind `counter` had a `u32` as its state and as its reply.
+    /// struct Counter(u64);
+    ///
+    /// impl Process for Counter {
+    ///     const KIND: &'static str = "counter/2";
+    ///     type Args = ();
+    ///     type Message = u8;
+    ///     type Reply = u64;
+    ///
+    ///     fn replaces() -> Vec<Replaces<Self>> {
+    ///         let narrow = |total: u64| u32::try_from(total).unwrap_or(u32::MAX);
+    ///         vec![Replaces::kind("counter").state(u64::from, narrow).replies(u64::from, narrow)]
+    ///     }
+    ///     # async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+    ///     #     Ok(Self(0))
+    ///     # }
+    ///     # async fn handle(&mut self, more: u8, _: &mut Context<Self>) -> u64 {
+    ///     #     self.0 += u64::from(more);
+    ///     #     self.0
+    ///     # }
+    ///
+    ///     fn state(&mut self) -> State<'_> {
+    ///         State::new(&mut self.0)
+    ///     }
+    /// }
+    /// ```
+    fn replaces() -> Vec<Replaces<Self>> {
+        Vec::new()
+    }
+
     /// Cleans up before the process ends. Changes of the [state](Process::state) in this method are
     /// passed on.
     ///
@@ -132,6 +179,10 @@ pub trait Process: Sized + Send + 'static {
         let _ = (reason, context);
         async {}
     }
+}
+
+pub(crate) fn kind_of<P: Process>() -> Arc<Kind> {
+    Kind::new(P::KIND, P::replaces().into_iter().map(|replaces| replaces.0).collect())
 }
 
 /// Describes the messages of a process that is an `async fn(Context)`, or that has an unknown type.

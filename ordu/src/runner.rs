@@ -1,17 +1,21 @@
 //! Runs the code of processes.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ordu_core::message::CallFailure;
 use ordu_core::transport::BoxFuture;
-use ordu_core::wire::decode;
-use ordu_core::{Blob, ProcessEvent, StopReason};
+use ordu_core::wire::{WireError, decode, decode_first_text};
+use ordu_core::{Blob, CopyTrigger, ProcessEvent, StopReason, Time};
 use tokio::select;
 
 use crate::context::Context;
+use crate::copies::SAVE_TIMEOUT;
 use crate::current::{Caller, run_as};
+use crate::kind::Kind;
 use crate::node::instance::delivery::{Delivery, Progress};
 use crate::node::instance::{Incoming, Instance, Request};
 use crate::panics::Contained;
@@ -20,6 +24,9 @@ use crate::process::{Process, Termination};
 /// Creates the future of a process, which returns how the process ended. User code only runs once
 /// the future is polled.
 pub(crate) type ProcessFn = dyn Fn(Arc<Instance>) -> BoxFuture<ProcessEvent> + Send + Sync;
+
+/// The kinds that a node can run, by name. A replaced kind maps to the kind that replaces it.
+pub(crate) type Kinds = BTreeMap<String, (Arc<Kind>, Arc<ProcessFn>)>;
 
 /// Returns the code of processes of type `P`.
 pub(crate) fn process_code<P: Process>() -> Arc<ProcessFn> {
@@ -43,7 +50,9 @@ where
 }
 
 pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob) -> ProcessEvent {
-    let Ok(args) = decode::<P::Args>(&args) else {
+    let old = instance.start.as_ref().and_then(|start| instance.kind.old(&start.kind));
+    let args = old.map_or(Some(args.clone()), |old| old.args.apply(&args).map(Blob::from));
+    let Some(Ok(args)) = args.map(|args| decode::<P::Args>(&args)) else {
         let reason = "its arguments are of another type than expected".into();
         return ProcessEvent::StartFailed { reason };
     };
@@ -64,14 +73,38 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
     }
     instance.report_started().await;
 
+    let trigger = instance.start.as_ref().and_then(|start| start.copies).map(|of| of.trigger);
+    // The time at which the state must be saved in its copies, if it may have changed.
+    let mut save_at = None;
     loop {
-        match instance.next().await {
+        let next = match save_at {
+            None => instance.next().await,
+            Some(at) => {
+                // Box the futures, so that processes without copies stay small.
+                let Some(next) = Box::pin(next_before(&instance, at)).await else {
+                    save_at = None;
+                    let state = instance.pack(process.state());
+                    drop(Box::pin(instance.save_copy(state, Duration::ZERO)).await);
+                    continue;
+                };
+                next
+            }
+        };
+        let delay = match (&next, trigger) {
+            (_, Some(CopyTrigger::Every(interval))) => Some(interval),
+            // `handle` saves the state after a message.
+            (Ok(Incoming::Merge(_)), Some(CopyTrigger::BeforeEachReply)) => Some(Duration::ZERO),
+            (_, _) => None,
+        };
+        save_at = save_at.or_else(|| delay.map(|delay| context.now() + delay));
+        match next {
             Ok(Incoming::Message(request)) => {
                 if instance.is_moving() {
                     // The node passes on this state if the message outlasts the grace period.
-                    instance.save_state(process.state().encode());
+                    instance.save_state(instance.pack(process.state()));
                 }
-                handle(&mut *process, &instance, &mut context, request).await;
+                let saves = trigger == Some(CopyTrigger::BeforeEachReply);
+                handle(&mut *process, &instance, &mut context, request, saves).await;
             }
             Ok(Incoming::Merge(state)) => {
                 if process.state().merge(&state).is_err() {
@@ -88,23 +121,56 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
                     // The process reads no more messages, so senders must wait for its successor.
                     instance.reject_messages();
                     // The node passes on this state if `stop` does not return.
-                    instance.save_state(process.state().encode());
+                    instance.save_state(instance.pack(process.state()));
                 }
                 run_as(caller(), pin!(process.stop(reason, &mut context))).await;
-                return ProcessEvent::Stopped { state: process.state().encode() };
+                return ProcessEvent::Stopped { state: instance.pack(process.state()) };
             }
-            Err(end) => return end,
+            Err(end) => {
+                if instance.is_moving() {
+                    instance.save_state(instance.pack(process.state()));
+                }
+                if save_at.is_some() && end == (ProcessEvent::Exited { failure: None }) {
+                    let state = instance.pack(process.state());
+                    drop(Box::pin(instance.save_copy(state, Duration::ZERO)).await);
+                }
+                return end;
+            }
         }
     }
 }
 
+/// Waits for the next message or instruction. Returns `None` from the time `limit` on.
+async fn next_before(instance: &Instance, limit: Time) -> Option<Result<Incoming, ProcessEvent>> {
+    if limit <= instance.node.shared.runtime.now() {
+        return None;
+    }
+    instance.node.until(limit, instance.next()).await
+}
+
+/// Decodes a message. Converts the message, and later its reply, if the sender expects an older
+/// kind.
+fn decode_message<P: Process>(kind: &Kind, request: &mut Request) -> Result<P::Message, WireError> {
+    let expected = || decode_first_text(&request.0.payload).ok();
+    let old = (!kind.replaced.is_empty()).then(expected).flatten();
+    let Some(old) = old.and_then(|(name, _)| kind.old(name)) else {
+        return decode(request.payload());
+    };
+    if let Some(cell) = &mut request.0.reply {
+        cell.conversion = old.replies.to_old.clone();
+    }
+    decode(&old.messages.to_new.apply(request.payload()).ok_or(WireError::Malformed)?)
+}
+
+/// Handles one message. With `saves`, saves the state in its copies before the reply.
 async fn handle<P: Process>(
     process: &mut P,
     instance: &Instance,
     context: &mut Context<P>,
-    request: Request,
+    mut request: Request,
+    saves: bool,
 ) {
-    let message = decode::<P::Message>(request.payload());
+    let message = decode_message::<P>(&instance.kind, &mut request);
     let bytes = request.payload().len();
     let Delivery { payload, offset: _, mut reply, handled } = request.0;
     let buffer = payload.into_buffer();
@@ -119,6 +185,14 @@ async fn handle<P: Process>(
             let caller = Caller::new(&instance.process, waiting);
             let result = run_as(caller, pin!(process.handle(message, context))).await;
             let result = Contained::new(result);
+            if saves {
+                let timeout = if context.reply.is_some() { SAVE_TIMEOUT } else { Duration::ZERO };
+                let state = instance.pack(process.state());
+                let saved = Box::pin(instance.save_copy(state, timeout)).await;
+                if let Some(cell) = context.reply.take_if(|_| saved.is_err()) {
+                    cell.fail(CallFailure::NotCopied);
+                }
+            }
             if let Some(cell) = context.reply.take() {
                 cell.reply(&*result, buffer);
             }

@@ -7,12 +7,13 @@ use ordu_core::wire::encode;
 use ordu_core::{Blob, Command, ProcessEvent, ProcessId, RequestError};
 
 use crate::context::Context;
+use crate::kind::Kind;
 use crate::node::Node;
 use crate::node::instance::Instance;
 use crate::node::mail::ProcessFnOnce;
 use crate::operation::{Operation, TIMEOUT};
 use crate::panics::Contained;
-use crate::process::{Process, Termination};
+use crate::process::{Process, Termination, kind_of};
 use crate::request::RequestResult;
 use crate::runner::{run_function, run_process};
 use crate::supervisor::checked_precedence;
@@ -28,7 +29,9 @@ impl Node {
     {
         // The node drops the function if it does not start the process, so use `Contained`.
         let process = Contained::new(process);
-        self.spawn_code(None, |instance| Box::pin(run_function(instance, process.into_inner())))
+        self.spawn_code(Arc::default(), |instance| {
+            Box::pin(run_function(instance, process.into_inner()))
+        })
     }
 
     /// Like [`Node::spawn`], but for a process of type `P`.
@@ -38,13 +41,13 @@ impl Node {
     /// Panics if `args` cannot be encoded.
     pub fn spawn_process<P: Process>(&self, args: &P::Args) -> Spawn {
         let args = Blob::from(encode(args));
-        let kind = Some(P::KIND.to_owned());
+        let kind = kind_of::<P>();
         self.spawn_code(kind, |instance| Box::pin(run_process::<P>(instance, args)))
     }
 
     fn spawn_code(
         &self,
-        kind: Option<String>,
+        kind: Arc<Kind>,
         begin: impl FnOnce(Arc<Instance>) -> BoxFuture<ProcessEvent> + Send + 'static,
     ) -> Spawn {
         let (node, code) = (self.clone(), ProcessFnOnce { kind, begin: Box::new(begin) });

@@ -89,7 +89,10 @@ impl<S: Serialize + DeserializeOwned, M: FnOnce(&mut S, S)> ErasedField for Fiel
 
 /// The final state of another process, see [`Incoming::Merge`](crate::Incoming::Merge).
 #[derive(Clone, Eq, PartialEq)]
-pub struct SavedState(pub(crate) Blob);
+pub struct SavedState(
+    /// The encoded state; `None` if it belongs to an unrelated kind.
+    pub(crate) Option<Blob>,
+);
 
 impl SavedState {
     /// Returns the state.
@@ -98,13 +101,13 @@ impl SavedState {
     ///
     /// Fails if the state is of another type.
     pub fn decode<S: DeserializeOwned>(&self) -> Result<S, WrongType> {
-        decode_state(&self.0).map_err(|_| WrongType)
+        decode_state(self.0.as_ref().ok_or(WrongType)?).map_err(|_| WrongType)
     }
 }
 
 impl fmt::Debug for SavedState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SavedState({} bytes)", self.0.len())
+        write!(f, "SavedState({} bytes)", self.0.as_ref().map_or(0, |state| state.len()))
     }
 }
 

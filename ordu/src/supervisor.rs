@@ -74,7 +74,8 @@ impl Supervisor {
     /// child runs, and all nodes get a handle to it.
     ///
     /// An existing child is not changed, even if its specification differs from `spec`. If the
-    /// existing child is of another kind, the operation fails with [`StartChildError::OtherKind`].
+    /// existing child is of another kind, the operation fails with [`StartChildError::OtherKind`],
+    /// unless a member that is up [replaces](crate::Process::replaces) one kind by the other.
     /// If the child ends during the call, a new child is started.
     ///
     /// During a network split, each side can start a child. When the sides connect, one child is
@@ -170,12 +171,20 @@ impl Supervisor {
         self.node.query(move |machine| machine.quarantined(scope))
     }
 
+    /// Returns the children that no member can run, for example because the last node with their
+    /// kind has left. [`Supervisor::explain`] gives the reason for each member. Returns an empty
+    /// list if the node has stopped.
+    pub fn stranded(&self) -> Operation<Vec<ChildId>> {
+        let scope = self.scope;
+        self.node.query(move |machine| machine.stranded(scope))
+    }
+
     /// Returns the children that a rebalance would move, with the current node and the target node
     /// of each child. For a child with random placement, the target node is an estimate. Omits
     /// children with a placement strategy that this node does not have. Returns an empty plan if
     /// the node has stopped.
     ///
-    /// This method moves no children. To enable rebalancing, use
+    /// This method moves no children. To configure rebalancing, use
     /// [`NodeBuilder::rebalance`](crate::NodeBuilder::rebalance).
     pub fn plan_moves(&self) -> PlanMoves {
         let Self { node, scope } = self.clone();

@@ -240,6 +240,8 @@ pub(crate) fn start() -> Start {
         args: Blob::default(),
         reason: StartReason::Fresh,
         state: None,
+        copy_age: None,
+        copies: None,
         timeout: Duration::from_secs(10),
         lease: None,
     }
@@ -253,5 +255,5 @@ pub(crate) fn instance(
     start: Start,
 ) -> Arc<Instance> {
     let node = test_node_on(Arc::clone(runtime), TestTransport::new().0, messages_max).node;
-    Instance::new(node, process(start.number), None, Some(start))
+    Instance::new(node, process(start.number), Arc::default(), Some(start))
 }

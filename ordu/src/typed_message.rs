@@ -8,6 +8,8 @@ use ordu_core::messages::Payload;
 use ordu_core::wire::{decode_first_text, encode};
 use serde::Serialize;
 
+use crate::kind::Kind;
+
 /// An encoded message or reply.
 #[derive(Debug)]
 pub(crate) enum Message {
@@ -48,30 +50,23 @@ pub(crate) fn encode_message(kind: &str, message: &impl Serialize) -> Vec<u8> {
     encode(&(kind, message))
 }
 
-/// Returns the offset of the message in `typed_message`. `kind` is an encoded text.
+/// Returns the offset of the message in `typed_message`.
 ///
 /// # Errors
 ///
-/// Rejects malformed bytes, and messages for another kind of process than `kind`. If `kind` is
-/// `None`, accepts messages for any kind. A process of any kind accepts messages that name no kind,
-/// see [`Messages`](crate::Messages).
-pub(crate) fn message_offset(
-    kind: Option<&[u8]>,
-    typed_message: &[u8],
-) -> Result<usize, CallFailure> {
+/// Rejects malformed bytes, and messages for a kind that is neither `kind` nor replaced by `kind`.
+/// A process of any kind accepts messages that name no kind, see [`Messages`](crate::Messages).
+pub(crate) fn message_offset(kind: &Kind, typed_message: &[u8]) -> Result<usize, CallFailure> {
     // Almost all messages name the right kind, so do not decode it.
-    if let Some(kind) = kind.filter(|kind| typed_message.starts_with(kind)) {
-        return Ok(kind.len());
+    if let Some(prefix) = kind.prefix.as_ref().filter(|prefix| typed_message.starts_with(prefix)) {
+        return Ok(prefix.len());
     }
-    let text = |bytes| decode_first_text(bytes).map_err(|_| CallFailure::Malformed);
-    let (expected, offset) = text(typed_message)?;
-    match kind {
-        Some(kind) if !expected.is_empty() => {
-            let (kind, expected) = (text(kind)?.0.to_owned(), expected.to_owned());
-            Err(CallFailure::OtherKind { kind, expected })
-        }
-        Some(_) | None => Ok(offset),
+    let (expected, offset) =
+        decode_first_text(typed_message).map_err(|_| CallFailure::Malformed)?;
+    if kind.name.is_empty() || expected.is_empty() || kind.old(expected).is_some() {
+        return Ok(offset);
     }
+    Err(CallFailure::OtherKind { kind: kind.name.clone(), expected: expected.to_owned() })
 }
 
 #[cfg(test)]
@@ -80,15 +75,15 @@ mod tests {
 
     #[test]
     fn process_rejects_messages_for_another_kind() {
-        let (coin, typed_message) = (encode(&"coin"), encode(&("coin", 7_u8)));
-        assert_eq!(message_offset(Some(&coin), &typed_message), Ok(5));
-        assert_eq!(message_offset(None, &typed_message), Ok(5));
-        assert_eq!(message_offset(Some(&coin), &encode(&("", 7_u8))), Ok(1));
-        for kind in ["coins", "coi", ""] {
+        let (coin, typed_message) = (Kind::new("coin", Vec::new()), encode(&("coin", 7_u8)));
+        assert_eq!(message_offset(&coin, &typed_message), Ok(5));
+        assert_eq!(message_offset(&Kind::default(), &typed_message), Ok(5));
+        assert_eq!(message_offset(&coin, &encode(&("", 7_u8))), Ok(1));
+        for kind in ["coins", "coi"] {
             let other =
                 CallFailure::OtherKind { kind: kind.to_owned(), expected: "coin".to_owned() };
-            assert_eq!(message_offset(Some(&encode(&kind)), &typed_message), Err(other));
+            assert_eq!(message_offset(&Kind::new(kind, Vec::new()), &typed_message), Err(other));
         }
-        assert_eq!(message_offset(Some(&coin), &typed_message[..3]), Err(CallFailure::Malformed));
+        assert_eq!(message_offset(&coin, &typed_message[..3]), Err(CallFailure::Malformed));
     }
 }

@@ -12,7 +12,8 @@ use crate::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT};
 impl Node {
     /// Waits until the node is ready: a member of the cluster, with a copy of the state that the
     /// other members had when it joined. Reads on a ready node include all names, children and
-    /// metadata of this state. Default timeout: 30 s.
+    /// metadata of this state. Default timeout: 60 s, which is longer than the default of
+    /// [`Config::min_members_wait`](crate::Config::min_members_wait).
     ///
     /// Operations wait automatically until the node is ready, up to their timeout. Reads of the
     /// local view do not wait. If no seed answers within the failure timeout, the node creates a
@@ -23,7 +24,7 @@ impl Node {
     /// of a peer.
     pub fn wait_ready(&self) -> Operation<Result<(), ReadyError>> {
         let node = self.clone();
-        Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
+        Operation::new((), Duration::from_secs(60), |(), timeout| async move {
             match node.joined_by(node.shared.runtime.now() + timeout).await {
                 Phase::Ready { .. } => Ok(()),
                 Phase::Stopped(reason) => Err(ReadyError::Stopped { reason }),

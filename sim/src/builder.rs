@@ -4,10 +4,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use ordu_core::placement::Rebalance;
 use ordu_core::{Config, Domain, Mode, Random, Rule, Time, VoterStore, Voters};
 
 use crate::behaviour::{Behaviour, standard_kinds};
 use crate::clock::Clock;
+use crate::copies::CopyOracle;
 use crate::event::Queue;
 use crate::host::Host;
 use crate::invariants::InvariantChecker;
@@ -164,6 +166,7 @@ impl WorldBuilder {
             requests: Requests::new(1),
             messages: Requests::new(FIRST_ID),
             oracle: Oracle::default(),
+            copies: CopyOracle::default(),
             behaviours: self.behaviours,
             maker: self.maker,
             trace: Trace::new(self.seed),
@@ -204,6 +207,8 @@ impl WorldBuilder {
         let known = |kind: &&String| !self.unsupported.contains(&(host, (*kind).clone()));
         config.kinds = self.behaviours.keys().filter(known).cloned().collect();
         config.rule = self.rule.clone();
+        // Children move only in the tests that ask for it.
+        config.rebalance = Rebalance::Passive;
         if let Some(voters) = &self.voters {
             config.voters = Some(voters.clone());
             config.voter_store = VoterStore::Empty;
@@ -222,6 +227,8 @@ impl WorldBuilder {
         HostState {
             config,
             clock: Clock::new(origin, gain_ppm),
+            store: BTreeMap::new(),
+            is_disk_full: false,
             incarnation: 0,
             node: None,
             absence: Absence::Refusing,

@@ -145,6 +145,9 @@ impl DiagramWriter {
                     | Command::Update { name, .. } => self.is_name(name),
                     Command::Spawn { .. }
                     | Command::PauseMoves { .. }
+                    | Command::SaveCopy { .. }
+                    | Command::SetCordon { .. }
+                    | Command::SetRollout { .. }
                     | Command::AwaitMajority
                     | Command::ChangeVoters { .. }
                     | Command::JoinGroup { .. }
@@ -175,6 +178,8 @@ impl DiagramWriter {
             | Input::WallTime(_)
             | Input::Flush
             | Input::Persisted { .. }
+            | Input::Load { .. }
+            | Input::Stored { .. }
             | Input::Tick
             | Input::Seeds(_) => None,
         }
@@ -258,6 +263,7 @@ impl DiagramWriter {
             | Output::HangUp { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
+            | Output::Store { .. }
             | Output::Hold { .. }
             | Output::Disconnect { .. }
             | Output::Start(_)

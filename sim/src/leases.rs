@@ -212,7 +212,7 @@ impl World {
 
     /// Returns a function that tells whether voters may have forgotten a lease granted at a given
     /// time.
-    ///     ///
+    ///
     /// A voter forgets its promises when it restarts, and a down voter may restart. A new voter
     /// does not know the promises made before it joined.
     pub(crate) fn may_forget(&self, host: Host) -> impl Fn(Time) -> bool + use<> {

@@ -53,6 +53,7 @@ mod builder;
 mod byzantine;
 mod checks;
 mod clock;
+mod copies;
 mod event;
 pub mod explain;
 mod failure;

@@ -20,7 +20,7 @@ pub trait Machine: Send {
     fn state_hash(&self) -> u64;
 
     /// Returns the node to check against the invariants and to record, if there is one.
-    ///     ///
+    ///
     /// A wrapper of a node must pass every input to it unchanged. It may drop outputs, but must not
     /// reorder them.
     fn node(&self) -> Option<&Node> {

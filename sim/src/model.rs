@@ -4,10 +4,10 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ordu_core::Blob;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::message::CallFailure;
 use ordu_core::wire::{decode, encode};
+use ordu_core::{Blob, Copies};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -50,7 +50,7 @@ use crate::run::silent_panics;
 ///         self.0
 ///     }
 ///
-///     fn stop(self) -> Option<Vec<u8>> {
+///     fn state(&self) -> Option<Vec<u8>> {
 ///         Some(self.0.to_le_bytes().to_vec())
 ///     }
 ///
@@ -63,6 +63,9 @@ use crate::run::silent_panics;
 pub trait Model: Sized + Send + 'static {
     /// The name of the kind, as in the specs of children.
     const KIND: &'static str;
+
+    /// The copies of the state that a [`Simulation`](crate::kit::Simulation) gives its children.
+    const COPIES: Option<Copies> = None;
 
     /// The arguments of a start.
     type Args: Serialize + DeserializeOwned;
@@ -81,9 +84,9 @@ pub trait Model: Sized + Send + 'static {
     /// Handles one message and returns the reply.
     fn handle(&mut self, message: Self::Message) -> Self::Reply;
 
-    /// Stops the process, and returns its state. After a move, the next process starts from the
-    /// state. After a conflict, the winner merges it.
-    fn stop(self) -> Option<Vec<u8>> {
+    /// Returns the state of the process. After a move or from a copy, the next process starts from
+    /// the state. After a conflict, the winner merges it.
+    fn state(&self) -> Option<Vec<u8>> {
         None
     }
 
@@ -130,7 +133,7 @@ pub(crate) fn make<M: Model>(
 pub(crate) trait AnyModel: Send {
     /// Returns the reply, or `None` if the message cannot be decoded.
     fn handle(&mut self, message: &[u8]) -> Option<Vec<u8>>;
-    fn stop(self: Box<Self>) -> Option<Vec<u8>>;
+    fn state(&self) -> Option<Vec<u8>>;
     fn merge(&mut self, state: &[u8]);
     fn as_any(&self) -> &dyn Any;
 }
@@ -141,8 +144,8 @@ impl<M: Model> AnyModel for M {
         Some(encode(&Model::handle(self, message)))
     }
 
-    fn stop(self: Box<Self>) -> Option<Vec<u8>> {
-        Model::stop(*self)
+    fn state(&self) -> Option<Vec<u8>> {
+        Model::state(self)
     }
 
     fn merge(&mut self, state: &[u8]) {
@@ -190,11 +193,10 @@ impl UserModel {
         self.with(|instance| instance.merge(state)).map(|_| ())
     }
 
-    /// Stops the model and returns the state that it leaves.
-    pub(crate) fn stop(&mut self) -> Option<Blob> {
-        let instance = self.instance.take()?;
-        // A panic also ends the model, and leaves no state.
-        catch_panic(|| instance.stop()).ok()?.map(Blob::from)
+    /// Returns the state of the model; `None` if it has none, or if the model panics.
+    pub(crate) fn state(&self) -> Option<Blob> {
+        let instance = self.instance.as_ref()?;
+        catch_panic(|| instance.state()).ok()?.map(Blob::from)
     }
 
     pub(crate) fn model(&self) -> Option<&dyn Any> {

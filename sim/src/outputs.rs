@@ -35,7 +35,9 @@ impl World {
                     return self.trace.remark(self.now, Some(host), &remark);
                 };
                 self.plan_all(host, plans);
+                self.check_merged_total(host, number);
             }
+            Output::Store { number, key, value } => self.write(host, number, key, value),
             Output::Renew { until, except } => {
                 self.renew_leases(host, until, &except);
                 self.renew_name_leases(host, until, &except);
@@ -60,6 +62,7 @@ impl World {
                 if let Event::Joined { member_id } = &event {
                     self.route(host, RouterInput::Joined(member_id.clone()));
                 }
+                self.observe_for_copies(&event);
                 self.events.push((self.now, host, event));
             }
             Output::Exit(reason) => self.exit(host, reason),
@@ -67,6 +70,7 @@ impl World {
     }
 
     fn start_process(&mut self, host: Host, start: Start) {
+        self.check_recovered_state(host, &start);
         let Some(behaviour) = self.behaviours.get(&start.kind) else {
             self.fail(format!("{host} starts the unknown kind {:?}", start.kind));
         };
@@ -86,6 +90,9 @@ impl World {
         if let Reply::Spawn(Ok(process)) = &reply {
             self.processes.run_unsupervised(host, process.number, self.now);
             self.route(host, RouterInput::Started { number: process.number });
+        }
+        if let Reply::SaveCopy(result) = &reply {
+            self.handle_saved(host, request_id, result);
         }
         match self.requests.handle_reply(host, request_id, reply, is_answer) {
             Ok(answered) => {

@@ -83,6 +83,8 @@ impl HostState {
             | Event::Closed { .. }
             | Event::Process { .. }
             | Event::Stored { .. }
+            | Event::Save { .. }
+            | Event::Written { .. }
             | Event::Answer { .. }
             | Event::Resume => false,
         };

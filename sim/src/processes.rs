@@ -1,5 +1,7 @@
 //! The model processes, and a record of where and when each one ran.
 
+mod steps;
+
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -72,6 +74,8 @@ pub(crate) struct Processes {
     /// The runs of each child that have not ended.
     of_child: BTreeMap<ChildId, BTreeSet<usize>>,
     starts: BTreeMap<ChildId, u64>,
+    /// The sum of the numbers that were delivered to each child.
+    delivered: BTreeMap<ChildId, u64>,
     runs: Vec<Run>,
     /// The leases that processes run under.
     pub(crate) leases: ProcessLeases,
@@ -237,16 +241,17 @@ impl Processes {
     /// steps, or `None` if there is no process to merge it.
     pub(crate) fn merge(&mut self, host: Host, number: u64, state: &Blob) -> Option<PlannedSteps> {
         let process = self.live.get_mut(&(host, number))?;
+        let save = process.plan_save(number);
         if let Some(user_model) = &mut process.user_model {
             user_model.model()?;
-            let Err(Panicked(text)) = user_model.merge(state) else { return Some(Vec::new()) };
+            let Err(Panicked(text)) = user_model.merge(state) else { return Some(save) };
             self.rounds += 1;
             return Some(vec![process.fail(number, self.rounds, text)]);
         }
         if process.behaviour.replies == Replies::Count {
             process.total += number_in(state).unwrap_or(0);
         }
-        Some(Vec::new())
+        Some(save)
     }
 
     /// Delivers a message to a process.
@@ -258,6 +263,10 @@ impl Processes {
         call: Option<CallId>,
         random: &mut Random,
     ) -> PlannedSteps {
+        if let (Some(child), Some(more)) = (self.child_of(host, number), number_in(&payload)) {
+            let sum = self.delivered.entry(child).or_default();
+            *sum = sum.saturating_add(more);
+        }
         match self.live.get_mut(&(host, number)) {
             None => answer(call, Err(CallFailure::NoProcess), random),
             Some(process) if process.phase == Phase::Running => {
@@ -307,8 +316,8 @@ impl Processes {
                 (Some(ProcessEvent::Exited { failure }), plans)
             }
             ProcessStep::Stopped { forced } => {
-                let (mut process, plans) = self.remove(key, now, random);
-                let state = if forced { None } else { process.final_state() };
+                let (process, plans) = self.remove(key, now, random);
+                let state = if forced { None } else { process.state() };
                 (Some(ProcessEvent::Stopped { state }), plans)
             }
         }
@@ -373,6 +382,19 @@ impl Processes {
     /// Returns the sum of a counter.
     pub(crate) fn total(&self, host: Host, number: u64) -> Option<u64> {
         self.live.get(&(host, number)).map(|process| process.total)
+    }
+
+    pub(crate) fn state(&self, host: Host, number: u64) -> Option<Blob> {
+        self.live.get(&(host, number))?.state()
+    }
+
+    /// Returns whether a counter has counted more than its arguments and all messages to its child.
+    pub(crate) fn has_excess(&self, host: Host, number: u64) -> bool {
+        let Some(Process { start: Some(start), total, .. }) = self.live.get(&(host, number)) else {
+            return false;
+        };
+        let delivered = self.delivered.get(&start.child).copied().unwrap_or(0);
+        delivered.saturating_add(number_in(&start.args).unwrap_or(0)) < *total
     }
 
     /// Returns the user model of a process, if it has one and runs.
@@ -462,76 +484,6 @@ impl Processes {
     /// Returns whether a process starts, runs or stops on `host`.
     pub(crate) fn is_live(&self, host: Host, number: u64) -> bool {
         self.live.contains_key(&(host, number))
-    }
-}
-
-impl Process {
-    /// Starts the user model, if there is one.
-    fn start_model(&mut self) -> Result<(), String> {
-        let (Some(user_model), Some(start)) = (&mut self.user_model, &self.start) else {
-            return Ok(());
-        };
-        user_model.start(&start.args, start.state.as_ref())
-    }
-
-    /// Handles a message. Returns the answer, and the exit if the model panicked.
-    fn handle_message(
-        &mut self,
-        number: u64,
-        round: u64,
-        payload: &Blob,
-        call: Option<CallId>,
-        random: &mut Random,
-    ) -> PlannedSteps {
-        let Some(user_model) = &mut self.user_model else {
-            let result = self.reply(payload);
-            return answer(call, result, random);
-        };
-        match user_model.handle(payload) {
-            Ok(result) => answer(call, result, random),
-            Err(Panicked(text)) => {
-                let mut plans = answer(call, Err(CallFailure::Ended), random);
-                plans.push(self.fail(number, round, text));
-                plans
-            }
-        }
-    }
-
-    /// Returns the state for the next process of the child.
-    fn final_state(&mut self) -> Option<Blob> {
-        let has_run = self.run.is_some();
-        match &mut self.user_model {
-            Some(user_model) if has_run => user_model.stop(),
-            // The process never ran, so its initial state is still the latest.
-            Some(_) => self.start.take()?.state,
-            None => {
-                let counted = self.behaviour.replies == Replies::Count && has_run;
-                counted.then(|| Blob::from(self.total.to_string().as_str()))
-            }
-        }
-    }
-
-    fn fail(&mut self, number: u64, round: u64, text: String) -> (Duration, Event) {
-        self.phase = Phase::Failing;
-        self.exit(number, round, Some(text))
-    }
-
-    fn exit(&mut self, number: u64, round: u64, failure: Option<String>) -> (Duration, Event) {
-        self.round = round;
-        let process_step = ProcessStep::Exited { failure };
-        (Duration::ZERO, Event::Process { number, round, process_step })
-    }
-
-    fn reply(&mut self, payload: &Blob) -> Result<Blob, CallFailure> {
-        match self.behaviour.replies {
-            Replies::None => Err(CallFailure::Malformed),
-            Replies::Echo => Ok(payload.clone()),
-            Replies::Count => {
-                let number = number_in(payload).ok_or(CallFailure::Malformed)?;
-                self.total += number;
-                Ok(Blob::from(self.total.to_string().as_str()))
-            }
-        }
     }
 }
 

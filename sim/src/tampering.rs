@@ -72,6 +72,11 @@ impl Tampering {
         self.is_armed = false;
     }
 
+    /// Returns whether faults hit single messages of this run.
+    pub(crate) fn has_faults(&self) -> bool {
+        !self.plan.is_empty()
+    }
+
     /// Returns the number of counted messages.
     pub(crate) fn sent(&self) -> u64 {
         self.sent
@@ -132,6 +137,11 @@ fn is_periodic(message: &Message) -> bool {
         | Message::VoterSet(_)
         | Message::Proposal(_)
         | Message::Vote(_)
+        | Message::CopyOffer(_)
+        | Message::CopyHeld(_)
+        | Message::CopyRelease(_)
+        | Message::CopyQuery(_)
+        | Message::CopyList(_)
         | Message::ChunkRequest(_)
         | Message::StateChunk(_) => false,
     }

@@ -5,11 +5,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ordu_core::messages::{Router, RouterInput};
-use ordu_core::{Address, Config, Event as NodeEvent, ExitReason, Input, Node, Random, Time, wire};
+use ordu_core::{
+    Address, Blob, Config, Event as NodeEvent, ExitReason, Input, Node, ProcessEvent, Random,
+    StoredValue, Time, wire,
+};
 
 use crate::behaviour::Behaviour;
 use crate::builder::WorldBuilder;
 use crate::clock::Clock;
+use crate::copies::CopyOracle;
 use crate::event::{Event, Queue, ScheduledEvent};
 use crate::host::Host;
 use crate::invariants::{BrokenPromise, InvariantChecker};
@@ -58,6 +62,7 @@ pub struct World {
     pub(crate) requests: Requests,
     pub(crate) messages: Messages,
     pub(crate) oracle: Oracle,
+    pub(crate) copies: CopyOracle,
     pub(crate) behaviours: BTreeMap<String, Behaviour>,
     pub(crate) maker: MachineMaker,
     pub(crate) trace: Trace,
@@ -76,6 +81,9 @@ pub struct World {
 pub(crate) struct HostState {
     pub(crate) config: Config,
     pub(crate) clock: Clock,
+    /// The durable records of the node, if it has a store.
+    pub(crate) store: BTreeMap<Blob, StoredValue>,
+    pub(crate) is_disk_full: bool,
     /// The number of starts of the node, which identifies its current incarnation.
     pub(crate) incarnation: u64,
     pub(crate) node: Option<RunningNode>,
@@ -320,6 +328,8 @@ impl World {
             Event::Withheld { from, frame } => self.handle_withheld_frame(host, from, &frame),
             Event::Resume => self.resume(host),
             Event::Stored { number, record } => self.stored(host, number, *record),
+            Event::Save { number, reply } => self.save_copy(host, number, reply),
+            Event::Written { number, key, value } => self.written(host, number, key, value),
             Event::Process { number, round, process_step } => {
                 let child = self.processes.child_of(host, number);
                 let (now, is_lease_expired) = (self.now, self.is_lease_expired(host, number));
@@ -332,6 +342,11 @@ impl World {
                 self.plan_all(host, plans);
                 if let Some(event) = event {
                     self.oracle.handle_process((host, number), child, &event);
+                    if let (Some(child), ProcessEvent::Stopped { state: Some(state) }) =
+                        (child, &event)
+                    {
+                        self.copies.record_final_state(child, state);
+                    }
                     if let Some(reason) = event.end_reason() {
                         self.route(host, RouterInput::Ended { number, reason });
                     }

@@ -88,6 +88,7 @@ fn tour_loses_and_duplicates_no_children() {
         assert!(act["affected"].as_u64().unwrap() > 0, "{act}");
         assert!(act["recover_ms"].as_u64().unwrap() > 0, "{act}");
     }
+    assert!(acts.iter().all(|act| act["sum"] == act["calls"] && act["sum"] != 0), "{report}");
     assert_eq!(acts[2]["resolved"], acts[2]["affected"], "the frozen node ran its children, too");
     assert_eq!(acts[3]["resolved"], 200, "both sides of the partition ran all children");
 }

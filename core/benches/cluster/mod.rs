@@ -118,6 +118,7 @@ impl<P: Probe> Cluster<P> {
             | Output::Merge { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
+            | Output::Store { .. }
             | Output::Hold { .. }
             | Output::HangUp { .. }
             | Output::Disconnect { .. }

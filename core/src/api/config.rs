@@ -39,6 +39,17 @@ pub struct Config {
     pub may_create_cluster: bool,
     /// The kinds of processes that the node has code for.
     pub kinds: Vec<String>,
+    /// The older kinds that the node runs with newer code, each with the kind of that code.
+    /// [`kinds`](Self::kinds) must contain both kinds. A child keeps the kind in its specification,
+    /// so the code that starts processes must convert their arguments, states and messages.
+    pub replaced_kinds: Vec<(String, String)>,
+    /// Whether the node keeps its copies of states, and the shared entries of the cluster, in a
+    /// durable store ([`Output::Store`](crate::Output::Store)). Default: `false`.
+    ///
+    /// A reply that reports a change of a shared entry waits until the change is stored, even
+    /// beyond the timeout of the request. If all members have stopped, a restarted node waits up to
+    /// `min_members_wait` for the other workers. It then restores the stored entries.
+    pub has_store: bool,
     /// The role of the node. Default: [`Role::Worker`], which runs children.
     pub role: Role,
     /// Labels set by the operator, visible to all members.
@@ -107,9 +118,12 @@ pub struct Config {
     /// drops again.
     pub min_members: usize,
     /// How long a newly started node waits for `min_members` members to be ready. Default: 30 s.
+    ///
+    /// After all nodes have stopped, a node with a store waits equally long for the other workers.
+    /// If it continues without them, its children can start from outdated copies.
     pub min_members_wait: Duration,
     /// Whether children move to their preferred members after a membership change. Default:
-    /// children stay where they run.
+    /// [`Rebalance::ACTIVE`].
     pub rebalance: Rebalance,
     /// If this many children fail on this node but run on other nodes, this node is probably
     /// unhealthy and leaves the cluster. Default: no limit; 0 is treated as 1.
@@ -166,6 +180,8 @@ impl Config {
             awaits_seeds: false,
             may_create_cluster: true,
             kinds: Vec::new(),
+            replaced_kinds: Vec::new(),
+            has_store: false,
             role: Role::default(),
             labels: Labels::new(),
             metadata: BTreeMap::new(),

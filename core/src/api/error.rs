@@ -149,6 +149,24 @@ pub enum WriteError {
         /// The maximum number of entries.
         max: usize,
     },
+    /// The node to cordon is not a member.
+    #[error("{node} is not a member")]
+    UnknownNode {
+        /// The node.
+        node: NodeId,
+    },
+    /// No member has code that replaces the kind. Start such a member before the rollout.
+    #[error("no member has code that replaces the kind {kind}; start such a member first")]
+    NotReplaced {
+        /// The kind.
+        kind: Name,
+    },
+    /// The share of a rollout is above 100 percent.
+    #[error("a rollout of {percent} percent exceeds 100 percent")]
+    BadPercentage {
+        /// The requested share.
+        percent: u8,
+    },
     /// The list of members is empty. The previous list still applies.
     #[error("the member list is empty; name at least one node")]
     NoMembers,

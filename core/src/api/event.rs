@@ -94,6 +94,16 @@ pub enum Event {
         /// With `None`, the child starts on this node without the state.
         next: Option<NodeId>,
     },
+    /// A child with [copies](crate::Copies) starts on this node, and has searched for its newest
+    /// copy. Not reported for first starts and planned moves, unless a member did not answer.
+    StateRecovered {
+        /// The child.
+        child: ChildId,
+        /// The age of the copy from which the child starts; `None` if no copy was found.
+        age: Option<Duration>,
+        /// The members that are up but did not answer. They may have a newer copy.
+        silent: Vec<NodeId>,
+    },
     /// The process of a child ended or did not start on this node. The node restarts the child
     /// after `backoff`.
     ChildFailed {
@@ -134,6 +144,13 @@ pub enum Event {
     StartedAlone {
         /// The seeds that did not answer.
         seeds: Vec<Address>,
+    },
+    /// All nodes had stopped, and this node continues without some of the workers that its store
+    /// lists. Their stores can contain newer states, which are then lost. See
+    /// [`Config::min_members_wait`](crate::Config::min_members_wait).
+    StoresMissing {
+        /// The workers that have not returned.
+        nodes: Vec<NodeId>,
     },
     /// The wall clocks of this node and a peer differ by more than
     /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). Synchronise the clocks, because
@@ -210,6 +227,9 @@ pub enum StateLoss {
     /// The child has already started again under a later lease, without the state.
     #[error("the child already runs under a later lease")]
     LaterLease,
+    /// The child already runs from another [copy](crate::Copies) of its state.
+    #[error("the child already runs from another copy of its state")]
+    Superseded,
     /// The node is leaving, and no other member can run the child.
     #[error("no other member can run the child")]
     NoEligibleMember,

@@ -7,7 +7,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::store::StoredValue;
 use crate::crdt::CausalToken;
+use crate::placement::Cordon;
 use crate::spec::{ChildSpec, Precedence, VoterChange};
 use crate::types::{Address, Blob, ChildId, Name, NodeId, ProcessId, Scope, WallTime};
 use crate::wire::message::Envelope;
@@ -79,6 +81,21 @@ pub enum Input {
     /// The new seed addresses, which replace all earlier ones. The node dials the seeds to which it
     /// has no session.
     Seeds(Vec<Address>),
+    /// A record that an earlier run of this node has [stored](crate::Output::Store). Pass all
+    /// records before any other input, because the node ignores later ones.
+    Load {
+        /// The key of the record.
+        key: Blob,
+        /// The value of the record.
+        value: StoredValue,
+    },
+    /// The result of all outputs [`Output::Store`](crate::Output::Store) up to `number`.
+    Stored {
+        /// The number of the last output.
+        number: u64,
+        /// `Ok` if the changes would survive a power loss. After an error, the node stops.
+        result: Result<(), String>,
+    },
 }
 
 /// A request of a user. The replies describe the cluster as this node sees it.
@@ -242,6 +259,30 @@ pub enum Command {
         /// Whether to remove the member immediately, even if it is up and could hand over its
         /// children first.
         at_once: bool,
+    },
+    /// Save the state of a child in its [copies](crate::Copies), and wait until they are stored.
+    /// The node continues to send the copies after the request has timed out.
+    SaveCopy {
+        /// The local id of the child's process.
+        number: u64,
+        /// The state. With `None`, the request only waits for the state that was saved last.
+        state: Option<Blob>,
+    },
+    /// Restrict the placement of children on a node.
+    SetCordon {
+        /// The node.
+        node: NodeId,
+        /// The restriction; `None` removes it.
+        cordon: Option<Cordon>,
+    },
+    /// Choose how many children of a kind run the code that
+    /// [replaces](crate::Config::replaced_kinds) the kind. The other children run the original
+    /// code. A child runs either version while no member has the chosen one.
+    SetRollout {
+        /// The replaced kind.
+        kind: Name,
+        /// The share of the children, at most 100. With `None`, each child runs either version.
+        percent: Option<u8>,
     },
 }
 

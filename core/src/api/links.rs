@@ -33,9 +33,9 @@ pub struct LinkView {
     /// failure timeout, but heartbeats of the subject arrive through other members.
     ///
     /// If one direction of a link fails, the receiver ends the session, so the opposite direction
-    /// falls silent too. Only the direction that failed first is reported as broken, unless both
-    /// directions failed within half of the failure timeout. A working link can look broken for a
-    /// short time if frames are lost by chance, or if the subject has just failed.
+    /// falls silent too. Only the direction that failed first is reported as broken. Both are
+    /// reported if they failed less than half of the failure timeout apart. A working link can look
+    /// broken for a short time if frames are lost by chance, or if the subject has just failed.
     pub broken: bool,
 }
 

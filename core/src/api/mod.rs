@@ -7,8 +7,10 @@ mod input;
 mod links;
 mod output;
 mod start;
+mod store;
 pub mod transport;
 
 pub use crate::api::{
     config::*, error::*, event::*, explain::*, export::*, input::*, links::*, output::*, start::*,
+    store::*,
 };

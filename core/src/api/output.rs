@@ -8,11 +8,12 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::{
-    ChangeVotersError, ChildError, EvictError, LeaveError, RequestError, StartChildError,
-    WaitError, WriteError,
+    ChangeVotersError, ChildError, CopyError, EvictError, LeaveError, RequestError,
+    StartChildError, WaitError, WriteError,
 };
 use crate::api::event::Event;
 use crate::api::start::{Lease, Start};
+use crate::api::store::StoredValue;
 use crate::crdt::CausalToken;
 use crate::spec::{FencingToken, Rank, VoterRecord, VoterSet, Weight};
 use crate::types::{
@@ -76,6 +77,17 @@ pub enum Output {
         number: u64,
         /// The record to store.
         record: VoterRecord,
+    },
+    /// Change a record of the node's [store](crate::Config::has_store), and report the result with
+    /// [`Input::Stored`](crate::Input::Stored). Apply the changes in order. Several changes can
+    /// share one transaction.
+    Store {
+        /// The number of this output, counted from 1.
+        number: u64,
+        /// The key of the record.
+        key: Blob,
+        /// The new value; `None` deletes the record.
+        value: Option<StoredValue>,
     },
     /// A process has acquired a lease on a name, or has unregistered a leased name.
     /// [`Output::Renew`] extends the lease.
@@ -189,7 +201,9 @@ pub enum Reply {
     /// [`Command::Update`](crate::Command::Update),
     /// [`Command::JoinGroup`](crate::Command::JoinGroup),
     /// [`Command::LeaveGroup`](crate::Command::LeaveGroup),
-    /// [`Command::WriteMeta`](crate::Command::WriteMeta) and
+    /// [`Command::WriteMeta`](crate::Command::WriteMeta),
+    /// [`Command::SetCordon`](crate::Command::SetCordon),
+    /// [`Command::SetRollout`](crate::Command::SetRollout) and
     /// [`Command::SetMembers`](crate::Command::SetMembers).
     Write(Result<CausalToken, WriteError>),
     /// Answers [`Command::CatchUp`](crate::Command::CatchUp).
@@ -200,6 +214,9 @@ pub enum Reply {
     Converged(Result<(), WaitError>),
     /// Answers [`Command::Evict`](crate::Command::Evict).
     Evict(Result<(), EvictError>),
+    /// Answers [`Command::SaveCopy`](crate::Command::SaveCopy) with the number of other members
+    /// that keep the copy.
+    SaveCopy(Result<usize, CopyError>),
 }
 
 /// How many nodes and group members a message was sent to.
@@ -457,5 +474,12 @@ pub enum ExitReason {
     Unfit {
         /// Number of children that failed on this node and then ran on other nodes.
         children: usize,
+    },
+    /// The node could not write to its store, for example because the disk is full. The store still
+    /// contains all changes that the node has acknowledged.
+    #[error("it cannot write to its store: {reason}")]
+    StoreFailed {
+        /// The error of the store.
+        reason: String,
     },
 }

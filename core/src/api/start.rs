@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::FencingToken;
+use crate::spec::{Copies, FencingToken};
 use crate::types::{Blob, ChildId, Scope, Time};
 
 /// A process to start.
@@ -26,7 +26,12 @@ pub struct Start {
     /// Why the process starts.
     pub reason: StartReason,
     /// The final state of an earlier process, if the child has moved or resumes after a conflict.
+    /// For a child with copies, the newest copy.
     pub state: Option<Blob>,
+    /// The age of `state`, if the state comes from a copy.
+    pub copy_age: Option<Duration>,
+    /// The copies that the process must [save](crate::Command::SaveCopy), if any.
+    pub copies: Option<Copies>,
     /// How long the start function may take.
     pub timeout: Duration,
     /// The lease on the child; `None` if the process needs none.

@@ -4,8 +4,8 @@ use alloc::string::String;
 use core::time::Duration;
 
 use crate::api::{
-    ChildError, EvictError, ExitReason, Output, Replicas, Reply, StartChildError, StartedChild,
-    WaitError, WriteError,
+    ChildError, CopyError, EvictError, ExitReason, Output, Replicas, Reply, StartChildError,
+    StartedChild, WaitError, WriteError,
 };
 use crate::crdt::{CausalToken, Version};
 use crate::node::Node;
@@ -61,6 +61,7 @@ impl Node {
                 let here = self.replication.closed_head(&journal);
                 Reply::CatchUp(Err(WaitError::NotCaughtUp { journal, here, demanded }))
             }
+            Wait::Copied { .. } => Reply::SaveCopy(Err(CopyError::TimedOut)),
             Wait::Leave => self.leave_reply(),
             Wait::Evict { member_id } => {
                 Reply::Evict(Err(EvictError::TimedOut { node: member_id.node().clone() }))
@@ -161,6 +162,9 @@ impl Node {
                 let has_stopped = self.retention.adoption.has_stopped(member_id);
                 let is_evicted = self.me.as_ref() != Some(member_id) && has_stopped;
                 is_evicted.then_some(Reply::Evict(Ok(())))
+            }
+            Wait::Copied { number, sequence, .. } => {
+                self.supervisor.save_result(*number, *sequence).map(Reply::SaveCopy)
             }
             Wait::Majority => {
                 let (up, of) = self.quorum();
@@ -275,7 +279,9 @@ impl Node {
     fn found_reply(&self, key: ChildKey, expected: &str) -> Option<StartResult> {
         let child = self.supervisor.child(&key)?;
         let kind = child.spec.as_ref().map(|entry| &entry.spec.kind);
-        if let Some(kind) = kind.filter(|kind| child.end.is_none() && **kind != expected) {
+        if let Some(kind) = kind.filter(|kind| {
+            child.end.is_none() && !self.view.candidates.are_versions(kind, expected)
+        }) {
             let (kind, expected) = (kind.clone(), expected.into());
             return Some(Err(StartChildError::OtherKind { child: key.1, kind, expected }));
         }

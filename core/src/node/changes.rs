@@ -18,6 +18,7 @@ impl Node {
     pub(super) fn handle_change(&mut self, member_id: &MemberId, change: &Change) {
         let Some(key) = Key::decode(&change.key) else { return };
         let after = change.after.value();
+        self.mark_for_store(&key, &change.key);
         if self.retention.adoption.has_stopped(member_id) {
             if !Key::is_shared_key(&change.key) {
                 // Treat the entry as deleted, because its writer has stopped. `self.view` may still

@@ -164,6 +164,12 @@ impl Node {
         key.map(|(_, child)| child)
     }
 
+    /// Returns the children of the supervisor `scope` that no member can run, sorted by id.
+    /// Children in quarantine are not included.
+    pub fn stranded(&self, scope: Scope) -> Vec<ChildId> {
+        self.supervisor.stranded(scope, &self.view.candidates)
+    }
+
     /// Returns the children of the supervisor `scope` that are in quarantine, sorted by id.
     pub fn quarantined(&self, scope: Scope) -> Vec<Quarantined> {
         self.supervisor.quarantined(scope, &self.view.candidates)

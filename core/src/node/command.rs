@@ -5,7 +5,7 @@
 use core::time::Duration;
 
 use crate::api::RequestError::NotReady;
-use crate::api::{ChildError, Command, Replicas, Reply, RequestError, WriteError};
+use crate::api::{ChildError, Command, CopyError, Replicas, Reply, RequestError, WriteError};
 use crate::leases::retries::NameRequest;
 use crate::node::Node;
 use crate::node::requests::Wait;
@@ -114,6 +114,13 @@ impl Node {
                 begun(self.set_members(members, replicas), Reply::Write)
             }
             Command::Evict { node, at_once } => begun(self.evict(node, at_once), Reply::Evict),
+            Command::SaveCopy { number, state } => self.save_copy(number, state),
+            Command::SetCordon { node, cordon } => {
+                begun(self.set_cordon(node, cordon), Reply::Write)
+            }
+            Command::SetRollout { kind, percent } => {
+                begun(self.set_rollout(kind, percent), Reply::Write)
+            }
             Command::Leave => {
                 self.begin_leave();
                 Err(Wait::Leave)
@@ -147,7 +154,9 @@ impl Node {
             Command::ChangeVoters { .. } => (takes_on, Reply::ChangeVoters(Err(NotReady.into()))),
             Command::Terminate { .. } => (takes_on, Reply::Terminate(Err(NotReady.into()))),
             Command::WriteMeta { .. } => (takes_on, Reply::Write(Err(NotReady.into()))),
-            Command::SetMembers { .. } => (takes_on, Reply::Write(Err(NotReady.into()))),
+            Command::SetMembers { .. } | Command::SetCordon { .. } | Command::SetRollout { .. } => {
+                (takes_on, Reply::Write(Err(NotReady.into())))
+            }
             Command::Evict { .. } => (takes_on, Reply::Evict(Err(NotReady.into()))),
             Command::Register { .. } => (runs_processes, Reply::Write(Err(NotReady.into()))),
             Command::JoinGroup { .. } => (runs_processes, Reply::Write(Err(NotReady.into()))),
@@ -157,9 +166,21 @@ impl Node {
             Command::Spawn { .. } => (is_ready, Reply::Spawn(Err(NotReady))),
             Command::CatchUp { .. } => (is_ready, Reply::CatchUp(Err(NotReady.into()))),
             Command::Converged => (is_ready, Reply::Converged(Err(NotReady.into()))),
-            Command::Leave | Command::AwaitMajority => return None,
+            Command::Leave | Command::AwaitMajority | Command::SaveCopy { .. } => return None,
         };
         (!is_possible).then_some(refusal)
+    }
+
+    fn save_copy(&mut self, number: u64, state: Option<Blob>) -> Result<Reply, Wait> {
+        if self.registry.is_unsupervised(number) {
+            return Ok(Reply::SaveCopy(Err(CopyError::NoCopies)));
+        }
+        let saved = self.with_supervisor(|own, context| own.handle_save(context, number, state));
+        match saved.unwrap_or(Err(CopyError::Ended)) {
+            Ok(Some((key, sequence))) => Err(Wait::Copied { key, number, sequence }),
+            Ok(None) => Ok(Reply::SaveCopy(Ok(0))),
+            Err(error) => Ok(Reply::SaveCopy(Err(error))),
+        }
     }
 
     fn terminate(&mut self, key: ChildKey) -> Result<Wait, ChildError> {

@@ -170,12 +170,15 @@ impl Node {
             unconfirmed += usize::from(!is_confirmed);
         }
         rows.sort_unstable();
+        let (candidates, claims) = (&self.view.candidates, &self.view.claims);
+        let has_misplaced =
+            self.supervisor.has_misplaced(candidates, &self.config, &self.view.shared_entries);
         let pending = self.view.claims.contested.len()
+            + usize::from(has_misplaced)
             + self.conflicts.frozen.len()
             + self.retention.adoption.pending()
             + self.view.outdated.len()
             + unconfirmed;
-        let (candidates, claims) = (&self.view.candidates, &self.view.claims);
         let supervised = self.supervisor.pending(&self.config, candidates, claims, &self.quorums);
         let pending = supervised.saturating_add(pending as u64);
         Some(ProbeState { view: hash64(&codec::encode(&rows)), pending, peers })

@@ -142,6 +142,11 @@ impl Node {
         self.supervisor.kept_states().map(|(key, _)| key)
     }
 
+    /// Iterates over the children for which this node keeps a [copy](crate::Copies) of the state.
+    pub fn held_copies(&self) -> impl Iterator<Item = (Scope, ChildId)> {
+        self.supervisor.held_copies()
+    }
+
     /// Returns whether a child is known to have ended.
     pub fn has_ended(&self, scope: Scope, child: ChildId) -> bool {
         self.supervisor.child(&(scope, child)).is_some_and(|known| known.end.is_some())

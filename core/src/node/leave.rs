@@ -33,7 +33,9 @@ impl Node {
         if self.own.presence == Presence::Leaving && self.remaining_children() == 0 {
             self.write_member(Presence::Left);
         }
-        let is_acknowledged = || self.unaware().is_empty() && self.unshared().next().is_none();
+        let is_acknowledged = || {
+            self.unaware().is_empty() && self.unshared().next().is_none() && self.store.is_idle()
+        };
         if self.own.presence == Presence::Left && (self.me.is_none() || is_acknowledged()) {
             self.exit(self.own.exit_reason.clone().unwrap_or(ExitReason::Left));
         }
@@ -103,7 +105,11 @@ impl Node {
         let unaware = self.unaware();
         let unshared: Vec<NodeId> = self.unshared().map(|writer| writer.node().clone()).collect();
         let has_left = self.own.presence == Presence::Left;
-        let is_complete = has_left && remaining == 0 && unaware.is_empty() && unshared.is_empty();
+        let is_complete = has_left
+            && self.store.is_idle()
+            && remaining == 0
+            && unaware.is_empty()
+            && unshared.is_empty();
         let children = self.supervisor.lost_on_leave();
         if is_complete && 0 < children && self.membership.staying().next().is_some() {
             return Reply::Leave(Err(LeaveError::StateLost { children }));
@@ -114,6 +120,7 @@ impl Node {
 
     /// Answers all open requests and stops the node.
     pub(super) fn exit(&mut self, reason: ExitReason) {
+        self.fail_unstored_replies();
         let is_superseded = matches!(reason, ExitReason::Superseded { .. });
         for request_id in self.requests.open.ids(|_| true) {
             let Some(pending) = self.requests.open.remove(request_id) else { continue };

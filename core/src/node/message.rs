@@ -26,7 +26,11 @@ impl Node {
         }
         match (verdict, message) {
             (_, Message::Hello(hello)) => {
+                let was_open = self.membership.is_open(&from);
                 self.membership.handle_hello(&from, &hello);
+                if was_open != self.membership.is_open(&from) {
+                    self.supervisor.recheck_copies();
+                }
                 if let Some(voter_set) = hello.shared_settings.voter_set
                     && self.membership.is_open(&from)
                 {
@@ -167,6 +171,19 @@ impl Node {
             Message::StateChunk(chunk) => {
                 self.with_supervisor(|supervisor, context| {
                     supervisor.handle_chunk(context, from, chunk);
+                });
+            }
+            Message::CopyOffer(offer) => self.supervisor.handle_copy_offer(now, from, offer),
+            Message::CopyHeld(id) => self.supervisor.handle_copy_held(now, from, id),
+            Message::CopyRelease(id) => {
+                self.with_supervisor(|supervisor, context| {
+                    supervisor.handle_copy_release(context, id)
+                });
+            }
+            Message::CopyQuery(query) => self.supervisor.handle_copy_query(from, query),
+            Message::CopyList(list) => {
+                self.with_supervisor(|supervisor, context| {
+                    supervisor.handle_copy_list(context, from, list);
                 });
             }
             Message::Forward(forward) => self.handle_forward(from, forward),

@@ -30,9 +30,11 @@ mod ready;
 #[cfg(feature = "flight")]
 mod recorded;
 mod requests;
+mod restrictions;
 mod shared;
 mod start;
 mod state;
+mod store;
 mod upkeep;
 mod views;
 mod voter_set;
@@ -49,6 +51,7 @@ use crate::conflicts::{Conflicts, LocalState};
 use crate::leases::voter_set::Acceptor;
 use crate::membership::Membership;
 use crate::node::state::{ClusterView, Leasing, OpenRequests, OwnStatus, Retention};
+use crate::node::store::Store;
 use crate::processes::Registry;
 use crate::quorum::Quorums;
 use crate::replication::{Replication, ReplicationSettings};
@@ -140,6 +143,7 @@ pub struct Node {
     /// The quorums of the supervisors and registries, as this node sees them.
     quorums: Quorums,
     requests: OpenRequests,
+    store: Store,
     outputs: VecDeque<Output>,
 }
 
@@ -191,6 +195,7 @@ impl Node {
             leasing: Leasing::new(&config, acceptor, seed, now),
             quorums: Quorums::new(&config.modes, now),
             requests: OpenRequests::default(),
+            store: Store::new(&config, now),
             outputs: VecDeque::new(),
             random,
             view: ClusterView::new(secret),
@@ -211,6 +216,10 @@ impl Node {
         if self.own.has_stopped {
             return;
         }
+        if let Input::Load { key, value } = input {
+            // Fire no timers, because the node must not join before it has all records.
+            return self.load(key, value);
+        }
         self.own.steps = 0;
         self.membership.advance(now);
         // Expire leases first: after a pause, no process may act under an expired lease.
@@ -220,6 +229,7 @@ impl Node {
             Input::Disconnected { peer } => {
                 self.membership.handle_disconnected(&peer);
                 self.replication.handle_disconnected(now, &peer);
+                self.supervisor.recheck_copies();
             }
             Input::Refused { address } => self.membership.handle_refused(&address),
             Input::Rejected { address, reason } => {
@@ -238,13 +248,20 @@ impl Node {
                 self.replication.handle_flush(now);
                 self.leasing.holder.handle_flush(now, self.replication.head());
             }
-            Input::Tick => (),
+            Input::Tick | Input::Load { .. } => (),
+            Input::Stored { number, result } => self.handle_stored(number, result),
             Input::Persisted { number, is_stored } => self.handle_persisted(number, is_stored),
             Input::Seeds(addresses) => self.membership.handle_seeds(&addresses),
         }
         // A timer that fires can make other timers due.
         for round in 1.. {
+            if self.own.has_stopped {
+                break;
+            }
             self.handle_timeouts();
+            if self.own.has_stopped {
+                break;
+            }
             self.complete_input();
             let next = self.poll_timeout();
             // Leave unfinished steps for the next input. `poll_timeout` returns `Backlog` only if
@@ -253,6 +270,10 @@ impl Node {
                 break;
             }
             assert!(round < TIMER_ROUNDS_MAX, "{next:?} is still due at {now}");
+        }
+        if self.config.has_store && !self.own.has_stopped {
+            self.store_changes();
+            self.stop_if_store_hangs();
         }
         self.outputs.append(&mut self.requests.replies);
     }
@@ -342,7 +363,9 @@ impl Node {
         if self.me.as_ref() == Some(to) {
             return self.handle_message(to, message);
         }
-        self.post(to.node(), Some(to.key()), message);
+        if *to.node() != self.config.id {
+            self.post(to.node(), Some(to.key()), message);
+        }
     }
 
     fn post(&mut self, to: &NodeId, incarnation: Option<MemberKey>, message: Message) {
@@ -363,6 +386,7 @@ impl Node {
         let mut context = Context {
             now: self.now,
             me: self.me.as_ref()?,
+            is_ready: self.own.presence != Presence::Bootstrapping,
             config: &self.config,
             claim_index: &self.view.claims,
             candidate_set: &self.view.candidates,
@@ -396,6 +420,11 @@ impl Node {
         let entry = MemberEntry {
             address: self.config.address.clone(),
             kinds: if runs_children { self.config.kinds.clone() } else { Vec::new() },
+            replaced_kinds: if runs_children {
+                self.config.replaced_kinds.clone()
+            } else {
+                Vec::new()
+            },
             presence,
             role: self.config.role,
             labels: self.config.labels.clone(),

@@ -49,6 +49,7 @@ impl Node {
             self.write_member(Presence::Active);
         }
         self.outputs.push_back(Output::Event(Event::Ready { member_id }));
+        self.restore_from_store();
         self.add_configured_state();
     }
 
@@ -133,6 +134,9 @@ impl Node {
     /// failure timeout.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let Some(bootstrap) = &self.own.bootstrap else { return true };
+        if self.awaits_workers() {
+            return false;
+        }
         if bootstrap.is_stuck(self.now, self.config.failure_timeout) {
             return true;
         }

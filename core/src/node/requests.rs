@@ -28,8 +28,8 @@ pub(crate) enum Wait {
     /// same name. If another process wins the name, the request looks up the name again with
     /// `retry_spec`.
     Start { key: ChildKey, entry: Option<(MemberId, Version)>, retry_spec: Option<Box<ChildSpec>> },
-    /// Waits until the child that the request has found by name runs. If the child ends or no
-    /// longer holds the name, the request looks up the name again with `spec`.
+    /// The request has found an existing child by name, and waits until that child is running. If
+    /// the child ends or no longer holds the name, the request looks up the name again with `spec`.
     Found { key: ChildKey, spec: Box<ChildSpec> },
     /// Waits until a restarted child runs in a new process.
     ///
@@ -50,6 +50,9 @@ pub(crate) enum Wait {
     /// Waits until this node has received all entries that a causal token covers. `behind` is a
     /// journal that lacks entries on this node, and the version that the journal must reach.
     CatchUp { token: CausalToken, behind: (MemberId, Version) },
+    /// Waits until the holders have confirmed the state that the process `number` has saved with
+    /// the number `sequence`, or a later state.
+    Copied { key: ChildKey, number: u64, sequence: u64 },
     /// Waits until this node has left.
     Leave,
     /// Waits until a member has been evicted.
@@ -68,6 +71,7 @@ impl Wait {
         let (Self::Start { key, .. }
         | Self::Found { key, .. }
         | Self::Restarted { key, .. }
+        | Self::Copied { key, .. }
         | Self::Terminate { key, .. }) = self
         else {
             return None;

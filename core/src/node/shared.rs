@@ -100,7 +100,12 @@ impl Node {
                 let child = self.supervisor.child(&(*scope, *child));
                 child.is_some_and(|child| child.end.is_some() || child.spec.is_none())
             }
-            SharedKey::Meta(..) | SharedKey::Members | SharedKey::MovesPaused(_) => false,
+            SharedKey::Meta(..)
+            | SharedKey::Members
+            | SharedKey::MovesPaused(_)
+            | SharedKey::Cordon(_)
+            | SharedKey::Rollout(_)
+            | SharedKey::ClusterRun => false,
         };
         let obsolete = self.view.shared_entries.values().filter(is_obsolete).map(|(key, _)| key);
         let ours = obsolete.filter(|key| self.view.shared_entries.is_held_by(&me, key));
@@ -136,6 +141,9 @@ impl Node {
                     child.set_given_up(&node, decode(value.as_ref()));
                 });
             }
+            SharedKey::Cordon(node) => self.handle_cordon(node, value.as_ref()),
+            SharedKey::Rollout(kind) => self.handle_rollout(&kind, value.as_ref()),
+            SharedKey::ClusterRun => self.store_run(),
             SharedKey::MovesPaused(_) => {
                 if value.is_none() {
                     self.supervisor.recheck_placement(self.now);

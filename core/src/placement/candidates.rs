@@ -4,22 +4,39 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::placement::moves::Cordon;
 use crate::placement::ring::Ring;
 use crate::spec::{ChildSpec, Exclusion, Placement, Weight};
-use crate::types::{Labels, Map, NodeId};
-use crate::wire::entry::MemberEntry;
+use crate::types::{Blob, Labels, Map, NodeId, hash64};
+use crate::wire::entry::{MemberEntry, SpecEntry};
 
 /// The members that children may be placed on.
 ///
 /// Invariant: the ring contains exactly the nodes in `members`, with their weights.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "(Map<NodeId, MemberEntry>, ClusterHealth)")]
+#[serde(from = "(Map<NodeId, MemberEntry>, ClusterHealth, Restrictions)")]
 pub(crate) struct CandidateSet {
     /// The entries that the members have published about themselves.
     members: Map<NodeId, MemberEntry>,
     cluster_health: ClusterHealth,
+    pub(crate) restrictions: Restrictions,
     #[serde(skip)]
     pub(crate) ring: Ring,
+}
+
+/// The restrictions that operators have put on the placement of children.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Restrictions {
+    pub(crate) cordons: Map<NodeId, Cordon>,
+    /// For each replaced kind, the percentage of its children that must run the newer code.
+    pub(crate) rollouts: Map<Blob, u8>,
+}
+
+impl Restrictions {
+    /// Returns whether children may have to move away from `node`, even without rebalancing.
+    pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
+        !self.rollouts.is_empty() || self.cordons.get(node) == Some(&Cordon::Drained)
+    }
 }
 
 /// What this node knows about the state of the cluster.
@@ -102,7 +119,57 @@ impl CandidateSet {
         if let Some(need) = unmet {
             return Some(Exclusion::Requirement(need.clone()));
         }
-        able.is_full.then_some(Exclusion::Full)
+        match self.restrictions.cordons.get(node) {
+            Some(Cordon::Drained) => Some(Exclusion::Drained),
+            Some(Cordon::Closed) => Some(Exclusion::Cordoned),
+            None => able.is_full.then_some(Exclusion::Full),
+        }
+    }
+
+    /// Returns whether a rollout assigns the child with the specification `entry` to another
+    /// version of its code than `node` has. Returns `false` unless a member with the assigned
+    /// version `is_able` to run the child.
+    pub(crate) fn has_wrong_version(
+        &self,
+        node: &NodeId,
+        entry: &SpecEntry,
+        is_able: impl Fn(&NodeId) -> bool,
+    ) -> bool {
+        let Some((kind, percent)) = self.rollout_for(&entry.spec.kind) else { return false };
+        // Each child has a fixed number, so a higher percentage only adds children.
+        let needs_new = hash64(&entry.stamp.as_u64().to_le_bytes()) % 100 < u64::from(percent);
+        let is_right = |member: &MemberEntry| member.replaces(kind) == needs_new;
+        let is_alternative =
+            |(other, member): (&NodeId, &MemberEntry)| is_right(member) && is_able(other);
+        !self.members.get(node).is_some_and(is_right) && self.members.iter().any(is_alternative)
+    }
+
+    /// Returns the rollout that applies to the children of `kind`. A child keeps its first kind, so
+    /// a rollout for the code that runs this kind takes precedence.
+    fn rollout_for<'a>(&'a self, kind: &'a str) -> Option<(&'a str, u8)> {
+        let rollouts = &self.restrictions.rollouts;
+        if rollouts.is_empty() {
+            return None;
+        }
+        let codes = self.members.values().map(|member| member.code_of(kind));
+        let mut kinds = codes.filter(|code| *code != kind).chain([kind]);
+        kinds.find_map(|kind| Some((kind, *rollouts.get(kind.as_bytes())?)))
+    }
+
+    /// Returns whether any member has code that replaces `kind`.
+    pub(crate) fn is_replaced(&self, kind: &str) -> bool {
+        self.members.values().any(|member| member.replaces(kind))
+    }
+
+    /// Returns whether the kinds are equal, or a member runs both with the same code.
+    pub(crate) fn are_versions(&self, a: &str, b: &str) -> bool {
+        let has_both = |member: &MemberEntry| member.code_of(a) == member.code_of(b);
+        a == b || self.members.values().any(has_both)
+    }
+
+    /// Iterates over the members that run children, in the ring's order of preference for `key`.
+    pub(crate) fn workers<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a NodeId> + use<'a> {
+        self.ring.candidates(key).filter(|node| self.members[*node].role.runs_children())
     }
 
     /// Returns the member at index `place` in the ring's order of preference for `key`. Indexes
@@ -122,9 +189,10 @@ impl CandidateSet {
     }
 }
 
-impl From<(Map<NodeId, MemberEntry>, ClusterHealth)> for CandidateSet {
-    fn from((members, cluster_health): (Map<NodeId, MemberEntry>, ClusterHealth)) -> Self {
-        Self { ring: ring(members.iter()), members, cluster_health }
+impl From<(Map<NodeId, MemberEntry>, ClusterHealth, Restrictions)> for CandidateSet {
+    fn from(parts: (Map<NodeId, MemberEntry>, ClusterHealth, Restrictions)) -> Self {
+        let (members, cluster_health, restrictions) = parts;
+        Self { ring: ring(members.iter()), members, cluster_health, restrictions }
     }
 }
 
@@ -142,8 +210,8 @@ mod tests {
     use crate::codec::{decode, encode};
     use crate::spec::Requirement;
     use crate::supervisor::Child;
-    use crate::types::{Address, Blob, ChildId, Role, Stamp};
-    use crate::wire::entry::{Presence, SpecEntry};
+    use crate::types::{Address, ChildId, Role, Stamp};
+    use crate::wire::entry::Presence;
 
     const ALL: ClusterHealth = ClusterHealth {
         is_informed: true,
@@ -167,6 +235,7 @@ mod tests {
             let entry = MemberEntry {
                 address: Address::new(node).unwrap(),
                 kinds: kinds.iter().map(|&kind| String::from(kind)).collect(),
+                replaced_kinds: Vec::new(),
                 presence: Presence::Active,
                 role: Role::Worker,
                 labels,

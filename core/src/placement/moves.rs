@@ -9,11 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::types::{ChildId, NodeId, Scope};
 
 /// What a node does with misplaced children after a membership change.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Rebalance {
     /// The children stay where they run.
-    #[default]
     Passive,
     /// The node stops a few misplaced children at a time. Each stopped child starts on the node
     /// where it belongs. Children that are specified to [stay](crate::ChildSpec::stays) do not
@@ -29,6 +28,12 @@ pub enum Rebalance {
 impl Rebalance {
     /// Moves up to ten children at once, after ten seconds without a membership change.
     pub const ACTIVE: Self = Self::Active { at_once: 10, stable_for: Duration::from_secs(10) };
+}
+
+impl Default for Rebalance {
+    fn default() -> Self {
+        Self::ACTIVE
+    }
 }
 
 /// The misplaced children of a supervisor, and the node to which each would move.
@@ -54,4 +59,27 @@ pub struct Move {
     pub from: NodeId,
     /// The node where the child belongs.
     pub to: NodeId,
+}
+
+/// A restriction that an operator has put on a node. It lasts until an operator removes it, even if
+/// the node restarts.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
+pub enum Cordon {
+    /// The node receives no further children, and keeps the ones that it has.
+    Closed,
+    /// The node receives no further children, and moves its children to other members. A child
+    /// stays if no other member can run it.
+    Drained,
+}
+
+/// A node that an operator has cordoned.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CordonView {
+    /// The node.
+    pub node: NodeId,
+    /// The restriction.
+    pub cordon: Cordon,
+    /// The number of children that run on the node, or have their state there.
+    pub children: usize,
 }

@@ -60,7 +60,7 @@ impl SharedEntries {
         None
     }
 
-    fn value(&self, key: &SharedKey) -> Option<&Blob> {
+    pub(crate) fn value(&self, key: &SharedKey) -> Option<&Blob> {
         self.entries.get(key)?.value()
     }
 

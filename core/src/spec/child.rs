@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::spec::copies::Copies;
 use crate::spec::requirement::Requirement;
 use crate::spec::rule::Precedence;
 use crate::spec::strategy::Placement;
@@ -48,6 +49,9 @@ pub struct ChildSpec {
     pub escalates: bool,
     /// Bytes for a custom conflict rule to compare. The bytes never change.
     pub precedence: Precedence,
+    /// The copies of the child's state. With `None`, a failure of the process or its node loses the
+    /// state.
+    pub copies: Option<Copies>,
 }
 
 impl ChildSpec {
@@ -69,6 +73,7 @@ impl ChildSpec {
             parent: None,
             escalates: false,
             precedence: Precedence::default(),
+            copies: None,
         }
     }
 }

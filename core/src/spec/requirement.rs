@@ -60,9 +60,36 @@ pub enum Exclusion {
     /// The member has stopped restarting the child after too many failures.
     #[error("gave up the child after repeated failures")]
     GaveUp,
+    /// A [rollout](crate::Command::SetRollout) assigns the child to another version of its code.
+    #[error("has another version of the code than the rollout assigns to the child")]
+    Version,
+    /// An operator moves all children away from the member.
+    #[error("is being drained")]
+    Drained,
+    /// An operator has closed the member to further children.
+    #[error("is cordoned")]
+    Cordoned,
     /// The member has reached its maximum number of children.
     #[error("has reached its maximum number of children")]
     Full,
+}
+
+impl Exclusion {
+    /// Returns whether the member could run the child if it had room, and if no operator had
+    /// restricted the placement.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.ends_runs() || self.allows_runs()
+    }
+
+    /// Returns whether an operator wants the child to move away from the member.
+    pub(crate) fn ends_runs(&self) -> bool {
+        matches!(self, Self::Version | Self::Drained)
+    }
+
+    /// Returns whether the child may stay if it already runs on the member.
+    pub(crate) fn allows_runs(&self) -> bool {
+        matches!(self, Self::Cordoned | Self::Full)
+    }
 }
 
 impl fmt::Display for Requirement {

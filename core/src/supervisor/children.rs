@@ -9,9 +9,10 @@ use crate::api::{ChildMove, ChildView, GivenUp, StartReason};
 use crate::placement::candidates::CandidateSet;
 use crate::spec::{ChildSpec, Exclusion, Outcome, Rank, Rule};
 use crate::supervisor::Context;
+use crate::supervisor::loads::{ChildLocation, Loads, PlacementGroup};
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{
-    Blob, ChildId, ChildKey, Map, MemberId, Name, NodeId, ProcessId, Scope, Set, Table, TableSecret,
+    Blob, ChildId, ChildKey, MemberId, Name, NodeId, ProcessId, Scope, Set, Table, TableSecret,
 };
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, HandoverEntry, HandoverId, RankInputs,
@@ -110,6 +111,12 @@ impl Child {
     pub(crate) fn claim_of(&self, member_id: &MemberId) -> Option<&ClaimEntry> {
         let claim = self.claims.iter().find(|claim| claim.member_id == *member_id);
         claim.map(|claim| &claim.entry)
+    }
+
+    /// Returns whether `node` is up, and claims the child or keeps its state for a move.
+    pub(crate) fn is_on(&self, node: &NodeId) -> bool {
+        self.visible_claims().any(|claim| claim.member_id.node() == node)
+            || self.open_handovers().any(|handover| handover.member_id.node() == node)
     }
 
     pub(crate) fn is_claimed(&self) -> bool {
@@ -279,8 +286,20 @@ impl Child {
     ) -> Option<Exclusion> {
         let Some(entry) = &self.spec else { return Some(Exclusion::Kind) };
         let exclusion = candidate_set.exclusion(node, &entry.spec);
-        let could_run = matches!(exclusion, None | Some(Exclusion::Full));
-        if could_run && self.is_given_up_by(node) { Some(Exclusion::GaveUp) } else { exclusion }
+        let is_able = |other: &NodeId| {
+            let runs = || self.visible_claims().any(|claim| claim.member_id.node() == other);
+            let exclusion = candidate_set.exclusion(other, &entry.spec);
+            !self.is_given_up_by(other) && exclusion.is_none_or(|of| of.allows_runs() && runs())
+        };
+        if exclusion.as_ref().is_some_and(|exclusion| !exclusion.is_temporary()) {
+            exclusion
+        } else if self.is_given_up_by(node) {
+            Some(Exclusion::GaveUp)
+        } else if candidate_set.has_wrong_version(node, entry, is_able) {
+            Some(Exclusion::Version)
+        } else {
+            exclusion
+        }
     }
 
     /// Returns the member that must start the child or call its placement strategy. Returns `None`
@@ -305,7 +324,7 @@ impl Child {
     /// often on as many nodes as its restart budget allows, or on all nodes that could run it.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
-            !matches!(exclusion, None | Some(Exclusion::Full))
+            exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
         };
         !self.given_up.is_empty()
             && self.active_spec().is_some()
@@ -557,44 +576,5 @@ fn update<T: PartialEq>(before: Option<T>, after: Option<T>, mut set: impl FnMut
     if before != after {
         before.into_iter().for_each(|entry| set(entry, false));
         after.into_iter().for_each(|entry| set(entry, true));
-    }
-}
-
-/// Identifies a group of children by their supervisor and placement key. A placement strategy can
-/// spread such a group over the members.
-pub(crate) type PlacementGroup = (Scope, Blob);
-
-/// The node and the placement group for which [`Loads`] counts a child.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct ChildLocation {
-    /// The node that runs the child, or that the child's placement strategy has chosen.
-    pub(crate) node: NodeId,
-    pub(crate) group: Option<PlacementGroup>,
-}
-
-/// The number of children on each node, in total and for each placement group.
-///
-/// Invariant: no count is 0.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Loads(Map<(Option<PlacementGroup>, NodeId), usize>);
-
-impl Loads {
-    /// Returns the number of children on `node`. If `group` is given, counts only that group.
-    pub(crate) fn on(&self, node: &NodeId, group: Option<&PlacementGroup>) -> usize {
-        self.0.get(&(group.cloned(), node.clone())).copied().unwrap_or(0)
-    }
-
-    /// Adds `child` to the counts, or removes it if `is_in` is `false`.
-    pub(crate) fn count(&mut self, child: ChildLocation, is_in: bool) {
-        let ChildLocation { node, group } = child;
-        for group in [None].into_iter().chain(group.map(Some)) {
-            let key = (group, node.clone());
-            let count = self.0.get_or_default(key.clone());
-            let fewer = || count.checked_sub(1).expect("removed children were counted before");
-            *count = if is_in { *count + 1 } else { fewer() };
-            if *count == 0 {
-                self.0.remove(&key);
-            }
-        }
     }
 }

@@ -133,7 +133,7 @@ impl Supervisor {
 
     /// Starts the process `number`, because its lease was granted. The argument `until` is the
     /// expiry time of the lease.
-    pub(crate) fn handle_granted(&mut self, context: &Context<'_>, number: u64, until: Time) {
+    pub(crate) fn handle_granted(&mut self, context: &mut Context<'_>, number: u64, until: Time) {
         let Some(instance) = self.instances.get(&number) else { return };
         if instance.phase != RunPhase::AwaitingLease {
             return;

@@ -59,6 +59,8 @@ pub(super) struct KeptState {
     since: Time,
     /// The ballot of the lease under which the state was written.
     ballot: Option<u64>,
+    /// The epoch of the process that left the state; `None` unless the child has copies.
+    epoch: Option<u64>,
     /// The member that last received a chunk, and the time of its request.
     target: Option<(MemberId, Time)>,
     /// The number of chunks that were sent at least once.
@@ -68,6 +70,14 @@ pub(super) struct KeptState {
 /// Returns how long a move may make no progress before the source stops waiting for it.
 fn move_timeout(config: &Config) -> Duration {
     config.failure_timeout.saturating_add(config.start_timeout)
+}
+
+/// Returns the effect that sends the chunk `id` of `state`; `None` if the state has no such chunk.
+fn send_chunk(to: &MemberId, id: ChunkId, state: &[u8]) -> Option<Effect> {
+    let rest = state.get(usize::try_from(id.index).ok()?.checked_mul(CHUNK_BYTES_MAX)?..)?;
+    let bytes = Blob::from(&rest[..rest.len().min(CHUNK_BYTES_MAX)]);
+    let message = Message::StateChunk(StateChunk { id, bytes });
+    Some(Effect::SendToIncarnation { to: to.clone(), message })
 }
 
 /// Methods for the source of a move, which is the node that the child leaves.
@@ -87,9 +97,11 @@ impl Supervisor {
             return self.report_loss(key, number, reason);
         }
         let (stamp, includes) = (context.clock.stamp(), instance.claim.includes.clone());
-        let entry = HandoverEntry { stamp, ballot, bytes: bytes.len() as u64, includes };
+        let version = self.save_final_state(context, number, bytes.clone());
+        let entry = HandoverEntry { stamp, ballot, bytes: bytes.len() as u64, version, includes };
         self.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), &entry));
-        let state = KeptState { bytes, since: context.now, ballot, target: None, chunks_sent: 0 };
+        let (since, epoch) = (context.now, version.map(|version| version.epoch));
+        let state = KeptState { bytes, since, ballot, epoch, target: None, chunks_sent: 0 };
         self.kept.states.insert((key, number), state);
         self.kept.progress_at = context.now;
     }
@@ -103,6 +115,10 @@ impl Supervisor {
         id: ChunkId,
     ) {
         let key = (id.scope, id.child);
+        let mut copies = self.saves.offered(&key).into_iter().chain(self.copies.get(&key));
+        if let Some(copy) = copies.find(|copy| copy.header.number == id.number) {
+            return self.effects.extend(send_chunk(from, id, &copy.state));
+        }
         let state = self.kept.states.get_mut(&(key, id.number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
@@ -113,16 +129,14 @@ impl Supervisor {
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != from && (is_recent || has_claim())
         });
-        let start = usize::try_from(id.index).ok().and_then(|at| at.checked_mul(CHUNK_BYTES_MAX));
-        let rest = start.and_then(|start| state.bytes.get(start..));
-        let Some(rest) = rest.filter(|_| !is_reserved) else { return };
-        let bytes = Blob::from(&rest[..rest.len().min(CHUNK_BYTES_MAX)]);
+        let Some(send) = send_chunk(from, id, &state.bytes).filter(|_| !is_reserved) else {
+            return;
+        };
         state.target = Some((from.clone(), context.now));
         if state.chunks_sent <= id.index {
             (state.chunks_sent, self.kept.progress_at) = (id.index.saturating_add(1), context.now);
         }
-        let message = Message::StateChunk(StateChunk { id, bytes });
-        self.effects.push_back(Effect::SendToIncarnation { to: from.clone(), message });
+        self.effects.push_back(send);
     }
 
     /// Deletes the state that the process `number` has left, if another process has received the
@@ -139,7 +153,11 @@ impl Supervisor {
             self.effects.push_back(Effect::event(event));
             self.kept.progress_at = context.now;
         } else if let Some(reason) = self.loss_of(context, key, child, state) {
-            self.report_loss(key, number, reason);
+            // The next start finds the state among the copies, if this node has a store.
+            let is_stored = state.epoch.is_some() && context.config.has_store;
+            if !is_stored || reason != StateLoss::NoEligibleMember {
+                self.report_loss(key, number, reason);
+            }
         } else {
             return;
         }
@@ -159,6 +177,9 @@ impl Supervisor {
         let mut running = child.visible_claims().filter(|claim| claim.entry.running);
         if child.active_spec().is_none() {
             Some(StateLoss::ChildEnded)
+        } else if running.clone().any(|claim| state.epoch.is_some_and(|of| of < claim.entry.epoch))
+        {
+            Some(StateLoss::Superseded)
         } else if running.any(|claim| state.ballot < claim.entry.rank_inputs.ballot) {
             Some(StateLoss::LaterLease)
         } else if !self.is_leaving {
@@ -213,11 +234,19 @@ impl Supervisor {
     /// `until` is the expiry time of the lease, if the process needs one.
     pub(super) fn start_or_fetch(
         &mut self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         number: u64,
         until: Option<Time>,
     ) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        if instance.spec.copies.is_some() {
+            // Only a process that resumes after a conflict already has its state.
+            let Some(state) = instance.state.clone() else {
+                return self.recover(context.now, number);
+            };
+            self.save_final_state(context, number, state);
+            return self.emit_start(context, number, until);
+        }
         instance.initial_state = None;
         if instance.state.is_none() && self.fetch(context.now, number) {
             self.set_phase(number, RunPhase::Fetching);
@@ -232,6 +261,9 @@ impl Supervisor {
         let instance = &self.instances[&number];
         let Some(child) = self.children.child(&instance.key) else { return false };
         let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
+        // A process that started from a copy ignores the states of earlier epochs.
+        let open =
+            open.filter(|of| of.entry.version.is_none_or(|of| instance.claim.epoch <= of.epoch));
         let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
             return false;
         };
@@ -245,11 +277,12 @@ impl Supervisor {
     /// running process merges the state.
     pub(crate) fn handle_chunk(
         &mut self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         from: &MemberId,
         chunk: StateChunk,
     ) {
         let key = (chunk.id.scope, chunk.id.child);
+        self.handle_offered_chunk(context.now, from, chunk.clone());
         let fetched = self.transfers.handle_chunk(context.now, from, chunk, &mut self.effects);
         let (Some((id, state)), Some(number)) = (fetched, self.process_of(&key)) else { return };
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
@@ -263,7 +296,7 @@ impl Supervisor {
         }
     }
 
-    fn end_fetch(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
+    pub(super) fn end_fetch(&mut self, context: &mut Context<'_>, key: ChildKey, number: u64) {
         let until = context.leases.held_until(&ClaimKey::Child(key.0, key.1));
         if until.is_none() && context.config.is_exclusive(key.0) {
             // The lease expired while the node handled the current input. The node is about to
@@ -319,7 +352,7 @@ impl Supervisor {
         if phase == RunPhase::Fetching {
             // Withdraw the claim if the state is no longer available, or if another member runs the
             // child. Another member may have received the state.
-            if !is_open || has_running_rival {
+            if !(is_open || self.recoveries.contains(&key)) || has_running_rival {
                 self.withdraw_request(number);
             }
         } else if !is_open {
@@ -361,13 +394,15 @@ impl Supervisor {
         if next.is_none() && !is_overdue {
             return;
         }
-        let (child, source) = (key.1, source.node().clone());
-        let event = Event::MoveAborted { child, source, next: next.clone() };
+        let (child, node) = (key.1, source.node().clone());
+        let event = Event::MoveAborted { child, source: node, next: next.clone() };
         self.effects.push_back(Effect::event(event));
         if let Some(to) = next {
             self.withdraw_request(number);
             let choice = AssignedEntry { stamp: context.clock.stamp(), to };
             self.effects.push_back(Effect::put(&Key::Assigned(key.0, key.1), &choice));
+        } else if self.recoveries.contains(&key) {
+            self.skip_copy(context, key, source);
         } else {
             self.transfers.remove(&key, &mut self.effects);
             self.end_fetch(context, key, number);
@@ -386,7 +421,10 @@ impl Supervisor {
             // state.
             self.kept.progress_at = context.now;
         }
-        if child.handovers.is_empty() && self.transfers.get(&key).is_none() {
+        if child.handovers.is_empty()
+            && self.transfers.get(&key).is_none()
+            && !self.recoveries.contains(&key)
+        {
             return;
         }
         let own = child.handovers.iter().filter(|handover| handover.member_id == *context.me);

@@ -116,6 +116,7 @@ impl Supervisor {
         }
         if let Some(end) = end {
             self.lease_retries.forget(&key);
+            self.copies.remove(key, &mut self.effects);
             if is_specified_here {
                 // Each journal that deletes the specification must record that the child has ended.
                 // If only one journal had this record, the record could be lost, and a process of

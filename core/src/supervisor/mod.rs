@@ -14,13 +14,17 @@
 
 mod children;
 mod contention;
+mod copies;
 mod handover;
 mod journal;
+mod loads;
 mod moves;
 mod nested;
 mod place;
 mod quarantine;
+mod recovery;
 mod runs;
+mod saves;
 mod transfers;
 
 use alloc::boxed::Box;
@@ -37,7 +41,6 @@ use crate::effect::Effect;
 use crate::leases::LeaseHolder;
 use crate::leases::retries::LeaseRetries;
 use crate::membership::Membership;
-use crate::placement::Rebalance;
 use crate::placement::candidates::CandidateSet;
 use crate::quorum::{Quorums, Tally};
 use crate::replication::shared_entries::SharedEntries;
@@ -50,10 +53,13 @@ use crate::wire::message::ClaimKey;
 
 pub(crate) use crate::supervisor::children::Child;
 use crate::supervisor::children::Children;
+use crate::supervisor::copies::HeldCopies;
 use crate::supervisor::handover::KeptStates;
 pub(crate) use crate::supervisor::place::describe_candidates;
 use crate::supervisor::place::name_conflict_outcome;
+use crate::supervisor::recovery::Recoveries;
 use crate::supervisor::runs::{AfterStop, Instance, InstanceIndex, RunPhase};
+use crate::supervisor::saves::Saves;
 use crate::supervisor::transfers::Transfers;
 pub(crate) use crate::types::ChildKey;
 
@@ -61,6 +67,8 @@ pub(crate) use crate::types::ChildKey;
 pub(crate) struct Context<'a> {
     pub(crate) now: Time,
     pub(crate) me: &'a MemberId,
+    /// Whether this node has copied the journals of the other members.
+    pub(crate) is_ready: bool,
     pub(crate) claim_index: &'a ClaimIndex,
     /// The members that children may be placed on.
     pub(crate) candidate_set: &'a CandidateSet,
@@ -111,6 +119,9 @@ pub(crate) struct Supervisor {
     instance_index: InstanceIndex,
     kept: KeptStates,
     transfers: Transfers,
+    copies: HeldCopies,
+    saves: Saves,
+    recoveries: Recoveries,
     /// Processes of earlier incarnations of this node that were told to stop, but may still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
     /// Unclaimed children that cannot start, because another process holds their name. Each child
@@ -149,6 +160,9 @@ impl Supervisor {
             instance_index: InstanceIndex::default(),
             kept: KeptStates::default(),
             transfers: Transfers::default(),
+            copies: HeldCopies::default(),
+            saves: Saves::default(),
+            recoveries: Recoveries::default(),
             previous_processes: Map::new(),
             blocked_by_name: Map::new(),
             replacement_runs: Map::new(),
@@ -165,6 +179,8 @@ impl Supervisor {
         let states = self.instances.values_mut().filter_map(|instance| instance.state.as_mut());
         let kept = self.kept.states.values_mut().map(|state| &mut state.bytes);
         states.chain(kept).for_each(&mut visit);
+        self.copies.visit_payloads(&mut visit);
+        self.saves.visit_payloads(&mut visit);
         self.transfers.visit_payloads(visit);
     }
 
@@ -218,6 +234,10 @@ impl Supervisor {
         self.kept.states.clear();
         self.transfers = Transfers::default();
         let instances = core::mem::take(&mut self.instances);
+        for instance in instances.values() {
+            self.recoveries.remove(&instance.key);
+            self.end_saves(instance.key);
+        }
         let living = instances.iter().filter(|(_, instance)| instance.phase.has_process());
         self.previous_processes.extend(living.map(|(&number, instance)| (instance.key, number)));
         instances.into_keys().collect()
@@ -236,6 +256,33 @@ impl Supervisor {
             && self.instance_index.starting.len() < self.starts_at_once
             && !self.is_leaving
             && candidate_set.cluster_health().is_informed
+    }
+
+    /// Returns whether this node has copies to offer, or queries for copies to send.
+    pub(crate) fn has_due_copies(&self) -> bool {
+        self.saves.is_due() || self.recoveries.is_due()
+    }
+
+    /// Sends the due queries and offers. The node calls this method at the end of an input, so that
+    /// one query covers many children.
+    pub(crate) fn send_copies(&mut self, context: &mut Context<'_>) {
+        if self.recoveries.is_due() {
+            self.send_queries(context);
+        }
+        self.send_due_copies(context);
+    }
+
+    /// Schedules new checks of all copies and recoveries, because members or sessions have changed.
+    pub(crate) fn recheck_copies(&mut self) {
+        self.saves.recheck();
+        self.recoveries.recheck();
+    }
+
+    /// Repeats unanswered messages about copies. Runs at every heartbeat.
+    pub(crate) fn check_copies(&mut self, context: &Context<'_>) {
+        self.check_held_copies(context);
+        self.check_saves(context);
+        self.recoveries.recheck();
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -368,13 +415,12 @@ impl Supervisor {
             let has_lost = || name_conflict_outcome(claim_index, key, name, false).is_some();
             child.owner(key.1, candidate_set).is_some() && (is_seen(child) || !has_lost())
         });
-        let may_move = config.rebalance != Rebalance::Passive && self.misplaced_since.is_some();
         (self.not_running()
             + self.pending_handovers()
             + self.previous_processes.len()
             + self.blocked_by_name.len()
-            + unplaced.count()
-            + usize::from(may_move)) as u64
+            + self.saves.incomplete()
+            + unplaced.count()) as u64
     }
 
     pub(crate) fn audit(&self, rule: &Rule, quorums: &Quorums) -> Result<(), String> {
@@ -397,7 +443,9 @@ impl Supervisor {
         let not_running = self.instances.values().filter(|own| is_not_running(own)).count();
         let fetching = self.instances.values().filter(|own| own.phase == RunPhase::Fetching);
         let starting = count(RunPhase::Starting) + count(RunPhase::Fetching);
-        let mut transfers = fetching.map(|own| self.transfers.get(&own.key));
+        let mut transfers = fetching
+            .filter(|own| !self.recoveries.contains(&own.key))
+            .map(|own| self.transfers.get(&own.key));
         let checks = [
             (transfers.all(|transfer| transfer.is_some()), "a child waits for no transfer"),
             (instance_index == *index, "the index of processes is wrong"),
@@ -435,6 +483,8 @@ impl Supervisor {
         let instance = self.instances.remove(&number)?;
         self.instance_index.set(number, &instance, false);
         self.transfers.remove(&instance.key, &mut self.effects);
+        self.recoveries.remove(&instance.key);
+        self.end_saves(instance.key);
         self.place_postponed();
         Some(*instance)
     }
@@ -493,7 +543,8 @@ impl Supervisor {
             ) => {
                 // Pass on the state that the instance still holds. A process that resumes after a
                 // conflict receives its state only once its lease is granted.
-                let state = instance.state.take();
+                let (key, state) = (instance.key, instance.state.take());
+                self.recoveries.remove(&key);
                 self.set_frozen(number, state);
             }
             // The process is already stopping, has stopped, or has not started yet.

@@ -6,13 +6,18 @@ use alloc::vec::Vec;
 use crate::api::{Config, StopReason};
 use crate::placement::candidates::CandidateSet;
 use crate::placement::{Move, Rebalance};
+use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{Choice, Exclusion};
-use crate::supervisor::children::{Child, ChildLocation, Children, Loads};
+use crate::supervisor::children::{Child, Children};
+use crate::supervisor::loads::{ChildLocation, Loads};
 use crate::supervisor::place::describe_candidates;
 use crate::supervisor::runs::{AfterStop, Instance, RunPhase};
 use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, NodeId, Scope, hash64};
 use crate::wire::entry::{DeletionReason, SharedKey};
+
+/// How many children of a node may move at once during a drain or a rollout, at least.
+const ORDERED_AT_ONCE: usize = 100;
 
 impl Supervisor {
     /// Plans the moves that would bring each child of the supervisor `scope` to the node where it
@@ -53,39 +58,79 @@ impl Supervisor {
         planner.preferred_node(key, from)
     }
 
+    /// Iterates over the children on this node that rebalancing, a drain or a rollout must move.
+    /// Each item contains the process, its preferred node, and whether an operator wants the move.
+    fn misplaced<'a>(
+        &'a self,
+        candidate_set: &'a CandidateSet,
+        config: &'a Config,
+        shared_entries: &'a SharedEntries,
+    ) -> impl Iterator<Item = (u64, NodeId, bool)> {
+        let (children, without) = (&self.children, None);
+        let mut planner = MovePlanner { children, candidate_set, config, without, loads: None };
+        let is_active = config.rebalance != Rebalance::Passive;
+        let may_move = is_active || candidate_set.restrictions.may_end_runs_on(&config.id);
+        let may_move = may_move && self.misplaced_since.is_some();
+        self.instances.iter().take_while(move |_| may_move).filter_map(
+            move |(&number, instance)| {
+                let is_ordered = planner.is_ordered(instance.key, &config.id);
+                let is_paused =
+                    || shared_entries.has_value(&SharedKey::MovesPaused(instance.key.0));
+                if !is_ordered && (!is_active || is_paused()) {
+                    return None;
+                }
+                Some((number, planner.preferred_node(instance.key, &config.id)?, is_ordered))
+            },
+        )
+    }
+
+    pub(crate) fn has_misplaced(
+        &self,
+        candidate_set: &CandidateSet,
+        config: &Config,
+        shared_entries: &SharedEntries,
+    ) -> bool {
+        self.misplaced(candidate_set, config, shared_entries).next().is_some()
+    }
+
     /// Stops misplaced children on this node, so that they start on the nodes where they belong.
-    /// Does nothing unless [`Rebalance::Active`] is configured.
     ///
     /// The node calls this method at every heartbeat. Each call checks all children on this node,
     /// unless no child is misplaced.
     pub(crate) fn rebalance(&mut self, context: &Context<'_>) {
         let Some(since) = self.misplaced_since else { return };
-        let Rebalance::Active { at_once, stable_for } = context.config.rebalance else { return };
-        if self.is_leaving || context.now.since(since) < stable_for {
+        let (candidate_set, config) = (context.candidate_set, context.config);
+        let (mut at_once, is_due) = match config.rebalance {
+            Rebalance::Active { at_once, stable_for } => {
+                (at_once, stable_for <= context.now.since(since))
+            }
+            Rebalance::Passive => (0, false),
+        };
+        let has_orders = candidate_set.restrictions.may_end_runs_on(&config.id);
+        if self.is_leaving || !(is_due || has_orders) {
             return;
+        }
+        if has_orders {
+            at_once = at_once.max(ORDERED_AT_ONCE);
+        }
+        if !self.has_misplaced(candidate_set, config, context.shared_entries) {
+            self.misplaced_since = None;
         }
         let then = AfterStop::Removed(DeletionReason::Moved);
         let is_moving = |instance: &Instance| instance.phase == RunPhase::Stopping { then };
         let moving = self.instances.values().filter(|instance| is_moving(instance)).count();
         let moving = moving + self.recent_handovers(context);
-        let (children, without) = (&self.children, None);
-        let (candidate_set, config) = (context.candidate_set, context.config);
-        let mut planner = MovePlanner { children, candidate_set, config, without, loads: None };
-        let is_paused = |scope| context.shared_entries.has_value(&SharedKey::MovesPaused(scope));
-        let instances = self.instances.iter().filter(|(_, instance)| !is_paused(instance.key.0));
-        let misplaced = instances.filter_map(|(&number, instance)| {
-            Some((number, instance, planner.preferred_node(instance.key, context.me.node())?))
-        });
-        let mut misplaced = misplaced.peekable();
-        if misplaced.peek().is_none() {
-            self.misplaced_since = None;
-        }
+        let misplaced = self.misplaced(candidate_set, config, context.shared_entries);
         // Do not move a child that is starting, stopping or in a conflict. If a child moved during
         // a conflict, its state would be lost instead of merged. Move a child only to a node that
         // has a session with this node, because that node must fetch the state.
         let contested = &context.claim_index.contested;
-        let next = misplaced.filter(|(number, instance, to)| {
-            matches!(instance.phase, RunPhase::Running | RunPhase::Waiting { .. })
+        let next = misplaced.filter(|(number, to, is_ordered)| {
+            (is_due || *is_ordered)
+                && matches!(
+                    self.instances[number].phase,
+                    RunPhase::Running | RunPhase::Waiting { .. }
+                )
                 && context.membership.is_open(to)
                 && !self.claim_keys(*number).any(|claim_key| contested.contains(&claim_key))
         });
@@ -110,12 +155,20 @@ struct MovePlanner<'a> {
 }
 
 impl MovePlanner<'_> {
+    /// Returns whether a drain or a rollout moves the child `key` away from the node `from`.
+    fn is_ordered(&self, key: ChildKey, from: &NodeId) -> bool {
+        let exclusion = || self.children.child(&key)?.exclusion(from, self.candidate_set);
+        self.candidate_set.restrictions.may_end_runs_on(from)
+            && exclusion().is_some_and(|exclusion| exclusion.ends_runs())
+    }
+
     /// Returns the node to which the child `key` should move, if any. The argument `from` is the
     /// child's current node. The child may stay on its current node even if that node is full.
     fn preferred_node(&mut self, key: ChildKey, from: &NodeId) -> Option<NodeId> {
         let child = self.children.child(&key)?;
         let spec = &child.spec.as_ref()?.spec;
-        if spec.stays && self.without != Some(from) {
+        let must_move = self.without == Some(from) || self.is_ordered(key, from);
+        if spec.stays && !must_move {
             return None;
         }
         if spec.placement.is_ring() {
@@ -127,7 +180,7 @@ impl MovePlanner<'_> {
         let needs_lease = self.config.is_exclusive(key.0);
         let is_able = |node: &NodeId, exclusion: Option<Exclusion>| {
             let is_here = node == from;
-            let can_run = exclusion.is_none() || is_here && exclusion == Some(Exclusion::Full);
+            let can_run = exclusion.is_none_or(|exclusion| is_here && exclusion.allows_runs());
             let can_claim = !needs_lease || is_here || candidate_set.can_lease(node);
             without != Some(node) && can_run && can_claim
         };
@@ -136,7 +189,7 @@ impl MovePlanner<'_> {
         let (me, chance) = (from, hash64(&key.1.to_bytes()));
         let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
         let here = candidates.iter().find(|candidate| candidate.node == from);
-        if self.without != Some(from) && here.is_some_and(|here| strategy.keeps(&choice, here)) {
+        if !must_move && here.is_some_and(|here| strategy.keeps(&choice, here)) {
             return None;
         }
         let to = strategy.choose(&choice).filter(|to| to.able && to.node != from)?.node.clone();
@@ -151,7 +204,7 @@ impl MovePlanner<'_> {
         let needs_lease = self.config.is_exclusive(key.0);
         let is_able = |node: &NodeId, exclusion: &Option<Exclusion>| match exclusion {
             None => !needs_lease || self.candidate_set.can_lease(node),
-            Some(exclusion) => *exclusion == Exclusion::Full && node == from,
+            Some(exclusion) => exclusion.allows_runs() && node == from,
         };
         let first = child
             .checked_candidates(key.1, self.candidate_set)

@@ -28,10 +28,11 @@ use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateSet;
 use crate::spec::{Candidate, Choice, Exclusion, Outcome, Restart};
-use crate::supervisor::children::{Child, Loads};
+use crate::supervisor::children::Child;
 use crate::supervisor::contention::ClaimTurn;
+use crate::supervisor::loads::Loads;
 use crate::supervisor::{Context, Supervisor};
-use crate::types::{ChildKey, Name, NodeId, Scope, Time};
+use crate::types::{ChildId, ChildKey, Name, NodeId, Scope, Time};
 use crate::wire::entry::{AssignedEntry, Key, SpecEntry};
 use crate::wire::message::ClaimKey;
 
@@ -202,6 +203,16 @@ impl Supervisor {
             rival.assigned.iter().any(|choice| choice.member_id == *context.me)
                 && rival.chosen(context.candidate_set, can_claim).is_some()
         })
+    }
+
+    pub(crate) fn stranded(&self, scope: Scope, candidates: &CandidateSet) -> Vec<ChildId> {
+        let is_stranded = |key: &&ChildKey| {
+            let (child, _) = self.children.unclaimed_child(key);
+            (child.owner(key.1, candidates).is_none() || self.declined.contains(key))
+                && !child.is_in_quarantine(key.1, candidates)
+        };
+        let unclaimed = self.children.unclaimed.iter().filter(|key| key.0 == scope);
+        unclaimed.filter(is_stranded).map(|key| key.1).collect()
     }
 
     /// Records that no member can run the child `key`. Only the first member on the ring for this

@@ -172,7 +172,10 @@ impl Supervisor {
                 let reason = String::from("a nested child is in quarantine");
                 self.handle_run_end(context, number, Outcome::Failed { reason });
             }
-            (RunPhase::Stopping { then: AfterStop::Restarted }, _) => {
+            (RunPhase::Stopping { then: AfterStop::Restarted }, event) => {
+                if let ProcessEvent::Stopped { state: Some(state) } = event {
+                    self.save_final_state(context, number, state);
+                }
                 self.restart_now(number);
                 self.write_claim(number);
                 self.effects.push_back(Effect::Removed { number });
@@ -272,7 +275,13 @@ impl Supervisor {
 
     /// Starts the process `number`. If the process needs a lease, the argument `until` is the
     /// expiry time of the lease.
-    pub(super) fn emit_start(&mut self, context: &Context<'_>, number: u64, until: Option<Time>) {
+    pub(super) fn emit_start(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        until: Option<Time>,
+    ) {
+        let copy_age = self.end_recovery(context, number);
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let rank_inputs = instance.claim.rank_inputs.clone();
         let token = rank_inputs.ballot.map(FencingToken::from_u64);
@@ -285,6 +294,8 @@ impl Supervisor {
             args: instance.spec.args.clone(),
             reason: instance.reason,
             state: instance.state.take(),
+            copy_age,
+            copies: instance.spec.copies,
             timeout: context.config.start_timeout,
             lease: token.zip(until).map(|(token, until)| Lease { token, until }),
         };

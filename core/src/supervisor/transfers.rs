@@ -36,7 +36,8 @@ pub(super) struct Transfer {
     /// The length of the whole state.
     bytes: usize,
     chunks: Vec<Blob>,
-    began: Time,
+    /// The time of the start, or of the first request for the next chunk.
+    active_at: Time,
 }
 
 /// Limits the bytes that this node has requested from one member and not yet received.
@@ -100,7 +101,7 @@ impl Transfers {
         self.remove(&key, effects);
         self.windows.get_or_default(from.clone()).queued.insert(key);
         let transfer =
-            Transfer { from: from.clone(), number, bytes, chunks: Vec::new(), began: now };
+            Transfer { from: from.clone(), number, bytes, chunks: Vec::new(), active_at: now };
         self.by_child.insert(key, transfer);
         self.fill_window(&from, effects);
     }
@@ -126,7 +127,8 @@ impl Transfers {
         while window.used < WINDOW_BYTES
             && let Some(key) = window.queued.pop_first()
         {
-            let transfer = &self.by_child[&key];
+            let transfer = self.by_child.get_mut(&key).expect("queued transfers exist");
+            transfer.active_at = transfer.active_at.max(window.last_chunk_at);
             window.used += transfer.cost();
             effects.push_back(transfer.request(key));
         }
@@ -151,7 +153,7 @@ impl Transfers {
         if id != transfer.next_chunk(key) || bytes.len() != length {
             return None;
         }
-        window.last_chunk_at = now;
+        (window.last_chunk_at, transfer.active_at) = (now, now);
         transfer.chunks.push(bytes);
         if 0 < transfer.missing_bytes() {
             effects.push_back(transfer.request(key));
@@ -162,24 +164,28 @@ impl Transfers {
         Some((transfer.id(), Blob::from(chunks.concat())))
     }
 
-    /// Repeats the requests to members that have sent no chunk for `interval`.
+    /// Repeats the requests of the transfers that are stalled for `interval`.
     pub(super) fn retry(&self, now: Time, interval: Duration, effects: &mut VecDeque<Effect>) {
         let stalled = self.stalled(now, interval);
         let sent = stalled.filter(|(key, of, _)| !self.windows[&of.from].queued.contains(key));
         effects.extend(sent.map(|(key, transfer, _)| transfer.request(key)));
     }
 
-    /// Iterates over the transfers from members that have sent no chunk for `duration`, each with
-    /// the time since the member's last chunk or since the start of the transfer, whichever is
-    /// shorter.
+    /// Iterates over the transfers that are stalled for `duration`, each with the stalled time.
+    ///
+    /// A transfer is stalled while its member sends no chunk. While the member sends only other
+    /// chunks, a quarter of the time counts, because a request can wait behind a full window.
     pub(super) fn stalled(
         &self,
         now: Time,
         duration: Duration,
     ) -> impl Iterator<Item = (ChildKey, &Transfer, Duration)> {
         self.by_child.iter().filter_map(move |(&key, transfer)| {
-            let since = transfer.began.max(self.windows[&transfer.from].last_chunk_at);
-            let silence = now.since(since);
+            let window = &self.windows[&transfer.from];
+            let mut silence = now.since(transfer.active_at.max(window.last_chunk_at));
+            if !window.queued.contains(&key) {
+                silence = silence.max(now.since(transfer.active_at) / 4);
+            }
             (duration <= silence).then_some((key, transfer, silence))
         })
     }
@@ -220,6 +226,18 @@ mod tests {
         assert_eq!((id, &state[CHUNK_BYTES_MAX - 1..]), ((a.key(), 7), [0, 1, 1].as_slice()));
         assert_eq!(effects.len(), 2, "each chunk is requested once");
         assert!(transfers.by_child.is_empty() && transfers.windows.is_empty());
+    }
+
+    #[test]
+    fn lost_chunk_is_requested_again_while_other_chunks_arrive() {
+        let (mut transfers, effects, a) = (Transfers::default(), &mut VecDeque::new(), member("a"));
+        transfers.begin(Time::ZERO, key(1), (a.clone(), 7), 1, effects);
+        let now = Time::from_millis(400);
+        transfers.begin(now, key(2), (a.clone(), 7), 1, effects);
+        assert!(transfers.handle_chunk(now, &a, chunk(2, 0, 1), effects).is_some());
+        effects.clear();
+        transfers.retry(now, Duration::from_millis(100), effects);
+        assert_eq!(effects.len(), 1);
     }
 
     #[test]

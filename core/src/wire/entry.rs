@@ -21,6 +21,7 @@ use crate::types::{
     Address, Blob, ChildId, Incarnation, Labels, MemberId, MemberKey, Name, NodeId, ProcessId,
     Role, Scope, Stamp,
 };
+use crate::wire::copies::CopyVersion;
 
 /// The format of the entries that this version writes.
 const FORMAT: u8 = 1;
@@ -65,6 +66,12 @@ pub(crate) enum SharedKey {
     GivenUp(Scope, ChildId, NodeId),
     /// Whether rebalancing of a supervisor's children is paused.
     MovesPaused(Scope),
+    /// The [`Cordon`](crate::placement::Cordon) of a node.
+    Cordon(NodeId),
+    /// The percentage of the children of a kind that must run the code which replaces the kind.
+    Rollout(Name),
+    /// A random id that lasts until all members have stopped. Only nodes with a store write it.
+    ClusterRun,
 }
 
 impl SharedKey {
@@ -79,6 +86,9 @@ impl SharedKey {
                 concat(10, &[&scope.to_bytes(), &child.to_bytes(), dot, node])
             }
             Self::MovesPaused(scope) => concat(12, &[&scope.to_bytes(), dot]),
+            Self::Cordon(node) => concat(14, &[dot, node.as_str().as_bytes()]),
+            Self::Rollout(kind) => concat(15, &[dot, kind.as_bytes()]),
+            Self::ClusterRun => concat(16, &[dot]),
         }
     }
 }
@@ -139,6 +149,15 @@ impl Key {
             11 => Self::Assigned(rest.scope()?, rest.child()?),
             12 => Self::SharedEntry(SharedKey::MovesPaused(rest.scope()?), rest.dot()?),
             13 => Self::Handover(rest.scope()?, rest.child()?, rest.number()?),
+            14 => {
+                let dot = rest.dot()?;
+                Self::SharedEntry(SharedKey::Cordon(rest.node()?), dot)
+            }
+            15 => {
+                let dot = rest.dot()?;
+                Self::SharedEntry(SharedKey::Rollout(rest.name()?), dot)
+            }
+            16 => Self::SharedEntry(SharedKey::ClusterRun, rest.dot()?),
             _ => return None,
         };
         rest.0.is_empty().then_some(key)
@@ -146,7 +165,7 @@ impl Key {
 
     /// Returns whether `bytes` are the key of a shared entry. Reads only the class byte.
     pub(crate) fn is_shared_key(bytes: &[u8]) -> bool {
-        matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12))
+        matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14..=16))
     }
 
     /// Returns whether `bytes` are the key of an [`EndedEntry`]. Reads only the class byte.
@@ -346,6 +365,8 @@ pub(crate) struct HandoverEntry {
     pub(crate) ballot: Option<u64>,
     /// The length of the state.
     pub(crate) bytes: u64,
+    /// The version of the state, if the child has copies.
+    pub(crate) version: Option<CopyVersion>,
     /// The ids of the states that the stopped process had received from earlier processes. This
     /// state replaces them.
     pub(crate) includes: Vec<HandoverId>,
@@ -425,6 +446,8 @@ impl DeletionReason {
 pub(crate) struct MemberEntry {
     pub(crate) address: Address,
     pub(crate) kinds: Vec<String>,
+    /// The kinds that the member runs with newer code, each with the kind of that code.
+    pub(crate) replaced_kinds: Vec<(String, String)>,
     pub(crate) presence: Presence,
     pub(crate) role: Role,
     pub(crate) labels: Labels,
@@ -437,6 +460,17 @@ pub(crate) struct MemberEntry {
     pub(crate) can_lease: bool,
     /// The time at which this incarnation joined, on its hybrid clock.
     pub(crate) joined: Stamp,
+}
+
+impl MemberEntry {
+    /// Returns the kind of the code with which the member runs the children of `kind`.
+    pub(crate) fn code_of<'a>(&'a self, kind: &'a str) -> &'a str {
+        self.replaced_kinds.iter().find(|(old, _)| old == kind).map_or(kind, |(_, new)| new)
+    }
+
+    pub(crate) fn replaces(&self, kind: &str) -> bool {
+        self.code_of(kind) != kind
+    }
 }
 
 /// Whether a member is joining, staying or leaving.
@@ -476,6 +510,9 @@ mod tests {
             Key::SharedEntry(SharedKey::Evicted(NodeId::new("b").unwrap()), dot),
             Key::SharedEntry(SharedKey::GivenUp(scope, child, NodeId::new("b").unwrap()), dot),
             Key::SharedEntry(SharedKey::MovesPaused(scope), dot),
+            Key::SharedEntry(SharedKey::Cordon(NodeId::new("b").unwrap()), dot),
+            Key::SharedEntry(SharedKey::Rollout(Name::new("cart").unwrap()), dot),
+            Key::SharedEntry(SharedKey::ClusterRun, dot),
             Key::Assigned(scope, child),
             Key::Handover(scope, child, 4),
         ];

@@ -15,6 +15,7 @@ use crate::types::{
 };
 
 pub use crate::spec::{Accepted, Ballot, VoterSet};
+pub use crate::wire::copies::{CopyHeader, CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion};
 
 /// A message, with the incarnation and the heartbeat counter of its sender.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -83,6 +84,16 @@ pub enum Message {
     ChunkRequest(ChunkId),
     /// Answers [`Message::ChunkRequest`].
     StateChunk(StateChunk),
+    /// Asks the receiver to keep a copy of a state.
+    CopyOffer(CopyOffer),
+    /// Reports that the sender keeps a copy of a state. Answers [`Message::CopyOffer`].
+    CopyHeld(CopyId),
+    /// Allows the receiver to delete a copy of a state, because other members keep the state.
+    CopyRelease(CopyId),
+    /// Asks which copies of states the receiver keeps.
+    CopyQuery(CopyQuery),
+    /// Answers [`Message::CopyQuery`].
+    CopyList(CopyList),
 }
 
 /// A greeting: the sender's clocks, and the settings that must be the same on all nodes.
@@ -464,6 +475,10 @@ pub enum CallFailure {
         /// The size of the reply in bytes.
         bytes: usize,
     },
+    /// The process handled the message, but could not save the [copies](crate::Copies) of its
+    /// state. A crash can undo the effect of the message.
+    #[error("handled the message, but could not save a copy of its state")]
+    NotCopied,
 }
 
 /// A request for the [`Condition`] of the receiver.

@@ -3,6 +3,7 @@
 //! A frame consists of a type byte, a flags byte and a body. A peer skips a frame of an unknown
 //! type if the flags allow it.
 
+mod copies;
 pub(crate) mod entry;
 mod frame;
 mod greeting;

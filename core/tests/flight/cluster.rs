@@ -257,6 +257,7 @@ impl Cluster {
             Output::Merge { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
+            | Output::Store { .. }
             | Output::Hold { .. }
             | Output::Disconnect { .. }
             | Output::View(_)

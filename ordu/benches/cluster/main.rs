@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo bench -p ordu --bench cluster                # all measurements
-//! cargo bench -p ordu --bench cluster -- messages    # or children, or names
+//! cargo bench -p ordu --bench cluster -- messages    # or children, states, or names
 //! cargo bench -p ordu --bench cluster -- --json
 //! ```
 //!

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ordu::{
-    CallError, CallFailure, ChildSpec, Context, MemberStatus, Node, NodeId, Process, ProcessId,
-    Secret, StartError,
+    CallError, CallFailure, ChildSpec, Context, Copies, MemberStatus, Node, NodeId, Process,
+    ProcessId, Secret, StartError, State,
 };
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
@@ -40,6 +40,28 @@ impl Process for Sum {
     async fn handle(&mut self, number: u64, _: &mut Context<Self>) -> u64 {
         self.0 += number;
         self.0
+    }
+}
+
+/// A child with 1 kB of state, which each message changes.
+struct Page(String);
+
+impl Process for Page {
+    const KIND: &'static str = "page";
+    type Args = ();
+    type Message = usize;
+    type Reply = ();
+
+    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self("0".repeat(1_000)))
+    }
+
+    async fn handle(&mut self, number: usize, _: &mut Context<Self>) {
+        self.0.replace_range(..10, &format!("{number:10}"));
+    }
+
+    fn state(&mut self) -> State<'_> {
+        State::new(&mut self.0)
     }
 }
 
@@ -89,7 +111,9 @@ impl Bench {
     async fn start(setup: Setup) -> Result<Self, Failure> {
         let id = NodeId::new(setup.node.as_str())?;
         let secret = Secret::from_bytes(setup.secret)?;
-        let mut builder = Node::builder(setup.node).kind::<Sum>().seeds(setup.seeds);
+        let mut builder = Node::builder(setup.node).kind::<Sum>().kind::<Page>().seeds(setup.seeds);
+        // Rebalancing would add its work to whatever a row measures.
+        builder = builder.rebalance(ordu::placement::Rebalance::Passive);
         let (mut counter, mut faults) = (ByteCounter::default(), FaultControl::default());
         if setup.is_observed {
             let net = Arc::new(TokioNet::new(tokio::runtime::Handle::current()));
@@ -145,6 +169,22 @@ impl Bench {
                 })
                 .await?;
             }
+            Request::StartStateful { count } => {
+                let specs = vec![ChildSpec::new::<Page>(&()).stays(); count];
+                let started = self.node.supervisor("default").start_children(specs);
+                started.timeout(TIMEOUT).await.into_iter().try_for_each(|child| child.map(drop))?;
+            }
+            Request::CallStateful { count, has_copy } => {
+                let spec = ChildSpec::new::<Page>(&()).needs_node(self.node.id().clone());
+                let spec = spec.copies(has_copy.then_some(Copies::BEFORE_EACH_REPLY));
+                let page = self.node.supervisor("default").start_child(spec).await?;
+                run_concurrently(count, 1, move |number| {
+                    let call = page.call(&number);
+                    async move { Ok(call.await?) }
+                })
+                .await?;
+            }
+            Request::Leave => self.node.leave().await?,
             Request::Measure { work, to } => return self.measure(work, &to).await,
             Request::AwaitNames { count } => {
                 let registry = self.node.registry("default");

@@ -48,6 +48,12 @@ pub(crate) enum Request {
     Select { prefix: String, count: usize, rounds: usize },
     /// Start `count` children, `concurrency` of them in parallel.
     Start { count: usize, concurrency: usize },
+    /// Start `count` children with 1 kB of state each, which rebalancing does not move.
+    StartStateful { count: usize },
+    /// Start a child with 1 kB of state on this node, and change its state by `count` calls.
+    CallStateful { count: usize, has_copy: bool },
+    /// Leave the cluster.
+    Leave,
     /// Measure `work`. Messages go to a process on the node `to`.
     Measure { work: Work, to: String },
     /// Wait until all `children` run, none of them on the node `not_on`.

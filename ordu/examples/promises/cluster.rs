@@ -43,6 +43,8 @@ impl Cluster {
         let builder = Node::builder(name)
             .cluster("promises")
             .kind::<Worker>()
+            // Some scenarios count restarts, and moves would add to them.
+            .rebalance(ordu::placement::Rebalance::Passive)
             .secret(Secret::from_bytes(self.secret)?)
             .listen((Ipv4Addr::LOCALHOST, 0))
             .seeds(seeds);

@@ -53,6 +53,8 @@ pub(crate) async fn run_all(
     children: usize,
     on_act_end: &mut dyn FnMut(&Act),
 ) -> Result<Vec<Act>, Failure> {
+    // Give each child a state before the first fault.
+    cluster.census().await?;
     let mut acts = Vec::new();
     for act in 0..ACTS {
         let measurements = match act {
@@ -74,6 +76,7 @@ async fn count_effects(cluster: &Cluster, measurements: Measurements) -> Result<
     cluster.wait_for_full_membership().await?;
     cluster.wait_until_converged().await?;
     let census = cluster.census().await?;
+    let (calls, sum) = cluster.calls_and_sum().await?;
     let Measurements { name, affected, duplicates, unanswered, detected, recovered } = measurements;
     Ok(Act {
         name,
@@ -81,6 +84,8 @@ async fn count_effects(cluster: &Cluster, measurements: Measurements) -> Result<
         lost: census.lost.union(&unanswered).count(),
         double: census.double.len(),
         resolved: duplicates.difference(&census.double).count(),
+        calls,
+        sum,
         detect_ms: millis(detected),
         recover_ms: millis(recovered),
     })
@@ -116,7 +121,7 @@ async fn restart(cluster: &mut Cluster, children: usize) -> Result<Measurements,
     let unanswered = cluster.call_until_answered(&[KILLED], &all_indices).await?;
     let recovery = Recovery { detected, recovered: began.elapsed(), unanswered };
 
-    // Running children do not move to the new node.
+    // Children move to the new node only later, when the members have been stable for a second.
     Ok(Measurements::new("restart", 0, BTreeSet::new(), recovery))
 }
 

@@ -1,12 +1,13 @@
 //! Controls all node processes, and checks which children run and answer.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 
 use crate::process::NodeProcess;
-use crate::protocol::{Answer, Member, Request, Setup};
+use crate::protocol::{Answer, Called, Member, Request, Setup};
 use crate::{Failure, NODES};
 
 /// The maximum duration of a step, after which the tour fails.
@@ -19,6 +20,9 @@ pub(crate) struct Cluster {
     names: Vec<String>,
     secret: Vec<u8>,
     nodes: Vec<Option<NodeProcess>>,
+    /// The number of the last round of calls, and the number of answered calls in all rounds.
+    round: Cell<u64>,
+    answered: Cell<u64>,
 }
 
 /// The lost and duplicate children, counted by calls from every node.
@@ -35,7 +39,9 @@ impl Cluster {
     pub(crate) async fn start(names: Vec<String>, ports: [u16; NODES]) -> Result<Self, Failure> {
         let mut secret = vec![0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no random bytes: {error}"))?;
-        let mut cluster = Self { names, secret, nodes: (0..NODES).map(|_| None).collect() };
+        let nodes = (0..NODES).map(|_| None).collect();
+        let mut cluster =
+            Self { names, secret, nodes, round: Cell::new(0), answered: Cell::new(0) };
         for (index, port) in ports.into_iter().enumerate() {
             cluster.start_node(index, port).await?;
         }
@@ -135,23 +141,38 @@ impl Cluster {
     }
 
     /// Calls `children` by name from each of `callers` until all have answered. Returns the
-    /// processes that answered, for each caller.
+    /// replies for each caller. The children count the calls if `counts` is set.
     async fn call(
         &self,
         callers: &[usize],
         children: &[usize],
-    ) -> Result<Vec<Vec<Option<String>>>, Failure> {
+        counts: bool,
+    ) -> Result<Vec<Vec<Option<Called>>>, Failure> {
+        self.round.set(self.round.get() + 1);
+        let round = counts.then_some(self.round.get());
         let within_ms = crate::report::millis(CALL_PATIENCE);
         let calls = self.live(callers).map(async |node| {
             let names = children.to_vec();
-            match node.send_request(Request::Call { names, within_ms }).await? {
+            match node.send_request(Request::Call { names, round, within_ms }).await? {
                 Answer::Called(processes) => Ok(processes),
                 Answer::Done | Answer::Running(_) => {
                     Err(Failure::from("unexpected answer from a node"))
                 }
             }
         });
-        with_timeout(PATIENCE, "calling children", try_join_all(calls)).await
+        let replies = with_timeout(PATIENCE, "calling children", try_join_all(calls)).await?;
+        if counts {
+            let answered = replies.iter().flatten().flatten().count();
+            self.answered.set(self.answered.get() + answered as u64);
+        }
+        Ok(replies)
+    }
+
+    /// Returns the number of answered calls so far, and the sum of the counters of all children.
+    pub(crate) async fn calls_and_sum(&self) -> Result<(u64, u64), Failure> {
+        let children: Vec<usize> = (0..self.names.len()).collect();
+        let replies = self.call(&self.running_except(NODES)[..1], &children, false).await?;
+        Ok((self.answered.get(), replies.iter().flatten().flatten().map(|of| of.calls).sum()))
     }
 
     /// Calls `children` by name from each of `callers` until all have answered. Returns the
@@ -161,7 +182,7 @@ impl Cluster {
         callers: &[usize],
         children: &[usize],
     ) -> Result<BTreeSet<usize>, Failure> {
-        let answers = self.call(callers, children).await?;
+        let answers = self.call(callers, children, true).await?;
         let unanswered = |turn: &usize| answers.iter().any(|by| by[*turn].is_none());
         Ok((0..children.len()).filter(unanswered).map(|turn| children[turn]).collect())
     }
@@ -181,12 +202,13 @@ impl Cluster {
     pub(crate) async fn census(&self) -> Result<Census, Failure> {
         let live = self.running_except(NODES);
         let children: Vec<usize> = (0..self.names.len()).collect();
-        let answers = self.call(&live, &children).await?;
+        let answers = self.call(&live, &children, true).await?;
         let instances = self.instances(&live).await?;
 
         let mut census = Census::default();
         for child in children {
-            let answered: BTreeSet<_> = answers.iter().map(|by| by[child].as_ref()).collect();
+            let answered: BTreeSet<_> =
+                answers.iter().map(|by| by[child].as_ref().map(|of| &of.process)).collect();
             if instances[child] == 0 || answered.contains(&None) {
                 census.lost.insert(child);
             }

@@ -4,6 +4,7 @@
 //! 5,000 names. Five acts follow: one process is killed, it restarts under the same name, another
 //! is frozen for a while, the network is partitioned and heals, and a node leaves. After each act,
 //! every node calls every child by name, and every process counts the children that run in it.
+//! Each child counts its calls in its state, and the sum of all counters must match the calls.
 //!
 //! ```sh
 //! cargo run --release -p ordu --example tour

@@ -1,13 +1,14 @@
 //! A node process: a program that uses Ordu, and executes the tour's requests from a pipe.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ordu::{ChildSpec, Context, MemberStatus, Node, NodeId, Process, StartError, State};
+use ordu::placement::Rebalance;
+use ordu::{ChildSpec, Context, Copies, MemberStatus, Node, NodeId, Process, StartError, State};
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Secret, Tcp, TokioNet};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, Stdin, Stdout};
@@ -15,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Failure;
-use crate::protocol::{Answer, Line, Member, Members, Request, RequestLine, Setup};
+use crate::protocol::{Answer, Called, Line, Member, Members, Request, RequestLine, Setup};
 
 const CLUSTER: &str = "tour";
 /// The name of the supervisor and the registry that contain the children.
@@ -28,37 +29,36 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// How often the process checks its members for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Identifies a call to a child: the calling node, and the number of the tour's request.
+type CallId = (String, u64);
+
 /// A child, which counts its calls.
 struct Child {
-    calls: u64,
+    /// A set counts a repeated call once, and its merge does not count the common part twice.
+    calls: BTreeSet<CallId>,
     _instance: Instance,
-}
-
-/// The reply of a child.
-#[derive(serde::Serialize, serde::Deserialize)]
-struct Called {
-    process: String,
-    calls: u64,
 }
 
 impl Process for Child {
     const KIND: &'static str = "tour/child";
+    const COPIES: Option<Copies> = Some(Copies::BEFORE_EACH_REPLY);
     type Args = u32;
-    type Message = ();
+    /// With `None`, the child only reports its count.
+    type Message = Option<CallId>;
     type Reply = Called;
 
     async fn start(place: u32, _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self { calls: 0, _instance: Instance::new(place) })
+        Ok(Self { calls: BTreeSet::new(), _instance: Instance::new(place) })
     }
 
-    async fn handle(&mut self, (): (), context: &mut Context<Self>) -> Called {
-        self.calls += 1;
-        Called { process: context.process_id().to_string(), calls: self.calls }
+    async fn handle(&mut self, call: Option<CallId>, context: &mut Context<Self>) -> Called {
+        self.calls.extend(call);
+        Called { process: context.process_id().to_string(), calls: self.calls.len() as u64 }
     }
 
     /// Adds the calls that the other side of a network partition has counted.
     fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.calls, |calls, other| *calls += other)
+        State::with_merge(&mut self.calls, |calls, other| calls.extend(other))
     }
 }
 
@@ -144,6 +144,7 @@ async fn start(setup: &Setup) -> Result<(Node, FaultControl), Failure> {
     let node = Node::builder(&setup.node)
         .cluster(CLUSTER)
         .kind::<Child>()
+        .rebalance(Rebalance::Active { at_once: 500, stable_for: Duration::from_secs(1) })
         .seeds(setup.seeds.clone())
         .transport(Arc::new(transport))
         .runtime(net)
@@ -182,9 +183,9 @@ impl NodeService {
     async fn answer(self: &Arc<Self>, request: Request) -> Result<Answer, Failure> {
         match request {
             Request::Start { from, to } => self.start_children(from, to).await?,
-            Request::Call { names, within_ms } => {
+            Request::Call { names, round, within_ms } => {
                 let until = Instant::now() + Duration::from_millis(within_ms);
-                return Ok(Answer::Called(self.call_all(names, until).await));
+                return Ok(Answer::Called(self.call_all(names, round, until).await));
             }
             Request::Running => {
                 let each = |(&place, &count)| std::iter::repeat_n(place as usize, count);
@@ -230,9 +231,13 @@ impl NodeService {
         Ok(())
     }
 
-    /// Calls children by name until all have answered or `until` has passed. Returns the processes
-    /// that answered.
-    async fn call_all(self: &Arc<Self>, places: Vec<usize>, until: Instant) -> Vec<Option<String>> {
+    /// Calls children by name until all have answered or `until` has passed. Returns the replies.
+    async fn call_all(
+        self: &Arc<Self>,
+        places: Vec<usize>,
+        round: Option<u64>,
+        until: Instant,
+    ) -> Vec<Option<Called>> {
         let count = places.len();
         let places = Arc::new(places);
         let next = Arc::new(AtomicUsize::new(0));
@@ -245,24 +250,25 @@ impl NodeService {
                 loop {
                     let turn = next.fetch_add(1, Ordering::Relaxed);
                     let Some(&place) = places.get(turn) else { return answered };
-                    let call = service.call_until_answered(&service.names[place]);
+                    let call = service.call_until_answered(&service.names[place], round);
                     answered.extend(timeout_at(until, call).await.ok().map(|by| (turn, by)));
                 }
             });
         }
         let mut answers = vec![None; count];
-        for (turn, process) in workers.join_all().await.into_iter().flatten() {
-            answers[turn] = Some(process);
+        for (turn, called) in workers.join_all().await.into_iter().flatten() {
+            answers[turn] = Some(called);
         }
         answers
     }
 
     /// Calls the child `name` until it answers, on any node.
-    async fn call_until_answered(&self, name: &str) -> String {
+    async fn call_until_answered(&self, name: &str, round: Option<u64>) -> Called {
+        let message = round.map(|round| (self.node.id().to_string(), round));
         loop {
-            let call = self.node.registry(SCOPE).call::<Child>(name, &());
+            let call = self.node.registry(SCOPE).call::<Child>(name, &message);
             match call.timeout(CALL_TIMEOUT).await {
-                Ok(called) => return called.process,
+                Ok(called) => return called,
                 // Retry after any error. Either a failover restores the child, or the deadline
                 // passes.
                 Err(_) => sleep(RETRY_DELAY).await,

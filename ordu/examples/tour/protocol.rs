@@ -25,8 +25,9 @@ pub(crate) struct Setup {
 pub(crate) enum Request {
     /// Starts the children in a range of the names.
     Start { from: usize, to: usize },
-    /// Calls children by name until all have answered or the time has passed.
-    Call { names: Vec<usize>, within_ms: u64 },
+    /// Calls children by name until all have answered or the time has passed. Each child counts the
+    /// call, unless it has no `round`.
+    Call { names: Vec<usize>, round: Option<u64>, within_ms: u64 },
     /// Returns the children that run in this process, without the cluster's help.
     Running,
     /// Waits until the cluster has converged.
@@ -75,8 +76,17 @@ pub(crate) struct Member {
 pub(crate) enum Answer {
     /// The request has no other result.
     Done,
-    /// The id of the process that answered each call, or `None` if there was no answer.
-    Called(Vec<Option<String>>),
+    /// The reply to each call, or `None` if there was no reply.
+    Called(Vec<Option<Called>>),
     /// The indices of the children that run in this process, repeated for each instance.
     Running(Vec<usize>),
+}
+
+/// The reply of a child.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Called {
+    /// The id of the child's process.
+    pub process: String,
+    /// The number of calls that the child has counted.
+    pub calls: u64,
 }

@@ -17,6 +17,10 @@ pub(crate) struct Act {
     pub double: usize,
     /// Children that ran more than once temporarily.
     pub resolved: usize,
+    /// The answered calls since the start of the tour.
+    pub calls: u64,
+    /// The sum of the counters in the states of all children. It must equal `calls`.
+    pub sum: u64,
     /// Milliseconds until all observing nodes had noticed.
     pub detect_ms: u64,
     /// Milliseconds until every child had answered every observing node again.
@@ -44,9 +48,13 @@ impl Report {
         Self { acts, children, lost, double }
     }
 
-    /// Returns whether no act lost or duplicated a child.
+    /// Returns whether no act lost or duplicated a child or a call.
     pub(crate) fn is_clean(&self) -> bool {
-        self.lost == 0 && self.double == 0
+        self.lost == 0 && self.double == 0 && self.wrong_sums() == 0
+    }
+
+    fn wrong_sums(&self) -> usize {
+        self.acts.iter().filter(|act| act.sum != act.calls).count()
     }
 
     /// Returns the report as one JSON object.
@@ -57,7 +65,10 @@ impl Report {
     /// Returns the last line of the text output.
     pub(crate) fn summary(&self) -> String {
         let Self { children, lost, double, .. } = self;
-        format!("{children} children: {lost} lost, {double} double")
+        format!(
+            "{children} children: {lost} lost, {double} double, {} wrong sums",
+            self.wrong_sums()
+        )
     }
 }
 
@@ -66,14 +77,16 @@ impl Act {
     pub(crate) fn headings() -> String {
         let [name, affected, lost] = ["act", "affected", "lost"];
         let [double, resolved, detect, recover] = ["double", "resolved", "detect", "recover"];
-        format!("{name:8}{affected:>9}{lost:>7}{double:>8}{resolved:>10}{detect:>11}{recover:>11}")
+        let children = format!("{name:8}{affected:>9}{lost:>7}{double:>8}{resolved:>10}");
+        format!("{children}{:>9}{:>9}{detect:>11}{recover:>11}", "calls", "sum")
     }
 
     /// Formats the act as one line.
     pub(crate) fn line(&self) -> String {
-        let Self { name, affected, lost, double, resolved, .. } = self;
+        let Self { name, affected, lost, double, resolved, calls, sum, .. } = self;
         let [detect, recover] = [self.detect_ms, self.recover_ms].map(|ms| format!("{ms} ms"));
-        format!("{name:8}{affected:>9}{lost:>7}{double:>8}{resolved:>10}{detect:>11}{recover:>11}")
+        let children = format!("{name:8}{affected:>9}{lost:>7}{double:>8}{resolved:>10}");
+        format!("{children}{calls:>9}{sum:>9}{detect:>11}{recover:>11}")
     }
 }
 
@@ -88,7 +101,17 @@ mod tests {
 
     fn act(lost: usize, double: usize) -> Act {
         let (name, affected, resolved) = ("kill", 1_000, 3);
-        Act { name, affected, lost, double, resolved, detect_ms: 120, recover_ms: 340 }
+        Act {
+            name,
+            affected,
+            lost,
+            double,
+            resolved,
+            calls: 9,
+            sum: 9,
+            detect_ms: 120,
+            recover_ms: 340,
+        }
     }
 
     #[test]
@@ -119,6 +142,7 @@ mod tests {
         assert!(Report::new(1, vec![act(0, 0)]).is_clean());
         assert!(!Report::new(1, vec![act(0, 0), act(1, 0)]).is_clean());
         assert!(!Report::new(1, vec![act(0, 1), act(0, 0)]).is_clean());
+        assert!(!Report::new(1, vec![Act { sum: 8, ..act(0, 0) }]).is_clean());
     }
 
     #[test]

@@ -4,6 +4,8 @@ use std::error::Error;
 
 use ordu_core::ConfigError;
 
+use crate::disk::StoreError;
+
 /// The error of [`NodeBuilder::start`](crate::NodeBuilder::start). After this error, no part of the
 /// node is left running.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +38,12 @@ pub enum StartNodeError {
         /// Why the store cannot be read.
         source: std::io::Error,
     },
+    /// The store of the node cannot be opened.
+    #[error("cannot open the store")]
+    Store {
+        /// Why the store cannot be opened.
+        source: StoreError,
+    },
     /// [`OnLeaseExpiry::Abort`](crate::OnLeaseExpiry::Abort) is set for a supervisor that is not
     /// exclusive, and therefore has no leases. Make the supervisor exclusive.
     #[error("supervisor {supervisor:?} is not exclusive, so it has no leases that can expire")]
@@ -49,7 +57,7 @@ pub enum StartNodeError {
         /// The system's error.
         source: std::io::Error,
     },
-    /// Two kinds of processes have the same name.
+    /// Two kinds of processes have the same name, or the node has both a kind and its replacement.
     #[error("duplicate process kind {kind:?}")]
     DuplicateKind {
         /// The duplicate name.

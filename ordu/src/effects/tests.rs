@@ -21,11 +21,12 @@ use ordu_core::{Command, Incarnation, Name, NameConflict, RequestError, Scope};
 use super::*;
 use crate::context::Context;
 use crate::current::Waiting;
+use crate::kind::Kind;
 use crate::node::instance::Incoming;
 use crate::node::instance::delivery::{Delivery, Rejected, ReplyCell};
 use crate::node::mail::Mail;
 use crate::process::{Process, StartError};
-use crate::runner::{function_code, process_code};
+use crate::runner::{ProcessFn, function_code, process_code};
 use crate::testing::{TestNode, TestTransport, TransportCall, start, test_node};
 use crate::typed_message::{Answer, Message};
 
@@ -107,8 +108,10 @@ impl Harness {
 
     /// Returns the effects of a node that runs puppets, and processes with this `code`.
     fn with(kind: &str, code: Arc<ProcessFn>, messages_max: usize) -> Self {
-        let puppet = (Puppet::KIND.to_owned(), process_code::<Puppet>());
-        let kinds = BTreeMap::from([puppet, (kind.to_owned(), code)]);
+        let kinds = [(Puppet::KIND, process_code::<Puppet>()), (kind, code)];
+        let kinds =
+            kinds.map(|(name, code)| (name.to_owned(), (Kind::new(name, Vec::new()), code)));
+        let kinds = BTreeMap::from(kinds);
         let (transport, _speak) = TestTransport::new();
         let test_node = test_node(messages_max);
         test_node.node.shared.lifecycle.set(Phase::Ready { is_alone: false });
@@ -222,7 +225,11 @@ fn describe(mail: &Mail) -> String {
 }
 
 fn state(total: u64) -> Option<Blob> {
-    Some(encode(&total).into())
+    state_of(Puppet::KIND, &total)
+}
+
+fn state_of(kind: &str, value: &impl serde::Serialize) -> Option<Blob> {
+    Some(Kind::new(kind, Vec::new()).pack(encode(value).into()))
 }
 
 fn exited(failure: &str) -> ProcessEvent {
@@ -378,13 +385,13 @@ async fn winner_merges_loser_state_before_it_stops() {
     let mut harness = Harness::new();
     harness.started().await;
     harness.call(1, Do::Add(40));
-    harness.handle_output(Output::Merge { number: 1, state: encode(&2_u64).into() });
+    harness.handle_output(Output::Merge { number: 1, state: state(2).unwrap() });
     let winner = harness.effects.process(9);
     let claim_key = ClaimKey::Name(Scope::named("default"), Name::new("cart").unwrap());
     let conflict = NameConflict { claim_key, winner };
     let (reason, grace) = (StopReason::Conflict(conflict), Duration::from_secs(1));
     assert_eq!(harness.answer().await, (1, Ok(42)));
-    harness.handle_output(Output::Merge { number: 1, state: encode(&8_u64).into() });
+    harness.handle_output(Output::Merge { number: 1, state: state(8).unwrap() });
     harness.handle_output(Output::Stop { number: 1, reason, grace });
     let ProcessEvent::Stopped { state } = harness.process().await else {
         panic!("the process was told to stop")

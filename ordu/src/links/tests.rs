@@ -49,7 +49,7 @@ impl Side {
     /// Starts process 1.
     async fn start(&self) -> Arc<Instance> {
         let node = self.test_node.node.clone();
-        let instance = Instance::new(node, process(1), None, Some(start()));
+        let instance = Instance::new(node, process(1), Arc::default(), Some(start()));
         self.test_node.node.shared.processes.insert(&instance);
         instance.report_started().await;
         instance

@@ -14,19 +14,19 @@ use std::time::Duration;
 
 use ordu_core::message::CallFailure;
 use ordu_core::transport::{BoxFuture, Runtime};
-use ordu_core::wire::encode;
 use ordu_core::{
     Blob, ChildId, Input, Name, ProcessEvent, ProcessId, Scope, Start, StopReason, Time,
 };
 use tokio::sync::Notify;
 
+use crate::kind::Kind;
 use crate::locks::{lock, wait_for};
 use crate::node::Node;
 use crate::node::instance::delivery::{Delivery, Progress, Rejected};
 use crate::node::instance::lease_guard::Expiry;
 use crate::node::instance::watchers::Watcher;
 use crate::node::mail::Mail;
-use crate::state::SavedState;
+use crate::state::{SavedState, State};
 use crate::typed_message::message_offset;
 
 pub use crate::node::instance::incoming::{Incoming, Request};
@@ -39,9 +39,9 @@ pub(crate) struct Instance {
     /// The output that started the process, without its state; `None` if the process is
     /// unsupervised.
     pub(crate) start: Option<Start>,
-    /// The encoded kind of the process, which rejects messages for another kind. With `None`, the
-    /// process accepts messages for all kinds.
-    kind: Option<Blob>,
+    pub(crate) kind: Arc<Kind>,
+    /// The state that the process has last saved in its copies.
+    pub(crate) last_copy: tokio::sync::Mutex<Option<Blob>>,
     state: Mutex<InstanceState>,
     /// Whether the process may have a deadline or a lease. Changes only while `state` is locked. If
     /// not set, the lease guard does not lock the state for each poll.
@@ -117,7 +117,7 @@ impl Instance {
     pub(crate) fn new(
         node: Node,
         process: ProcessId,
-        kind: Option<String>,
+        kind: Arc<Kind>,
         mut start: Option<Start>,
     ) -> Arc<Self> {
         assert!(0 < node.shared.messages_max, "the capacity of an inbox must not be zero");
@@ -133,7 +133,8 @@ impl Instance {
             node,
             process,
             start,
-            kind: kind.map(|kind| Blob::from(encode(&kind))),
+            kind,
+            last_copy: tokio::sync::Mutex::default(),
             state: Mutex::new(state),
             is_limited,
             streak: AtomicU32::new(0),
@@ -246,6 +247,17 @@ impl Instance {
         }
     }
 
+    /// Replaces the state that the process hands over, so that it is not older than a copy. Returns
+    /// `false` if an earlier state is about to replace `copy`, because the process is starting.
+    pub(crate) fn record_copy(&self, copy: &Blob) -> bool {
+        let mut state = lock(&self.state);
+        if state.phase == ProcessPhase::Starting && state.initial_state.is_some() {
+            return false;
+        }
+        state.saved_state.iter_mut().for_each(|saved| saved.clone_from(copy));
+        true
+    }
+
     async fn report(&self, event: ProcessEvent) {
         let input = Input::Process { number: self.process.number, event };
         self.node.shared.engine.send(Mail::Input(input)).await;
@@ -258,7 +270,7 @@ impl Instance {
     /// Returns the message if it is malformed or for another kind of process, if the inbox is full,
     /// or if the process has ended or no longer receives messages.
     pub(crate) fn deliver(&self, mut delivery: Delivery) -> Result<bool, Rejected> {
-        let failure = match message_offset(self.kind.as_deref(), &delivery.payload) {
+        let failure = match message_offset(&self.kind, &delivery.payload) {
             Err(failure) => failure,
             Ok(offset) => {
                 delivery.offset = offset;
@@ -312,10 +324,12 @@ impl Instance {
         }
         state.rejects_messages |= reason.rejects_messages();
         let is_move = matches!(reason, StopReason::Leaving | StopReason::Moving);
-        state.drains_until = (is_move && state.stop_by.is_none()).then(|| {
+        if state.drains_until.is_some() {
+            state.drains_until = Some(Time::ZERO);
+        } else if is_move && state.stop_by.is_none() {
             let now = self.runtime().now();
-            now + stop_by.since(now) / 2
-        });
+            state.drains_until = Some(now + stop_by.since(now) / 2);
+        }
         if state.stop_by.is_none() {
             state.drops_on_name_expiry = reason != StopReason::NameLeaseExpired;
             state.stop = Some(reason);
@@ -359,7 +373,13 @@ impl Instance {
 
     /// Takes the state that an earlier process of the child has passed on.
     pub(crate) fn take_initial_state(&self) -> Option<SavedState> {
-        lock(&self.state).initial_state.take().map(SavedState)
+        let state = lock(&self.state).initial_state.take();
+        state.map(|state| self.kind.unpack(&state))
+    }
+
+    /// Encodes the state of this process for other processes of its child.
+    pub(crate) fn pack(&self, state: State<'_>) -> Option<Blob> {
+        state.encode().map(|state| self.kind.pack(state))
     }
 
     /// Waits for the next message or instruction. Only one task can wait at a time. Never completes
@@ -382,7 +402,12 @@ impl Instance {
         }
         poll_fn(|context| {
             let mut state = lock(&self.state);
-            if let Some(next) = self.take_next(&mut state) {
+            if let Some(mut next) = self.take_next(&mut state) {
+                drop(state);
+                // A conversion is user code, so it runs after the lock is released.
+                if let Ok(Incoming::Merge(SavedState(Some(packed)))) = &next {
+                    next = Ok(Incoming::Merge(self.kind.unpack(packed)));
+                }
                 return Poll::Ready(next);
             }
             // Drop the earlier waker after the lock, because its destructor can drop a task.
@@ -405,7 +430,7 @@ impl Instance {
         let is_draining = state.drains_until.is_some_and(|until| self.runtime().now() < until)
             && state.messages.iter().any(|unread| unread.reply.is_none());
         let incoming = if let Some(loser) = state.loser_states.pop_front() {
-            Incoming::Merge(SavedState(loser))
+            Incoming::Merge(SavedState(Some(loser)))
         } else if let Some(reason) = state.stop.take_if(|_| !is_draining) {
             Incoming::Stop(reason)
         } else if let Some(mut delivery) = state.messages.pop_front() {

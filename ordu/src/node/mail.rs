@@ -7,6 +7,7 @@ use ordu_core::{Command, Input, ProcessEvent, Reply, Time};
 use tokio::sync::oneshot;
 
 use crate::flight::Flight;
+use crate::kind::Kind;
 use crate::node::instance::Instance;
 
 /// A function that reads the state machine, and its flight recorder if there is one.
@@ -14,9 +15,7 @@ pub(crate) type InspectFn = Box<dyn FnOnce(&ordu_core::Node, Option<&Flight>) + 
 
 /// The code of an unsupervised process, which runs only once.
 pub(crate) struct ProcessFnOnce {
-    /// The kind of the process, which rejects messages for another kind. With `None`, the process
-    /// accepts messages for all kinds.
-    pub(crate) kind: Option<String>,
+    pub(crate) kind: Arc<Kind>,
     /// Creates the future of the process, which returns how the process ended. User code runs only
     /// when this future is polled.
     pub(crate) begin: Box<dyn FnOnce(Arc<Instance>) -> BoxFuture<ProcessEvent> + Send>,

@@ -8,7 +8,7 @@ use ordu_core::limits::PRECEDENCE_BYTES_MAX;
 use ordu_core::placement::{Placement, Requirement};
 use ordu_core::wire::encode;
 use ordu_core::{
-    Blob, Budget, ChildId, Name, NameError, NodeId, Precedence, RequestError, Restart,
+    Blob, Budget, ChildId, Copies, Name, NameError, NodeId, Precedence, RequestError, Restart,
 };
 use serde::Serialize;
 
@@ -37,7 +37,7 @@ impl ChildSpec {
     ///
     /// Panics if `args` cannot be encoded.
     pub fn new<P: Process>(args: &P::Args) -> ChildSpec<P> {
-        Self::of_kind(P::KIND, args).typed()
+        Self::of_kind(P::KIND, args).copies(P::COPIES).typed()
     }
 
     /// Like [`ChildSpec::new`], but specifies the process by the name of its kind. Use this for a
@@ -82,6 +82,12 @@ impl<P> ChildSpec<P> {
     /// [`Registry::update`](crate::Registry::update), and is reset when the child restarts.
     pub fn value(self, value: impl Into<Blob>) -> Self {
         self.with(|spec| spec.value = value.into())
+    }
+
+    /// Sets the copies of the child's state. Default: [`Process::COPIES`]. A process that is an
+    /// `async fn` must call [`Context::save_copy`](crate::Context::save_copy) itself.
+    pub fn copies(self, copies: impl Into<Option<Copies>>) -> Self {
+        self.with(|spec| spec.copies = copies.into())
     }
 
     /// Sets the restart policy. Default: [`Restart::Permanent`], which always restarts the child.

@@ -8,6 +8,7 @@
 
 mod children;
 mod cluster;
+mod copies;
 mod flight;
 mod groups;
 mod invalid_config;
@@ -28,3 +29,4 @@ mod refusals;
 #[cfg(unix)]
 mod signals;
 mod threads;
+mod upgrades;

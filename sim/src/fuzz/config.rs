@@ -225,6 +225,7 @@ impl Pair {
                     | Output::HangUp { .. }
                     | Output::Renew { .. }
                     | Output::Persist { .. }
+                    | Output::Store { .. }
                     | Output::Hold { .. }
                     | Output::Disconnect { .. }
                     | Output::View(_)

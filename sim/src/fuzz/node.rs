@@ -347,7 +347,10 @@ impl FuzzCluster {
                     *process = ProcessStatus::Stopping;
                 }
             }
-            Output::Renew { .. } | Output::Hold { .. } | Output::Persist { .. } => (),
+            Output::Renew { .. }
+            | Output::Hold { .. }
+            | Output::Persist { .. }
+            | Output::Store { .. } => (),
             Output::Reply { request_id, reply } => {
                 let open = member.requests.remove(&request_id);
                 let Some(request) = open else { panic!("request {request_id} was answered twice") };

@@ -4,8 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::message::Message;
-use ordu_core::placement::{Ring, Weight};
-use ordu_core::{ChildId, Event, MemberStatus, MemberView, NodeId, Output, Start, StartReason};
+use ordu_core::placement::{Exclusion, Ring, Weight};
+use ordu_core::{
+    CandidateView, ChildId, Event, MemberStatus, MemberView, NodeId, Output, Start, StartReason,
+};
 
 use crate::host::Host;
 use crate::invariants::{CheckResult, Invariant, NodeContext, Promise};
@@ -76,7 +78,8 @@ impl Invariant for RingDecidesPlacement {
         }
         let Output::Start(start) = output else { return Ok(()) };
         let has_moved = self.moves.remove(&(context.host, start.child));
-        if has_moved || start.state.is_some() {
+        // The members can also change while the node searches for copies.
+        if has_moved || start.state.is_some() || start.copies.is_some() {
             return Ok(());
         }
         let is_placed = matches!(
@@ -95,6 +98,20 @@ impl Invariant for RingDecidesPlacement {
         let (owner, child) = (self.owner(context, start), start.child);
         // A node that was granted the lease may replace an owner that was not.
         if owner == Some(context.host.id()) || start.lease.is_some() {
+            return Ok(());
+        }
+        let explanation = context.node.explain(start.scope, child);
+        let is_restricted = |candidate: &CandidateView| {
+            let Some(exclusion) = &candidate.exclusion else { return false };
+            Some(&candidate.node) == owner.as_ref()
+                && matches!(
+                    exclusion,
+                    Exclusion::Version | Exclusion::Drained | Exclusion::Cordoned
+                )
+        };
+        if explanation.is_ok_and(|explanation| explanation.candidates.iter().any(is_restricted)) {
+            // An operator has excluded the first candidate. Scenarios check where such children
+            // run.
             return Ok(());
         }
         Err(format!("{} starts child {child}, but the ring places it on {owner:?}", context.host))

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::{ChildId, Event, Input, Output, ProcessEvent, hash64};
+use ordu_core::{ChildId, Command, Event, Input, Output, ProcessEvent, hash64};
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext, Promise};
 use crate::verdict::Class;
@@ -27,8 +27,14 @@ impl Invariant for MovedStatesArrive {
     }
 
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
-        if let Input::Process { number, event: ProcessEvent::Stopped { state: Some(state) } } =
+        if let Input::Request { command: Command::SaveCopy { number, state: Some(state) }, .. } =
             input
+            && let Some((child, _)) =
+                self.processes.get(&((context.host, context.incarnation), *number))
+        {
+            self.left.insert((*child, hash64(state)));
+        } else if let Input::Process { number, event } = input
+            && let ProcessEvent::Stopped { state: Some(state) } = event
             && let Some((child, left)) =
                 self.processes.get_mut(&((context.host, context.incarnation), *number))
         {

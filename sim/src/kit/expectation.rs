@@ -10,6 +10,7 @@ use ordu_core::Time;
 use crate::host::Host;
 use crate::invariants::CheckResult;
 use crate::kit::Moment;
+use crate::model::Model;
 
 /// How soon after the last repair an eventual expectation must hold, by default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -160,7 +161,7 @@ pub fn eventually_running(name: &str) -> Expectation {
 
 /// Expects that some time after the last fault exactly one process runs under `name`, and that
 /// every node finds it by that name.
-/// ///
+///
 /// The condition must then stay true. No process is required if [every machine that knew of the
 /// child](Moment::is_gone) was dead at the same time.
 pub fn eventually_one(name: &str) -> Expectation {
@@ -183,8 +184,29 @@ pub fn eventually_one(name: &str) -> Expectation {
     })
 }
 
+/// Expects that some time after the last fault, the `M` under `name` has the effect of each message
+/// that it has answered. `contains` returns whether the model has the effect of one message.
+///
+/// To meet the expectation after crashes, the model needs [copies](Model::COPIES) before each
+/// reply. It needs as many copies as nodes can crash at the same time.
+pub fn no_answered_message_is_lost<M: Model>(
+    name: &str,
+    contains: impl Fn(&M, &M::Message) -> bool + 'static,
+) -> Expectation
+where
+    M::Message: fmt::Debug,
+{
+    let (label, name) = (format!("no_answered_message_is_lost({name:?})"), name.to_owned());
+    eventually(&label, move |moment| {
+        let model = moment.model::<M>(&name)?;
+        let mut answered = moment.answered::<M>(&name).into_iter();
+        let lost = answered.find(|(message, _)| !contains(model, message));
+        lost.map_or(Ok(()), |(message, _)| Err(format!("the answered message {message:?} is lost")))
+    })
+}
+
 /// Expects `holds` to return `Ok` at every step, once all children have started.
-/// ///
+///
 /// Failures are reported under `label`. A panic in `holds` counts as an error.
 pub fn always(
     label: &str,
@@ -194,7 +216,7 @@ pub fn always(
 }
 
 /// Expects `holds` to return `Ok` some time after all faults are repaired, and from then on.
-/// ///
+///
 /// Failures are reported under `label`. A panic in `holds` counts as an error.
 pub fn eventually(
     label: &str,

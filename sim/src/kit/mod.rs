@@ -29,8 +29,8 @@
 //!         self.0.insert(order);
 //!     }
 //!
-//!     fn stop(self) -> Option<Vec<u8>> {
-//!         Some(self.0.into_iter().collect())
+//!     fn state(&self) -> Option<Vec<u8>> {
+//!         Some(self.0.iter().copied().collect())
 //!     }
 //!
 //!     // Of two carts after a split one goes on, and takes in what the other one held.
@@ -69,8 +69,8 @@
 //! [`at_most_one_per_side`] holds during partitions, and [`eventually_one`] after them.
 //!
 //! The memory of a process is lost with its machine. After a planned leave, a child continues with
-//! its state, if another node is reachable. Expect "nothing is lost" during partitions and freezes,
-//! but not after crashes.
+//! its state, if another node is reachable. Expect [`no_answered_message_is_lost`] during
+//! partitions and freezes. It holds after crashes only with [copies](crate::Model::COPIES).
 //!
 //! The conflict rule of the cluster selects the winner of a conflict. By default the oldest process
 //! wins; see [`Simulation::conflict_rule`]. The winner merges the loser's state by
@@ -86,7 +86,7 @@ mod simulation;
 pub use crate::kit::counterexample::Counterexample;
 pub use crate::kit::expectation::{
     Expectation, always, at_most_one, at_most_one_per_side, eventually, eventually_one,
-    eventually_running,
+    eventually_running, no_answered_message_is_lost,
 };
 pub use crate::kit::moment::Moment;
 pub use crate::kit::random_fault::RandomFault;

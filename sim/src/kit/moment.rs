@@ -29,14 +29,14 @@ impl<'a> Moment<'a> {
     }
 
     /// Returns the machines that run a child named `text`, once per process.
-    ///     ///
+    ///
     /// This includes frozen machines and processes that are about to stop.
     pub fn running(&self, text: &str) -> Vec<Host> {
         self.world.running_name(text)
     }
 
     /// Returns whether a child named `text` existed and no longer has to run.
-    ///     ///
+    ///
     /// This is so if the child was ended, or if every machine that knew of it was dead at the same
     /// time: Ordu does not store children on disk.
     pub fn is_gone(&self, text: &str) -> bool {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use ordu_core::wire::{decode, encode};
-use ordu_core::{Precedence, Random, Rule};
+use ordu_core::{Copies, Precedence, Random, Rule};
 
 use crate::behaviour::Behaviour;
 use crate::builder::WorldBuilder;
@@ -55,6 +55,7 @@ pub(super) struct Child {
     pub(super) kind: String,
     pub(super) args: Vec<u8>,
     pub(super) precedence: Precedence,
+    pub(super) copies: Option<Copies>,
 }
 
 /// A client that calls a name at random intervals, from random machines.
@@ -85,7 +86,7 @@ pub struct Summary {
 
 impl Simulation {
     /// Returns a simulation of `machines` nodes on a LAN, without faults.
-    ///     ///
+    ///
     /// It runs on twenty seeds, for one minute of virtual time each, plus the final checks.
     pub fn new(machines: u16) -> Self {
         Self {
@@ -148,12 +149,18 @@ impl Simulation {
         // Model defaults come first, so that `kind` can override them.
         self.configure.insert(0, Box::new(WorldBuilder::model::<M>));
         let (kind, args) = (M::KIND.to_owned(), encode(args));
-        self.children.push(Child { name: name.to_owned(), kind, args, precedence });
+        self.children.push(Child {
+            name: name.to_owned(),
+            kind,
+            args,
+            precedence,
+            copies: M::COPIES,
+        });
         self
     }
 
     /// Lets clients on random machines call `name`, on average once per `every`.
-    ///     ///
+    ///
     /// `draw` creates the messages. They must depend on its random source alone, or two runs of one
     /// seed differ.
     #[must_use]
@@ -184,7 +191,7 @@ impl Simulation {
     }
 
     /// Adds the faults of `profile`, drawn anew for each seed.
-    ///     ///
+    ///
     /// [`Profile::Full`] draws random faults. Other profiles run a schedule that targets one
     /// promise. The profile sets the number of machines and the network, and adds its own users and
     /// children.

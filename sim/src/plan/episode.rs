@@ -96,6 +96,7 @@ impl Episodes {
             | Profile::EdgeTiming
             | Profile::Leases
             | Profile::Minorities
+            | Profile::Copies
             | Profile::Directed(_) => &ALL,
         }
     }

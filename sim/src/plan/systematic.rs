@@ -5,13 +5,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ordu_core::{Replicas, Restart};
+use ordu_core::{Copies, Replicas, Restart};
 
 use crate::host::{Host, N1, N2, N3};
 use crate::network::Network;
 use crate::plan::tuning::Leases;
 use crate::plan::{
-    Action, ClientRequest, Ending, Fate, Fault, Plan, ProcessRef, Profile, Setup, Step, Tuning,
+    Action, ChildAdmin, ClientRequest, Ending, Fate, Fault, Plan, ProcessRef, Profile, Setup, Step,
+    Tuning,
 };
 use crate::run::run;
 use crate::tampering::{Tamper, TamperedMessage};
@@ -25,6 +26,9 @@ const MEETING_MS: u64 = 4_000;
 const RENEWING_MS: u64 = 2_200;
 /// The time for the faults to take effect, in milliseconds.
 const AFTER_MS: u64 = 12_000;
+
+/// The machine on which the ring places the child of [`Protocol::OneMove`].
+const OWNER: Host = N3;
 
 /// A short protocol, to test with a fault at each of its messages.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -47,11 +51,17 @@ pub enum Protocol {
     Voters,
     /// A node leaves, and its children move with their states and their leases.
     Move,
+    /// Like `Move`, with a single child, so that all pairs of faults take only minutes.
+    OneMove,
+    /// A child saves a copy of its state, fails, starts from the copy, and saves the next one.
+    Copy,
+    /// Like `Copy`, with a child under a lease.
+    LeasedCopy,
 }
 
 impl Protocol {
     /// Every protocol.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 12] = [
         Self::Start,
         Self::Register,
         Self::Terminate,
@@ -61,6 +71,9 @@ impl Protocol {
         Self::Lease,
         Self::Voters,
         Self::Move,
+        Self::OneMove,
+        Self::Copy,
+        Self::LeasedCopy,
     ];
 
     /// Returns the plan of the protocol without any fault.
@@ -72,7 +85,21 @@ impl Protocol {
                 ClientRequest::Start { child, kind, restart: Restart::Permanent, name },
             )
         };
+        // A child with a request key has the same place on the ring for all seeds.
+        let kind = "counter".to_owned();
+        let once =
+            client_request(N1, ClientRequest::ChildAdmin(ChildAdmin::Once { child: 1, kind }));
+        let call = |host| client_request(host, ClientRequest::CallChild { child: 1 });
         let (since_ms, steps) = match self {
+            Self::OneMove => {
+                let leave = client_request(OWNER, ClientRequest::Leave);
+                (7_000, vec![(6_000, once), (6_500, call(N1)), (7_000, leave)])
+            }
+            Self::Copy | Self::LeasedCopy => {
+                let crash = Action::Fault(Fault::CrashChild(1));
+                let steps = [(6_000, once), (6_500, call(N1)), (7_000, call(N2)), (7_100, crash)];
+                (7_000, steps.into_iter().chain([(7_400, call(N3))]).collect())
+            }
             Self::Start => (
                 0,
                 vec![
@@ -157,16 +184,25 @@ impl Protocol {
             | Self::Leave
             | Self::Rejoin
             | Self::Voters
-            | Self::Move => WINDOW_MS,
+            | Self::Move
+            | Self::OneMove
+            | Self::Copy
+            | Self::LeasedCopy => WINDOW_MS,
         };
-        let leases = matches!(self, Self::Lease | Self::Voters | Self::Move).then(Leases::usual);
+        let leases = matches!(
+            self,
+            Self::Lease | Self::Voters | Self::Move | Self::OneMove | Self::LeasedCopy
+        )
+        .then(Leases::usual);
+        let copies =
+            matches!(self, Self::Copy | Self::LeasedCopy).then_some(Copies::BEFORE_EACH_REPLY);
         let ends_ms = steps.last().map_or(0, |step| step.at_ms) + window_ms;
         let hosts = 3;
         let setup = Setup {
             hosts,
             network: Network::lan(),
             gains_ppm: Vec::new(),
-            tuning: Tuning { leases, ..Tuning::usual() },
+            tuning: Tuning { leases, copies, ..Tuning::usual() },
             unsupported: Vec::new(),
         };
         let core = (1..=hosts).map(Host::new).collect();
@@ -208,6 +244,9 @@ impl fmt::Display for Protocol {
             Self::Lease => "lease",
             Self::Voters => "voters",
             Self::Move => "move",
+            Self::OneMove => "one-move",
+            Self::Copy => "copy",
+            Self::LeasedCopy => "leased-copy",
         })
     }
 }
@@ -254,6 +293,12 @@ mod tests {
             assert_eq!(pairs.len(), singles.len() + both, "{protocol}");
             assert!(singles.iter().all(|plan| plan.check().is_ok()));
         }
+    }
+
+    #[test]
+    fn single_child_moves() {
+        let (_, world) = crate::run::run_watched(&Protocol::OneMove.plan(0), None, |_| ());
+        assert_eq!(world.runs()[0].host, OWNER);
     }
 
     #[test]

@@ -47,9 +47,7 @@ impl PlanRun<'_> {
                     None => spec(kind),
                 };
                 spec.restart = *restart;
-                let request_id = self.world.request(host, Command::Start { scope: scope(), spec });
-                self.starts.push((*child, request_id));
-                return;
+                return self.start(host, *child, Command::Start { scope: scope(), spec });
             }
             ClientRequest::ChildAdmin(child_admin) => {
                 let Some(command) = self.child_admin(host, child_admin) else { return };
@@ -162,9 +160,16 @@ impl PlanRun<'_> {
                 return Some(Command::Release { scope, child: *self.children.get(child)? });
             }
         };
+        self.start(host, child, command);
+        None
+    }
+
+    fn start(&mut self, host: Host, child: u32, mut command: Command) {
+        if let Command::Start { spec, .. } | Command::StartOnce { spec, .. } = &mut command {
+            spec.copies = self.plan.setup.tuning.copies;
+        }
         let request_id = self.world.request(host, command);
         self.starts.push((child, request_id));
-        None
     }
 
     /// Returns the command for a write, or `None` if `host` lacks the process or name in it.

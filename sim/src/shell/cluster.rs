@@ -278,7 +278,7 @@ impl Cluster {
     }
 
     /// Boots a machine `copy` with the setup of `original`.
-    ///     ///
+    ///
     /// The new node has the same name and secret as the original, but its own address. Its handle
     /// is stored under `copy`.
     ///
@@ -334,7 +334,7 @@ impl Cluster {
     }
 
     /// Applies the delay, jitter and loss of `network` to all links. Other settings are ignored.
-    ///     ///
+    ///
     /// On [`Medium::Tcp`] loss only adds delay. On [`Medium::Mem`] every frame has the longest
     /// delay, and loss removes frames.
     pub(crate) fn set_network(&mut self, network: &Network) {

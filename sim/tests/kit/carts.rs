@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use ordu_core::Copies;
 use ordu_sim::kit::{
     Expectation, RandomFault, Simulation, at_most_one, at_most_one_per_side, eventually,
-    eventually_one,
+    eventually_one, no_answered_message_is_lost,
 };
-use ordu_sim::{Mark, Model};
+use ordu_sim::plan::Fault;
+use ordu_sim::{Mark, Model, N1, N2, N3};
 
 use crate::cart::Items;
 
@@ -17,6 +19,7 @@ struct Cart(Items);
 
 impl Model for Cart {
     const KIND: &'static str = "cart";
+    const COPIES: Option<Copies> = Some(Copies::BEFORE_EACH_REPLY);
     type Args = ();
     type Message = u64;
     type Reply = usize;
@@ -29,7 +32,7 @@ impl Model for Cart {
         self.0.add(order)
     }
 
-    fn stop(self) -> Option<Vec<u8>> {
+    fn state(&self) -> Option<Vec<u8>> {
         Some(self.0.to_bytes())
     }
 
@@ -55,7 +58,7 @@ impl Model for LossyCart {
         self.0.add(order)
     }
 
-    fn stop(self) -> Option<Vec<u8>> {
+    fn state(&self) -> Option<Vec<u8>> {
         Some(self.0.to_bytes())
     }
 }
@@ -147,4 +150,19 @@ fn cart_survives_repeated_crashes() {
         .expect(eventually_one(NAME).within(Duration::from_secs(30)))
         .run();
     assert!(4 * summary.marks.count(Mark::FailedOver) > summary.tally.runs, "{summary:?}");
+}
+
+#[test]
+fn only_a_cart_with_copies_keeps_its_orders_through_crashes() {
+    fn check<C: HasItems>() -> bool {
+        let mut simulation = cart_simulation::<C>().seeds(4).shrink_runs(0);
+        for (host, at) in [(N1, 10), (N2, 25), (N3, 40)] {
+            simulation = simulation.at(Duration::from_secs(at), Fault::CrashSilently(host));
+            simulation = simulation.at(Duration::from_secs(at + 8), Fault::Boot(host));
+        }
+        let contains = |cart: &C, order: &u64| cart.items().0.contains(order);
+        simulation.expect(no_answered_message_is_lost(NAME, contains)).check().is_ok()
+    }
+    assert!(check::<Cart>());
+    assert!(!check::<LossyCart>());
 }

@@ -31,7 +31,7 @@ impl Model for Limiter {
         is_free
     }
 
-    fn stop(self) -> Option<Vec<u8>> {
+    fn state(&self) -> Option<Vec<u8>> {
         Some(self.used.to_le_bytes().to_vec())
     }
 

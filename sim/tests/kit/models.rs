@@ -31,7 +31,7 @@ impl Model for Sum {
         self.0
     }
 
-    fn stop(self) -> Option<Vec<u8>> {
+    fn state(&self) -> Option<Vec<u8>> {
         assert!(self.0 != 1_313, "thirteen");
         Some(encode(&self.0))
     }

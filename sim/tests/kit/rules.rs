@@ -87,7 +87,7 @@ impl Model for Game {
         self.0
     }
 
-    fn stop(self) -> Option<Vec<u8>> {
+    fn state(&self) -> Option<Vec<u8>> {
         Some(self.0.to_le_bytes().to_vec())
     }
 

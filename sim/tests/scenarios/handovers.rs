@@ -8,7 +8,8 @@ use ordu_core::message::Message;
 use ordu_core::placement::Rebalance;
 use ordu_core::wire::encode;
 use ordu_core::{
-    Blob, ChildId, ChildSpec, Command, Delay, Event, LeaveError, Reply, StartReason, StateLoss,
+    Blob, ChildId, ChildSpec, Command, Copies, Delay, Event, LeaveError, Reply, StartReason,
+    StateLoss,
 };
 use ordu_sim::{Behaviour, Host, Model, N1, N2, N3, Starting, World, WorldBuilder, named, seeds};
 
@@ -20,9 +21,20 @@ use crate::{CONVERGENCE, LONG, SHORT, home, start_children};
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts `count` counters of `kind`. The counter with the name `n` has the total `n + 1`.
-fn start_counters(world: &mut World, kind: &str, count: u64) -> Vec<ChildId> {
+pub(crate) fn start_counters(world: &mut World, kind: &str, count: u64) -> Vec<ChildId> {
+    start_with_copies(world, kind, count, None)
+}
+
+/// Like [`start_counters`], with these copies of their states.
+pub(crate) fn start_with_copies(
+    world: &mut World,
+    kind: &str,
+    count: u64,
+    copies: Option<Copies>,
+) -> Vec<ChildId> {
     let start = |number: u64| {
-        world.start_child(N1, named(kind, &number.to_string())).expect("the name is free").child
+        let spec = ChildSpec { copies, ..named(kind, &number.to_string()) };
+        world.start_child(N1, spec).expect("the name is free").child
     };
     let children = (0..count).map(start).collect();
     world.run_until_converged(CONVERGENCE);
@@ -34,14 +46,14 @@ fn start_counters(world: &mut World, kind: &str, count: u64) -> Vec<ChildId> {
 
 /// Returns the total of `child`, which must run on exactly one machine.
 #[track_caller]
-fn total(world: &World, child: ChildId) -> u64 {
+pub(crate) fn total(world: &World, child: ChildId) -> u64 {
     let process = world.children(home(world, child))[&child].process.as_ref();
     world.total(process.expect("the child runs")).expect("the process is a counter")
 }
 
 /// Asserts that the counters have their totals, and have never run twice at the same time.
 #[track_caller]
-fn assert_intact(world: &World, children: &[ChildId]) {
+pub(crate) fn assert_intact(world: &World, children: &[ChildId]) {
     for (&child, expected) in children.iter().zip(1..) {
         assert_eq!(total(world, child), expected, "{child}; seed {}", world.seed());
         let runs = world.runs_of(child);
@@ -49,7 +61,7 @@ fn assert_intact(world: &World, children: &[ChildId]) {
     }
 }
 
-fn leave(world: &mut World, host: Host) -> Result<(), LeaveError> {
+pub(crate) fn leave(world: &mut World, host: Host) -> Result<(), LeaveError> {
     let request = world.request_within(host, Command::Leave, LEAVE_TIMEOUT);
     let Reply::Leave(result) = world.answer(request) else {
         panic!("expected the reply to a leave")
@@ -66,7 +78,7 @@ fn begin_move(world: &mut World, child: ChildId) -> (Host, Host) {
     (source, target)
 }
 
-fn losses(world: &World) -> Vec<StateLoss> {
+pub(crate) fn losses(world: &World) -> Vec<StateLoss> {
     let loss = |(.., event): &(_, _, Event)| {
         if let Event::StateLost { reason, .. } = event { Some(*reason) } else { None }
     };
@@ -305,7 +317,7 @@ fn late_state_does_not_change_a_later_lease_holder() {
 }
 
 /// A process with a state of a given length. S48 checks the content.
-struct Ballast(Vec<u8>);
+pub(crate) struct Ballast(Vec<u8>);
 
 impl Model for Ballast {
     const KIND: &'static str = "sized";
@@ -320,8 +332,8 @@ impl Model for Ballast {
 
     fn handle(&mut self, (): ()) {}
 
-    fn stop(self) -> Option<Vec<u8>> {
-        Some(self.0)
+    fn state(&self) -> Option<Vec<u8>> {
+        Some(self.0.clone())
     }
 }
 

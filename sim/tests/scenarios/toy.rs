@@ -149,6 +149,8 @@ impl Toy {
                     args: spec.args,
                     reason: StartReason::Fresh,
                     state: None,
+                    copy_age: None,
+                    copies: None,
                     timeout: self.config.start_timeout,
                     lease: None,
                 };
@@ -182,6 +184,9 @@ impl Toy {
             | Command::WriteMeta { .. }
             | Command::SetMembers { .. }
             | Command::Evict { .. }
+            | Command::SaveCopy { .. }
+            | Command::SetCordon { .. }
+            | Command::SetRollout { .. }
             | Command::Leave => panic!("a toy does not support this command"),
         }
     }
@@ -283,7 +288,7 @@ impl Machine for Toy {
                 self.heartbeat += OUTSIDE.fetch_add(1, Ordering::Relaxed);
                 self.send_heartbeats(now);
             }
-            Input::Persisted { .. } => (),
+            Input::Persisted { .. } | Input::Load { .. } | Input::Stored { .. } => (),
             Input::Tick => self.send_heartbeats(now),
             Input::Refused { .. }
             | Input::Rejected { .. }

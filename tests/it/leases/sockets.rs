@@ -159,6 +159,7 @@ impl Cluster {
             .voter_store(FileStore::new(self.stores.join(id.as_str())))
             .supervisor(SupervisorConfig::exclusive(SUPERVISOR))
             .registry(RegistryConfig::exclusive(LOCKS))
+            .rebalance(ordu::placement::Rebalance::Passive)
             .failure_timeout(lease)
             .configure(|config| config.heartbeat_interval = lease / 6)
             .transport(Arc::new(transport))

@@ -197,3 +197,21 @@ fn nodes_with_reasons(given_up: &[GivenUp]) -> String {
     let lines = given_up.iter().map(|by| format!("{} ({})", by.node, by.reason));
     lines.collect::<Vec<_>>().join(", ")
 }
+
+/// Why the [copies](crate::Copies) of a state were not saved.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum CopyError {
+    /// The process is unsupervised, or the specification of its child requests no copies.
+    #[error("the process runs no child with copies; request them in the specification")]
+    NoCopies,
+    /// The process has ended, or its lease has expired. The state may have been saved.
+    #[error("the process has ended, or has lost its lease")]
+    Ended,
+    /// A member or a disk has not confirmed the copy in time. The node continues to save the state.
+    #[error("the deadline passed before all copies were stored")]
+    TimedOut,
+    /// The node did not carry out the request.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}

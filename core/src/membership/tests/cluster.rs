@@ -282,6 +282,7 @@ impl TestCluster {
         let entry = MemberEntry {
             address,
             kinds,
+            replaced_kinds: Vec::new(),
             presence,
             role,
             labels,

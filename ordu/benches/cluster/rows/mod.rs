@@ -1,8 +1,9 @@
-//! The measurements, in one module each for messages, for children and for names.
+//! The measurements, in one module each for messages, children, states and names.
 
 mod children;
 mod messages;
 mod names;
+mod states;
 
 use serde::Serialize;
 
@@ -30,7 +31,7 @@ pub(crate) struct Row {
 type ReportRow<'a> = &'a mut dyn FnMut(Row);
 
 /// The groups of measurements.
-const GROUPS: [&str; 3] = ["messages", "children", "names"];
+const GROUPS: [&str; 4] = ["messages", "children", "states", "names"];
 
 /// The default number of names in a measurement.
 const COUNT: usize = 10_000;
@@ -48,6 +49,10 @@ pub(crate) fn measure(groups: &[String], mut report: impl FnMut(Row)) {
     if is_chosen("children") {
         children::on_one_node(&mut report);
         children::on_three_nodes(&mut report);
+    }
+    if is_chosen("states") {
+        states::moves(&mut report);
+        states::copies(&mut report);
     }
     if is_chosen("names") {
         names::on_one_node(&mut report);

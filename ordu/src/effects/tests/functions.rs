@@ -36,7 +36,10 @@ async fn function_runs_as_a_process() {
     assert_eq!(harness.answer().await, (3, Err(CallFailure::NoReply)));
 
     harness.stop();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(99) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state_of("counter", &99_u64) }
+    );
 
     // The error that the function returns is reported as the reason of the exit.
     harness.start_kind("counter", encode(&1_u64), None);
@@ -58,7 +61,10 @@ async fn failure_while_stopping_keeps_the_saved_state() {
     harness.start_kind("keeper", Vec::new(), None);
     assert_eq!(harness.process().await, ProcessEvent::Started);
     harness.stop();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(7) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state_of("keeper", &7_u64) }
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -68,8 +68,11 @@ async fn function_takes_a_state_that_exceeds_a_frame() {
         Ok::<(), crate::WrongType>(())
     });
     let mut harness = Harness::with("lister", code, 1);
-    harness.start_kind("lister", Vec::new(), Some(Blob::from(encode(&vec![u64::MAX; 1 << 17]))));
+    harness.start_kind("lister", Vec::new(), state_of("lister", &vec![u64::MAX; 1 << 17]));
     assert_eq!(harness.process().await, ProcessEvent::Started);
     harness.stop_for_move();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(1 << 17) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state_of("lister", &(1_u64 << 17)) }
+    );
 }

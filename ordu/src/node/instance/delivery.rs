@@ -10,6 +10,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 
 use crate::current::Waiting;
+use crate::kind::Conversion;
 use crate::links::Link;
 use crate::typed_message::{Answer, Message};
 
@@ -45,6 +46,8 @@ pub(crate) struct ReplyCell {
     to: Option<ReplyTo>,
     pub(crate) progress: Progress,
     pub(crate) waiting: Waiting,
+    /// Converts the reply, if the caller expects an older kind of process.
+    pub(crate) conversion: Conversion,
 }
 
 /// How far the message of a call has got.
@@ -90,12 +93,21 @@ impl ReplyCell {
     }
 
     fn new(to: ReplyTo, waiting: Waiting) -> Self {
-        Self { to: Some(to), progress: Progress::Unread, waiting }
+        Self {
+            to: Some(to),
+            progress: Progress::Unread,
+            waiting,
+            conversion: Conversion::default(),
+        }
     }
 
     /// Answers the call with `reply`, which is encoded into `buffer`.
     pub(crate) fn reply(mut self, reply: &impl Serialize, mut buffer: Vec<u8>) {
         encode_onto(reply, &mut buffer);
+        if let Some(convert) = &self.conversion.0 {
+            let Some(converted) = convert(&buffer) else { return self.fail(CallFailure::NoReply) };
+            buffer = converted;
+        }
         let bytes = buffer.len();
         if PAYLOAD_BYTES_MAX < bytes {
             tracing::warn!(bytes, max = PAYLOAD_BYTES_MAX, "a reply is too long");

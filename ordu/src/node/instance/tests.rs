@@ -22,7 +22,7 @@ enum Next {
 async fn next(instance: &Instance) -> Next {
     match instance.next().await.unwrap() {
         Incoming::Message(request) => Next::Message(request.payload()[0]),
-        Incoming::Merge(state) => Next::Merge(state.0),
+        Incoming::Merge(state) => Next::Merge(state.0.expect("the state is readable")),
         Incoming::Stop(reason) => Next::Stop(reason),
     }
 }
@@ -63,7 +63,7 @@ async fn stop_request_precedes_messages_but_not_merges() {
     let later = instance.runtime().now() + Duration::from_secs(60);
     instance.stop(StopReason::Terminated, later);
     instance.stop(StopReason::NodeDown, later);
-    assert!(instance.merge(Blob::from("theirs")));
+    assert!(instance.merge(instance.kind.pack(Blob::from("theirs"))));
 
     assert_eq!(next(&instance).await, Next::Merge(Blob::from("theirs")));
     assert_eq!(next(&instance).await, Next::Stop(StopReason::Terminated));

@@ -1,0 +1,78 @@
+//! Cordons, drains and rollouts, by which operators restrict the placement of children.
+
+use alloc::vec::Vec;
+
+use crate::api::{Replicas, WriteError};
+use crate::node::Node;
+use crate::node::changes::decode;
+use crate::node::requests::Wait;
+use crate::placement::{Cordon, CordonView};
+use crate::types::{Blob, Map, Name, NodeId};
+use crate::wire::entry::{Entry, SharedKey};
+
+impl Node {
+    pub(super) fn set_cordon(
+        &mut self,
+        node: NodeId,
+        cordon: Option<Cordon>,
+    ) -> Result<Wait, WriteError> {
+        if cordon.is_some() && self.membership.member(&node).is_none() {
+            return Err(WriteError::UnknownNode { node });
+        }
+        Ok(self.restrict(&SharedKey::Cordon(node), cordon))
+    }
+
+    pub(super) fn set_rollout(
+        &mut self,
+        kind: Name,
+        percent: Option<u8>,
+    ) -> Result<Wait, WriteError> {
+        let is_replaced = |kind| self.view.candidates.is_replaced(kind);
+        match percent {
+            Some(percent @ 101..) => Err(WriteError::BadPercentage { percent }),
+            Some(1..) if !str::from_utf8(kind.as_bytes()).is_ok_and(is_replaced) => {
+                Err(WriteError::NotReplaced { kind })
+            }
+            Some(_) | None => Ok(self.restrict(&SharedKey::Rollout(kind), percent)),
+        }
+    }
+
+    fn restrict(&mut self, key: &SharedKey, value: Option<impl Entry>) -> Wait {
+        if value.is_some() || self.view.shared_entries.is_known(key) {
+            self.write_shared_entry(key, value.map(|value| value.encode()));
+            self.carry_out_effects();
+        }
+        self.written(Replicas::One)
+    }
+
+    pub(super) fn handle_cordon(&mut self, node: NodeId, value: Option<&Blob>) {
+        set(&mut self.view.candidates.restrictions.cordons, node, decode(value));
+        self.handle_restrictions();
+    }
+
+    pub(super) fn handle_rollout(&mut self, kind: &Name, value: Option<&Blob>) {
+        set(&mut self.view.candidates.restrictions.rollouts, Blob::from(kind), decode(value));
+        self.handle_restrictions();
+    }
+
+    fn handle_restrictions(&mut self) {
+        self.supervisor.recheck_placement(self.now);
+        self.with_supervisor(|supervisor, context| supervisor.recheck_requests(context));
+    }
+
+    /// Returns the cordoned nodes, ordered by id. Takes O(c) time for c children.
+    pub fn cordons(&self) -> Vec<CordonView> {
+        let view = |(node, &cordon): (&NodeId, &Cordon)| {
+            let children = self.supervisor.children.iter().filter(|(_, child)| child.is_on(node));
+            CordonView { node: node.clone(), cordon, children: children.count() }
+        };
+        self.view.candidates.restrictions.cordons.iter().map(view).collect()
+    }
+}
+
+fn set<K: Ord, V>(map: &mut Map<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+}

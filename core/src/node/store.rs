@@ -1,0 +1,344 @@
+//! Writes copies of states and shared entries to the node's store, and restores them after all
+//! members have stopped.
+//!
+//! A running cluster takes precedence over a store, because the store can contain children that
+//! have ended since. A shared entry identifies each *run* of the cluster, and each store records
+//! that id. A node restores its entries only if it does not find the same id in the cluster.
+
+use alloc::collections::{BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::{Config, Event, ExitReason, Output, Reply, RequestError, StoredValue};
+use crate::crdt::Version;
+use crate::membership::bootstrap::Bootstrap;
+use crate::node::Node;
+use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Set, Time, hash64, quotient};
+use crate::wire::entry::{Entry as _, Key, Presence, SharedKey};
+use crate::wire::message::Message;
+
+/// A node stops if its store confirms no change for this long.
+const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The keys of two records that are not journal entries: the id of the cluster's run, and the other
+/// workers. A copy has the key of a claim on its child.
+const RUN_KEY: &[u8] = b"\xff run";
+const WORKERS_KEY: &[u8] = b"\xff workers";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Store {
+    /// The records that an earlier run has stored, except for copies. `None` once the node has
+    /// restored or discarded them.
+    loaded: Option<Map<Blob, Blob>>,
+    /// The time until which the node waits for the workers that its store lists.
+    awaits_until: Time,
+    /// The hash of each stored value, except for copies.
+    hashes: Map<Blob, u64>,
+    /// The keys of shared entries that may differ between the journals and the store.
+    changed: Set<Blob>,
+    /// The keys of the copies that the node deletes at the end of the input.
+    deleted_copies: Set<Blob>,
+    /// The head of this node's journal after a restore, until the peers have the restored entries.
+    /// The store keeps the id of the earlier run until then, so that a crash repeats the restore.
+    restored_head: Option<Version>,
+    /// The numbers of the last change, of the last change of a shared entry, and of the last
+    /// durable change.
+    written: u64,
+    shared_written: u64,
+    durable: u64,
+    /// The messages and replies that wait, each with the number of the change that it waits for.
+    messages: VecDeque<(u64, MemberId, Message)>,
+    replies: VecDeque<(u64, u64, Reply)>,
+    /// The number of heartbeats since the store last confirmed a change. A pause of the whole node
+    /// counts as one heartbeat, and does not stop the node.
+    stalled_heartbeats: u64,
+}
+
+impl Store {
+    pub(super) fn new(config: &Config, now: Time) -> Self {
+        let awaits_until = now + config.min_members_wait;
+        Self { loaded: config.has_store.then(Map::new), awaits_until, ..Self::default() }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.durable == self.written && (self.changed.is_empty() || self.loaded.is_some())
+    }
+}
+
+/// Returns whether the entry `key` belongs in a store. Evictions and exceeded restart budgets refer
+/// to incarnations and machines of one run of the cluster.
+fn outlives_run(key: &Key) -> bool {
+    if let Key::SharedEntry(key, _) = key {
+        return !matches!(
+            key,
+            SharedKey::Evicted(_) | SharedKey::GivenUp(..) | SharedKey::ClusterRun
+        );
+    }
+    matches!(key, Key::Spec(..) | Key::Ended(..))
+}
+
+/// If `reply` can report a change of a shared entry, returns the error that replaces the reply when
+/// the change is not stored.
+fn error_if_unstored(reply: &Reply) -> Option<Reply> {
+    let error = RequestError::NotReady;
+    match reply {
+        Reply::Start(result) => result.is_ok().then(|| Reply::Start(Err(error.into()))),
+        Reply::Terminate(result) => result.is_ok().then(|| Reply::Terminate(Err(error.into()))),
+        Reply::Write(result) => result.is_ok().then(|| Reply::Write(Err(error.into()))),
+        Reply::PauseMoves(result) => result.is_ok().then_some(Reply::PauseMoves(Err(error))),
+        Reply::Restart(_)
+        | Reply::Release(_)
+        | Reply::ChangeVoters(_)
+        | Reply::AwaitMajority(_)
+        | Reply::Spawn(_)
+        | Reply::CatchUp(_)
+        | Reply::Leave(_)
+        | Reply::Converged(_)
+        | Reply::Evict(_)
+        | Reply::SaveCopy(_) => None,
+    }
+}
+
+/// Loads and restores the records of an earlier run.
+impl Node {
+    pub(super) fn load(&mut self, key: Blob, value: StoredValue) {
+        let Some(loaded) = self.store.loaded.as_mut().filter(|_| self.me.is_none()) else { return };
+        if let Some(Key::Claim(scope, child)) = Key::decode(&key) {
+            return self.supervisor.load_copy(self.now, (scope, child), value);
+        }
+        self.store.hashes.insert(key.clone(), hash64(&value.entry));
+        loaded.insert(key, value.entry);
+    }
+
+    fn cluster_run(&self) -> Option<&Blob> {
+        self.view.shared_entries.value(&SharedKey::ClusterRun)
+    }
+
+    /// Returns whether the cluster has run without interruption since `loaded` was stored.
+    fn is_same_run(&self, loaded: &Map<Blob, Blob>) -> bool {
+        loaded.get(RUN_KEY).is_some_and(|run| Some(run) == self.cluster_run())
+    }
+
+    /// Returns whether this node must wait for other workers before it becomes ready. After all
+    /// workers have stopped, any of them can have the newest copy of a state.
+    pub(super) fn awaits_workers(&self) -> bool {
+        let Some(loaded) = &self.store.loaded else { return false };
+        let is_other = |node: &NodeId| *node != self.config.id;
+        let mut live = self.membership.live();
+        let has_worker = live.any(|(node, entry)| is_other(node) && entry.role.runs_children());
+        if has_worker && self.is_same_run(loaded) || self.store.awaits_until <= self.now {
+            return false;
+        }
+        !self.missing_workers(loaded).is_empty()
+    }
+
+    /// Returns the workers that `loaded` lists and that are not up.
+    fn missing_workers(&self, loaded: &Map<Blob, Blob>) -> Vec<NodeId> {
+        let workers = loaded.get(WORKERS_KEY).and_then(|bytes| BTreeSet::<NodeId>::decode(bytes));
+        let is_up = |node: &NodeId| self.view.visible.iter().any(|member| member.node() == node);
+        workers.into_iter().flatten().filter(|node| !is_up(node)).collect()
+    }
+
+    /// Writes the loaded entries to this node's journal, unless the cluster has kept running. The
+    /// store follows the journals from then on.
+    pub(super) fn restore_from_store(&mut self) {
+        let Some(loaded) = self.store.loaded.take() else { return };
+        let is_same_run = self.is_same_run(&loaded);
+        let nodes = self.missing_workers(&loaded);
+        if !is_same_run && !nodes.is_empty() {
+            self.outputs.push_back(Output::Event(Event::StoresMissing { nodes }));
+        }
+        for (key, value) in loaded {
+            if Key::decode(&key).as_ref().is_some_and(outlives_run) {
+                if !is_same_run && self.shared_value(&key).is_none() {
+                    self.replication.put(key.clone(), value);
+                    self.store.restored_head = Some(self.replication.head());
+                }
+                self.store.changed.insert(key);
+            }
+        }
+        if self.cluster_run().is_none() {
+            let run = Blob::from(self.random.draw().to_le_bytes());
+            self.write_shared_entry(&SharedKey::ClusterRun, Some(run));
+        }
+        self.carry_out_effects();
+        self.store_run();
+        self.store_workers();
+    }
+
+    /// Returns the value of the shared entry `key` in any journal.
+    fn shared_value(&self, key: &Blob) -> Option<&Blob> {
+        self.replication.writers().find_map(|writer| self.replication.value(writer, key))
+    }
+}
+
+/// Writes records.
+impl Node {
+    /// Notes that the entry `key` has changed in some journal. `bytes` is the encoded key.
+    pub(super) fn mark_for_store(&mut self, key: &Key, bytes: &Blob) {
+        if self.config.has_store && outlives_run(key) {
+            self.store.changed.insert(bytes.clone());
+        }
+    }
+
+    pub(super) fn store_run(&mut self) {
+        if let Some(run) =
+            self.cluster_run().filter(|_| self.store.restored_head.is_none()).cloned()
+        {
+            self.store_entry(Blob::from(RUN_KEY), Some(run));
+        }
+    }
+
+    /// Stores the other workers, including those that are down. A leaving node keeps the earlier
+    /// list, because the workers that leave at the same time also have the final states of
+    /// children.
+    pub(super) fn store_workers(&mut self) {
+        if self.config.has_store && self.own.presence == Presence::Active {
+            let members = self.membership.members();
+            let others =
+                members.filter(|(node, of)| **node != self.config.id && of.role.runs_children());
+            let workers: BTreeSet<NodeId> = others.map(|(node, _)| node.clone()).collect();
+            self.store_entry(Blob::from(WORKERS_KEY), Some(workers.encode()));
+        }
+    }
+
+    /// Writes a record that is not a copy, unless the store already has the same value.
+    fn store_entry(&mut self, key: Blob, entry: Option<Blob>) {
+        if !self.config.has_store || self.store.loaded.is_some() {
+            return;
+        }
+        let hash = entry.as_deref().map(hash64);
+        let before = match hash {
+            Some(hash) => self.store.hashes.insert(key.clone(), hash),
+            None => self.store.hashes.remove(&key),
+        };
+        if before != hash {
+            self.write_record(
+                key,
+                entry.map(|entry| StoredValue { entry, state: Blob::default() }),
+            );
+            self.store.shared_written = self.store.written;
+        }
+    }
+
+    pub(super) fn store_copy(&mut self, (scope, child): ChildKey, value: Option<StoredValue>) {
+        if !self.config.has_store {
+            return;
+        }
+        let key = Key::Claim(scope, child).encode();
+        if value.is_some() {
+            self.store.deleted_copies.remove(&key);
+            self.write_record(key, value);
+        } else {
+            self.store.deleted_copies.insert(key);
+        }
+    }
+
+    fn write_record(&mut self, key: Blob, value: Option<StoredValue>) {
+        self.store.written = self.store.written.saturating_add(1);
+        self.outputs.push_back(Output::Store { number: self.store.written, key, value });
+    }
+
+    /// Writes the changed shared entries, and holds back the replies that depend on them. Runs at
+    /// the end of each input.
+    pub(super) fn store_changes(&mut self) {
+        if self.store.loaded.is_some() {
+            return;
+        }
+        // The power can fail after any record, so delete a record only after its replacement.
+        let changed = mem::take(&mut self.store.changed).into_iter();
+        let changed = changed.map(|key| (self.shared_value(&key).cloned(), key));
+        let (puts, deletions): (Vec<_>, Vec<_>) = changed.partition(|(value, _)| value.is_some());
+        for (value, key) in puts.into_iter().chain(deletions) {
+            self.store_entry(key, value);
+        }
+        for key in mem::take(&mut self.store.deleted_copies) {
+            self.write_record(key, None);
+        }
+        if self.store.shared_written <= self.store.durable {
+            return;
+        }
+        for output in mem::take(&mut self.requests.replies) {
+            if let Output::Reply { request_id, reply } = &output
+                && error_if_unstored(reply).is_some()
+            {
+                self.store.replies.push_back((
+                    self.store.shared_written,
+                    *request_id,
+                    reply.clone(),
+                ));
+            } else {
+                self.requests.replies.push_back(output);
+            }
+        }
+    }
+
+    /// Sends `message` once all earlier changes of the store are durable.
+    pub(super) fn send_when_stored(&mut self, to: MemberId, message: Message) {
+        if self.store.durable == self.store.written {
+            self.send_to_incarnation(&to, message);
+        } else {
+            self.store.messages.push_back((self.store.written, to, message));
+        }
+    }
+
+    pub(super) fn handle_stored(&mut self, number: u64, result: Result<(), String>) {
+        if let Err(reason) = result {
+            return self.exit(ExitReason::StoreFailed { reason });
+        }
+        let store = &mut self.store;
+        (store.durable, store.stalled_heartbeats) = (number.clamp(store.durable, store.written), 0);
+        let count = store.replies.partition_point(|(number, ..)| *number <= store.durable);
+        for (_, request_id, reply) in store.replies.drain(..count) {
+            self.outputs.push_back(Output::Reply { request_id, reply });
+        }
+        let count = store.messages.partition_point(|(number, ..)| *number <= store.durable);
+        for (_, to, message) in store.messages.drain(..count).collect::<Vec<_>>() {
+            self.send_to_incarnation(&to, message);
+        }
+    }
+
+    /// Replaces the replies that wait for the store by errors, because the node stops.
+    pub(super) fn fail_unstored_replies(&mut self) {
+        if !self.config.has_store {
+            return;
+        }
+        self.store_changes();
+        for (_, request_id, reply) in mem::take(&mut self.store.replies) {
+            let reply = error_if_unstored(&reply).unwrap_or(reply);
+            self.requests.replies.push_back(Output::Reply { request_id, reply });
+        }
+    }
+
+    /// Runs at every heartbeat.
+    pub(super) fn check_store(&mut self) {
+        let (now, config) = (self.now, &self.config);
+        let is_late = |own: &Bootstrap| own.is_stuck(now, config.failure_timeout / 2);
+        if self.own.bootstrap.as_ref().is_some_and(is_late) && self.awaits_workers() {
+            // A stuck bootstrap would end when the last worker arrives, without its journals.
+            self.own.bootstrap = Some(Bootstrap::new(now));
+        }
+        if let (Some(head), Some(me)) = (self.store.restored_head, &self.me)
+            && self.view.visible.iter().all(|of| of == me || head <= self.replication.acked(me, of))
+        {
+            self.store.restored_head = None;
+            self.store_run();
+        }
+        let store = &mut self.store;
+        if store.durable < store.written {
+            store.stalled_heartbeats = store.stalled_heartbeats.saturating_add(1);
+        }
+    }
+
+    pub(super) fn stop_if_store_hangs(&mut self) {
+        let limit = quotient(STORE_TIMEOUT, self.config.heartbeat_interval).max(2);
+        if limit < self.store.stalled_heartbeats.into() {
+            let reason = alloc::format!("no write has completed for {STORE_TIMEOUT:?}");
+            self.exit(ExitReason::StoreFailed { reason });
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! How many copies of a child's state the cluster keeps, and when it updates them.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// Keeps copies of a child's state on other members, so that the state survives a crash.
+///
+/// Each process of the child starts from the newest copy: after a failover, a move, a failure or a
+/// restart. A node with a store also writes its copies to disk.
+///
+/// Each copy contains the whole state. Before a start, the node asks all members for their copies,
+/// which takes one round trip.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Copies {
+    /// How many other workers keep a copy. Default: 1. If fewer workers are connected to the
+    /// child's node, each of them keeps a copy.
+    pub members: u8,
+    /// When the process saves its state.
+    pub trigger: CopyTrigger,
+}
+
+impl Copies {
+    /// Saves the state before each reply, so that a crash of one node loses no answered message. A
+    /// call that changes the state takes one more round trip.
+    pub const BEFORE_EACH_REPLY: Self = Self { members: 1, trigger: CopyTrigger::BeforeEachReply };
+
+    /// Saves the state only when the process requests it.
+    pub const ON_REQUEST: Self = Self { members: 1, trigger: CopyTrigger::OnRequest };
+
+    /// Saves a changed state after at most `interval`. Replies do not wait for the copies.
+    pub const fn every(interval: Duration) -> Self {
+        Self { members: 1, trigger: CopyTrigger::Every(interval) }
+    }
+
+    /// Sets how many other workers keep a copy. With 0, only the child's own node keeps one.
+    #[must_use]
+    pub const fn on(self, members: u8) -> Self {
+        Self { members, ..self }
+    }
+}
+
+/// When a process saves its state with [`Command::SaveCopy`](crate::Command::SaveCopy). The code
+/// that runs the process applies this setting. The state machine only passes it on.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
+pub enum CopyTrigger {
+    /// The process saves its state explicitly.
+    OnRequest,
+    /// The process saves its state at most this long after it has handled a message.
+    Every(Duration),
+    /// The process saves its state after each message, and replies when the copies are stored.
+    BeforeEachReply,
+}

@@ -1,0 +1,311 @@
+//! Keeps copies of the states of children, so that a state survives the crash of its node.
+//!
+//! ```text
+//!   owner                                     holder
+//!     │ the process saves its state             │
+//!     │──── offer ─────────────────────────────▶│ keeps the copy if it is the newest
+//!     │◀─── held ───────────────────────────────│ after the write to its store, if any
+//!     │ answers the process                     │
+//! ```
+//!
+//! The *owner* is the node that runs the child. The *holders* are the owner and the next workers on
+//! the ring. This module contains the holder, `saves` the owner, and `recovery` the search for the
+//! newest copy before a start.
+//!
+//! A holder deletes a copy when the child has ended, or when the owner releases the copy. So a copy
+//! stays on a previous holder until the current holders have one. While a child has no owner, its
+//! holders replace lost copies themselves.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::StoredValue;
+use crate::effect::Effect;
+use crate::supervisor::children::Child;
+use crate::supervisor::transfers::Transfers;
+use crate::supervisor::{Context, Supervisor};
+use crate::types::limits::STATE_BYTES_MAX;
+use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time};
+use crate::wire::entry::Entry as _;
+use crate::wire::message::{
+    CopyHeader, CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion, Message, StateChunk,
+};
+
+/// The maximum number of copies that one heartbeat checks for deletion.
+const SWEEP_MAX: usize = 1_024;
+
+/// The maximum number of bytes that one heartbeat offers for children without an owner.
+const REPAIR_BYTES_MAX: usize = 2 << 20;
+
+/// The maximum length of a state that an offer contains.
+const INLINE_BYTES_MAX: usize = 8 << 10;
+
+/// How long a node keeps a copy of a state if it does not know the child. The specification of the
+/// child can arrive later than the copy.
+const UNKNOWN_CHILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// The bit that distinguishes the number of a copy from the number of a process in a chunk request.
+const COPY_NUMBER_BIT: u64 = 1 << 63;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct StateCopy {
+    pub(super) header: CopyHeader,
+    pub(super) state: Blob,
+}
+
+impl StateCopy {
+    /// Returns the offer of this copy. It contains the state if that is small, or if `is_local`.
+    pub(super) fn offer(&self, (scope, child): ChildKey, is_local: bool) -> Message {
+        let state = (is_local || self.state.len() <= INLINE_BYTES_MAX).then(|| self.state.clone());
+        Message::CopyOffer(CopyOffer { scope, child, header: self.header, state })
+    }
+}
+
+/// The copies that this node keeps, at most one for each child.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct HeldCopies {
+    /// Each copy with the time of its arrival.
+    held: Map<ChildKey, (StateCopy, Time)>,
+    /// For children without an owner, the members that have confirmed this node's copy.
+    repaired: Map<ChildKey, Set<MemberId>>,
+    /// The offered copies that this node is fetching in chunks.
+    offered: Map<ChildKey, CopyHeader>,
+    transfers: Transfers,
+    /// The key at which the next check for deletion continues.
+    cursor: Option<ChildKey>,
+    last_number: u64,
+}
+
+impl HeldCopies {
+    /// Returns a number for a copy. Each call returns a higher number.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number = self.last_number.wrapping_add(1);
+        self.last_number | COPY_NUMBER_BIT
+    }
+
+    pub(super) fn get(&self, key: &ChildKey) -> Option<&StateCopy> {
+        self.held.get(key).map(|(copy, _)| copy)
+    }
+
+    fn insert(&mut self, now: Time, key: ChildKey, header: CopyHeader, state: Blob) {
+        let header = CopyHeader { number: self.next_number(), ..header };
+        self.held.insert(key, (StateCopy { header, state }, now));
+        self.repaired.remove(&key);
+    }
+
+    /// Records that the member `from` has the copy `id`, in answer to a repair.
+    pub(super) fn handle_repaired(&mut self, from: &MemberId, id: CopyId) {
+        let key = (id.scope, id.child);
+        if self.get(&key).is_some_and(|own| own.header.version <= id.version)
+            && let Some(members) = self.repaired.get_mut(&key)
+        {
+            members.insert(from.clone());
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: ChildKey, effects: &mut VecDeque<Effect>) {
+        self.repaired.remove(&key);
+        if self.held.remove(&key).is_some() {
+            effects.push_back(Effect::StoreCopy { key, value: None });
+        }
+    }
+
+    #[cfg(feature = "flight")]
+    pub(super) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut Blob)) {
+        self.held.values_mut().for_each(|(copy, _)| visit(&mut copy.state));
+        self.transfers.visit_payloads(visit);
+    }
+}
+
+impl Child {
+    /// Returns whether no process may start from the copy, because its child has ended.
+    pub(super) fn rejects(&self, copy: &CopyHeader) -> bool {
+        self.end.is_some() || self.spec.as_ref().is_some_and(|entry| copy.origin < entry.stamp)
+    }
+}
+
+fn held_message((scope, child): ChildKey, version: CopyVersion) -> Message {
+    Message::CopyHeld(CopyId { scope, child, version })
+}
+
+impl Supervisor {
+    /// Iterates over the children for which this node keeps a copy.
+    pub(crate) fn held_copies(&self) -> impl Iterator<Item = ChildKey> {
+        self.copies.held.keys().copied()
+    }
+
+    /// Adds a copy from the store. Ignores an invalid record.
+    pub(crate) fn load_copy(&mut self, now: Time, key: ChildKey, value: StoredValue) {
+        let header = CopyHeader::decode(&value.entry);
+        if let Some(header) = header.filter(|header| header.bytes == value.state.len() as u64) {
+            self.copies.insert(now, key, header, value.state);
+        }
+    }
+
+    /// Returns this node's copy for the child `key`, if a process may start from it.
+    pub(super) fn usable_copy(&self, key: &ChildKey) -> Option<&StateCopy> {
+        let copy = self.copies.get(key)?;
+        self.child(key).is_none_or(|child| !child.rejects(&copy.header)).then_some(copy)
+    }
+
+    /// Keeps `copy`, unless this node has the same or a newer one. Returns the version that this
+    /// node has afterwards; `None` if the child has ended.
+    pub(super) fn hold(
+        &mut self,
+        now: Time,
+        key: ChildKey,
+        copy: StateCopy,
+    ) -> Option<CopyVersion> {
+        let StateCopy { header, state } = copy;
+        if self.child(&key).is_some_and(|child| child.rejects(&header)) {
+            return None;
+        }
+        let known = self.usable_copy(&key).map(|known| known.header.version);
+        if Some(header.version) <= known {
+            return known;
+        }
+        let value = StoredValue { entry: header.encode(), state: state.clone() };
+        self.effects.push_back(Effect::StoreCopy { key, value: Some(value) });
+        self.copies.insert(now, key, header, state);
+        Some(header.version)
+    }
+
+    fn hold_and_confirm(&mut self, now: Time, from: &MemberId, key: ChildKey, copy: StateCopy) {
+        if let Some(version) = self.hold(now, key, copy) {
+            let (to, message) = (from.clone(), held_message(key, version));
+            self.effects.push_back(Effect::SendWhenStored { to, message });
+        }
+    }
+
+    pub(crate) fn handle_copy_offer(&mut self, now: Time, from: &MemberId, offer: CopyOffer) {
+        let CopyOffer { scope, child, header, state } = offer;
+        let key = (scope, child);
+        let Some(bytes) = usize::try_from(header.bytes).ok().filter(|len| *len <= STATE_BYTES_MAX)
+        else {
+            return;
+        };
+        let known = self.usable_copy(&key).filter(|known| header.version <= known.header.version);
+        let inline = state.filter(|state| state.len() == bytes);
+        if let Some(copy) = known.cloned().or(inline.map(|state| StateCopy { header, state })) {
+            self.hold_and_confirm(now, from, key, copy);
+        } else if self.copies.offered.get(&key).is_none_or(|other| other.version < header.version) {
+            self.copies.offered.insert(key, header);
+            let source = (from.clone(), header.number);
+            self.copies.transfers.begin(now, key, source, bytes, &mut self.effects);
+        }
+    }
+
+    /// Handles a chunk if it belongs to an offered copy.
+    pub(super) fn handle_offered_chunk(&mut self, now: Time, from: &MemberId, chunk: StateChunk) {
+        let key = (chunk.id.scope, chunk.id.child);
+        let fetched = self.copies.transfers.handle_chunk(now, from, chunk, &mut self.effects);
+        if let Some((_, state)) = fetched
+            && let Some(header) = self.copies.offered.remove(&key)
+        {
+            self.hold_and_confirm(now, from, key, StateCopy { header, state });
+        }
+    }
+
+    pub(crate) fn handle_copy_release(&mut self, context: &Context<'_>, id: CopyId) {
+        let key = (id.scope, id.child);
+        let is_released = self.copies.get(&key).is_some_and(|of| of.header.version == id.version);
+        // A release can arrive late, after the ring has made this node a holder again.
+        if is_released
+            && self.process_of(&key).is_none()
+            && self.surplus_for(context, key).is_some()
+        {
+            self.copies.remove(key, &mut self.effects);
+        }
+    }
+
+    pub(crate) fn handle_copy_query(&mut self, from: &MemberId, query: CopyQuery) {
+        let header = |key: &ChildKey| self.usable_copy(key).map(|copy| copy.header);
+        let copies = query.children.iter().take(Self::QUERY_MAX).map(|key| (*key, header(key)));
+        let message = Message::CopyList(CopyList { id: query.id, copies: copies.collect() });
+        self.effects.push_back(Effect::SendToIncarnation { to: from.clone(), message });
+    }
+
+    /// Repeats lost chunk requests, deletes copies that are no longer needed, and repairs the
+    /// copies of children without an owner. Runs at every heartbeat.
+    pub(super) fn check_held_copies(&mut self, context: &Context<'_>) {
+        let (now, config) = (context.now, context.config);
+        let stalled = self.copies.transfers.stalled(now, config.failure_timeout);
+        for key in stalled.map(|(key, ..)| key).collect::<Vec<ChildKey>>() {
+            self.copies.offered.remove(&key);
+            self.copies.transfers.remove(&key, &mut self.effects);
+        }
+        self.copies.transfers.retry(now, config.heartbeat_interval / 2, &mut self.effects);
+
+        let Some(first) = self.copies.cursor.or(self.held_copies().next()) else { return };
+        let rest = self.copies.held.range(first..).map(|(key, _)| *key);
+        let mut keys: Vec<ChildKey> = rest.take(SWEEP_MAX + 1).collect();
+        self.copies.cursor = if SWEEP_MAX < keys.len() { keys.pop() } else { None };
+        let mut budget = REPAIR_BYTES_MAX;
+        for key in keys {
+            self.check_held_copy(context, key);
+            if 0 < budget {
+                budget = budget.saturating_sub(self.repair_copy(context, key));
+            }
+        }
+    }
+
+    /// Offers this node's copy for the child `key` to the next workers on the ring, if no member
+    /// claims the child. Returns the number of bytes in the offered states.
+    fn repair_copy(&mut self, context: &Context<'_>, key: ChildKey) -> usize {
+        let child = self.children.child(&key).filter(|child| !child.is_claimed());
+        let copies = child.and_then(Child::active_spec).and_then(|spec| spec.copies);
+        let (Some(child), Some(copies), Some((copy, _))) =
+            (child, copies, self.copies.held.get(&key))
+        else {
+            self.copies.repaired.remove(&key);
+            return 0;
+        };
+        let workers = context.candidate_set.workers(&child.placement_key(key.1));
+        let others = workers.filter(|node| *node != context.me.node());
+        let connected = others.filter(|node| context.membership.is_open(node));
+        let holders = connected.filter_map(|node| context.membership.current(node));
+        let confirmed = self.copies.repaired.get_or_default(key);
+        confirmed.retain(|member_id| context.visible.contains(member_id));
+        let mut bytes = 0_usize;
+        for to in holders.take(copies.members.into()).filter(|to| !confirmed.contains(to)) {
+            let (to, message) = (to.clone(), copy.offer(key, false));
+            self.effects.push_back(Effect::SendToIncarnation { to, message });
+            bytes = bytes.saturating_add(copy.state.len());
+        }
+        bytes
+    }
+
+    /// Deletes the copy of the child `key` if the child has ended. Reports the copy to the owner if
+    /// the ring no longer makes this node a holder.
+    fn check_held_copy(&mut self, context: &Context<'_>, key: ChildKey) {
+        let (copy, arrived) = &self.copies.held[&key];
+        let child = self.children.child(&key);
+        let Some(child) = child.filter(|child| child.spec.is_some() || child.end.is_some()) else {
+            if UNKNOWN_CHILD_TIMEOUT <= context.now.since(*arrived) && context.is_ready {
+                self.copies.remove(key, &mut self.effects);
+            }
+            return;
+        };
+        if child.rejects(&copy.header) {
+            return self.copies.remove(key, &mut self.effects);
+        }
+        if let Some(to) = self.surplus_for(context, key) {
+            let message = held_message(key, copy.header.version);
+            self.effects.push_back(Effect::SendWhenStored { to, message });
+        }
+    }
+
+    /// Returns the owner of the child `key`, if the ring does not make this node a holder for it.
+    fn surplus_for(&self, context: &Context<'_>, key: ChildKey) -> Option<MemberId> {
+        let child = self.child(&key)?;
+        let owner = child.running(&context.config.rule).map(|process| process.member_id);
+        let owner = owner.filter(|owner| owner != context.me)?;
+        let count = child.active_spec().and_then(|spec| spec.copies).map_or(0, |of| of.members);
+        let workers = context.candidate_set.workers(&child.placement_key(key.1));
+        let mut holders = workers.filter(|node| *node != owner.node()).take(count.into());
+        (!holders.any(|node| node == context.me.node())).then(|| owner.clone())
+    }
+}

@@ -1,0 +1,270 @@
+//! Finds the newest copy of a child's state before the child starts.
+//!
+//! The node asks every member that is up, because the holders change with the ring. It sends one
+//! query to each member for all children that it is about to start. An exclusive child gets its
+//! lease first, so that no earlier process can save a state after the answers.
+
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::{Event, StartReason};
+use crate::effect::Effect;
+use crate::supervisor::children::Child;
+use crate::supervisor::runs::RunPhase;
+use crate::supervisor::{Context, Supervisor};
+use crate::types::limits::STATE_BYTES_MAX;
+use crate::types::{ChildKey, Map, MemberId, NodeId, Set, Time, WallTime};
+use crate::wire::message::{CopyHeader, CopyList, CopyQuery, CopyVersion, Message};
+
+/// The children that wait for the newest copy of their state.
+///
+/// Invariant: the instance of each child is in the phase [`RunPhase::Fetching`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Recoveries {
+    by_child: Map<ChildKey, Recovery>,
+    /// The children for which this node must ask the members that have not answered.
+    due: Set<ChildKey>,
+    last_query: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Recovery {
+    began: Time,
+    /// Answers count only if their query has a higher number.
+    after_query: u64,
+    /// The members that have answered, each with its copy.
+    answers: Map<MemberId, Option<CopyHeader>>,
+    /// The members that have a copy, but did not send it.
+    silent: Set<MemberId>,
+    /// The copy that this node is fetching, if it has chosen one.
+    chosen: Option<Source>,
+}
+
+/// A copy that a child can start from.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Source {
+    version: CopyVersion,
+    member_id: MemberId,
+    number: u64,
+    bytes: u64,
+    /// The time of the save; `None` for the state of a planned move.
+    saved_at: Option<WallTime>,
+}
+
+impl Recoveries {
+    pub(super) fn contains(&self, key: &ChildKey) -> bool {
+        self.by_child.contains_key(key)
+    }
+
+    pub(super) fn remove(&mut self, key: &ChildKey) {
+        self.by_child.remove(key);
+        self.due.remove(key);
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub(super) fn recheck(&mut self) {
+        self.due.extend(self.by_child.keys().copied());
+    }
+}
+
+impl Recovery {
+    /// Returns the chosen source, unless it is the state of a planned move.
+    fn chosen_copy(&self) -> Option<&Source> {
+        self.chosen.as_ref().filter(|source| source.saved_at.is_some())
+    }
+
+    /// Iterates over the other members that are up, can keep copies, and have not answered.
+    fn unanswered<'a>(&'a self, context: &'a Context<'_>) -> impl Iterator<Item = &'a MemberId> {
+        let others = context.visible.iter().filter(|member| *member != context.me);
+        others.filter(|of| context.membership.counts(of) && !self.answers.contains_key(of))
+    }
+
+    /// Returns the copies in the answers, the copy `own` of this node, and the states of moves.
+    fn sources(&self, me: &MemberId, own: Option<CopyHeader>, child: &Child) -> Vec<Source> {
+        let answers = self.answers.iter().map(|(member_id, header)| (member_id, *header));
+        let copies = answers.chain([(me, own)]).filter_map(|(member_id, header)| {
+            let header = header.filter(|header| !child.rejects(header))?;
+            let CopyHeader { version, number, bytes, saved_at, .. } = header;
+            let (member_id, saved_at) = (member_id.clone(), Some(saved_at));
+            Some(Source { version, member_id, number, bytes, saved_at })
+        });
+        let moves = child.open_handovers().filter_map(|of| {
+            let (member_id, number, bytes) = (of.member_id.clone(), of.number, of.entry.bytes);
+            Some(Source { version: of.entry.version?, member_id, number, bytes, saved_at: None })
+        });
+        copies.chain(moves).filter(|source| source.bytes <= STATE_BYTES_MAX as u64).collect()
+    }
+}
+
+impl Supervisor {
+    /// The maximum number of children in one query.
+    pub(super) const QUERY_MAX: usize = 1_024;
+
+    /// Begins the search for the newest copy of the child that the process `number` will run.
+    pub(super) fn recover(&mut self, now: Time, number: u64) {
+        let key = self.instances[&number].key;
+        let recovery = Recovery {
+            began: now,
+            after_query: self.recoveries.last_query,
+            answers: Map::new(),
+            silent: Set::new(),
+            chosen: None,
+        };
+        self.recoveries.by_child.insert(key, recovery);
+        self.recoveries.due.insert(key);
+        self.set_phase(number, RunPhase::Fetching);
+    }
+
+    /// Continues the due recoveries, and asks the members that have not answered.
+    pub(super) fn send_queries(&mut self, context: &mut Context<'_>) {
+        let mut queries: Map<MemberId, Vec<ChildKey>> = Map::new();
+        for key in mem::take(&mut self.recoveries.due) {
+            self.check_recovery(context, key);
+            let Some(recovery) = self.recoveries.by_child.get(&key) else { continue };
+            let unanswered = recovery.unanswered(context).filter(|_| recovery.chosen.is_none());
+            // Ask the chosen holder again, because a late offer can replace its copy.
+            let holder = recovery.chosen_copy().map(|source| &source.member_id);
+            for member_id in unanswered.chain(holder.filter(|holder| *holder != context.me)) {
+                queries.get_or_default(member_id.clone()).push(key);
+            }
+        }
+        self.recoveries.last_query = self.recoveries.last_query.wrapping_add(1);
+        for (to, children) in queries {
+            for children in children.chunks(Self::QUERY_MAX).map(Vec::from) {
+                let query = CopyQuery { id: self.recoveries.last_query, children };
+                let (to, message) = (to.clone(), Message::CopyQuery(query));
+                self.effects.push_back(Effect::SendToIncarnation { to, message });
+            }
+        }
+    }
+
+    pub(crate) fn handle_copy_list(
+        &mut self,
+        context: &mut Context<'_>,
+        from: &MemberId,
+        list: CopyList,
+    ) {
+        for (key, header) in list.copies {
+            let recovery = self.recoveries.by_child.get_mut(&key);
+            if let Some(recovery) = recovery.filter(|own| own.after_query < list.id) {
+                recovery.answers.insert(from.clone(), header);
+                let chosen = recovery.chosen_copy().filter(|source| source.member_id == *from);
+                if chosen.is_some_and(|source| Some(source.number) != header.map(|of| of.number)) {
+                    self.choose_copy(context, key);
+                } else {
+                    self.check_recovery(context, key);
+                }
+            }
+        }
+    }
+
+    /// Chooses a copy for the child `key` once all members have answered, or the time is up.
+    /// Chooses again if the member with the chosen copy is down.
+    fn check_recovery(&mut self, context: &mut Context<'_>, key: ChildKey) {
+        let Some(recovery) = self.recoveries.by_child.get(&key) else { return };
+        let is_complete = match &recovery.chosen {
+            Some(source) => !context.visible.contains(&source.member_id),
+            None => {
+                // A planned move brings the latest state, so a broken link need not delay it.
+                let is_move = self.child(&key).is_some_and(|of| 0 < of.open_handovers().count());
+                let is_awaited = |of: &MemberId| !is_move || context.membership.is_open(of.node());
+                // A member that has crashed is down before this time is up.
+                let limit = context.config.failure_timeout.saturating_mul(2);
+                limit <= context.now.since(recovery.began)
+                    || !recovery.unanswered(context).any(is_awaited)
+            }
+        };
+        if is_complete {
+            self.choose_copy(context, key);
+        }
+    }
+
+    /// Chooses another copy for the child `key`, because the member `source` does not send its one.
+    pub(super) fn skip_copy(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ChildKey,
+        source: &MemberId,
+    ) {
+        if let Some(recovery) = self.recoveries.by_child.get_mut(&key) {
+            recovery.silent.insert(source.clone());
+            self.choose_copy(context, key);
+        }
+    }
+
+    /// Fetches the newest copy for the child `key`. Starts the child at once if this node has that
+    /// copy, or if there is none.
+    fn choose_copy(&mut self, context: &mut Context<'_>, key: ChildKey) {
+        let (Some(number), Some(child)) = (self.process_of(&key), self.child(&key)) else { return };
+        let (recovery, own) = (&self.recoveries.by_child[&key], self.usable_copy(&key).cloned());
+        let mut sources = recovery.sources(context.me, own.as_ref().map(|own| own.header), child);
+        let newest = sources.iter().map(|source| source.version).max();
+        sources.retain(|Source { member_id, .. }| {
+            context.visible.contains(member_id) && !recovery.silent.contains(member_id)
+        });
+        // Among equal copies, prefer the state of a move, because its source waits for the start.
+        let rank = |of: &Source| (of.version, of.saved_at.is_none(), of.member_id == *context.me);
+        let chosen = sources.into_iter().max_by_key(rank);
+
+        newest.into_iter().for_each(|newest| self.raise_ballot(key, newest));
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        if let Some(newest) = newest {
+            if instance.claim.rank_inputs.ballot.is_some_and(|own| Some(own) < newest.ballot) {
+                // The holders would refuse the copies of this process.
+                return self.withdraw_request(number);
+            }
+            instance.claim.epoch = instance.claim.epoch.max(newest.epoch.saturating_add(1));
+        }
+        let is_here =
+            |source: &Source| source.member_id == *context.me && source.saved_at.is_some();
+        let remote = chosen.clone().filter(|source| !is_here(source));
+        instance.state = own.filter(|_| chosen.as_ref().is_some_and(is_here)).map(|own| own.state);
+        self.recoveries.by_child.get_mut(&key).expect("the child waits for a copy").chosen = chosen;
+        if let Some(Source { member_id, number, bytes, .. }) = remote {
+            let (from, bytes) = ((member_id, number), bytes as usize);
+            self.transfers.begin(context.now, key, from, bytes, &mut self.effects);
+        } else {
+            self.transfers.remove(&key, &mut self.effects);
+            self.end_fetch(context, key, number);
+        }
+    }
+
+    /// Ends the recovery for the process `number`, which starts now. Returns the age of its state
+    /// if the state comes from a copy.
+    pub(super) fn end_recovery(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+    ) -> Option<Duration> {
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        let key = instance.key;
+        let recovery = self.recoveries.by_child.remove(&key)?;
+        self.recoveries.due.remove(&key);
+        let now = context.clock.stamp().wall();
+        let saved_at = recovery.chosen.as_ref().and_then(|source| source.saved_at);
+        let age = saved_at.map(|at| now.as_millis().saturating_sub(at.as_millis()));
+        let age = age.map(Duration::from_millis);
+        if instance.reason == StartReason::Fresh && recovery.chosen.is_some() {
+            // All nodes that knew of the earlier run have stopped.
+            (instance.reason, instance.has_run) = (StartReason::FailedOver, true);
+        }
+        let silent = recovery.unanswered(context).chain(&recovery.silent);
+        let silent: Vec<NodeId> = silent.map(|member_id| member_id.node().clone()).collect();
+        let is_move = recovery.chosen.is_some() && saved_at.is_none();
+        if !silent.is_empty() || instance.reason != StartReason::Fresh && !is_move {
+            let age = age.or(is_move.then_some(Duration::ZERO));
+            let event = Event::StateRecovered { child: key.1, age, silent };
+            self.effects.push_back(Effect::event(event));
+        }
+        if let Some(state) = instance.state.clone() {
+            self.save(context, number, state, saved_at.unwrap_or(now));
+        }
+        age
+    }
+}

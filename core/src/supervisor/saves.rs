@@ -1,0 +1,349 @@
+//! Sends the states that processes save to the holders of their copies.
+//!
+//! Each child has at most one copy in transit. If its process saves more states meanwhile, only the
+//! last one is sent afterwards.
+
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::{CopyError, Event, RequestError, StateLoss, StopReason};
+use crate::effect::Effect;
+use crate::supervisor::copies::StateCopy;
+use crate::supervisor::runs::{AfterStop, Instance, RunPhase};
+use crate::supervisor::{Context, Supervisor};
+use crate::types::limits::STATE_BYTES_MAX;
+use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time, WallTime};
+use crate::wire::entry::DeletionReason;
+use crate::wire::message::{CopyHeader, CopyId, CopyVersion, Message};
+
+/// The maximum number of copies in transit. It limits the queued bytes, because offers are small.
+const IN_TRANSIT_MAX: usize = 512;
+
+/// The saved states of the children that run on this node.
+///
+/// Invariant: the other fields contain only keys of `by_child`. No key is both due and in transit.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Saves {
+    by_child: Map<ChildKey, Save>,
+    /// The children with a new state, or possibly with new holders.
+    due: Set<ChildKey>,
+    /// The children with unanswered offers, each with the time of its last offer.
+    in_transit: Map<ChildKey, Time>,
+    /// The children that may have too few copies, after a start or a change of the members.
+    incomplete: Set<ChildKey>,
+    /// The children for which a holder has a newer copy from another process. Each has the version
+    /// of that copy, and the time when this node first saw such a copy.
+    outranked: Map<ChildKey, (CopyVersion, Time)>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Save {
+    /// The copy that this node offers to the holders.
+    current: StateCopy,
+    /// A later state, which this node has not offered yet.
+    next: Option<StateCopy>,
+    /// The time of the last save.
+    updated_at: Time,
+    /// The holders, including this node. The flag is set once the holder has confirmed `current`.
+    holders: Map<MemberId, bool>,
+    /// The sequence number of the last copy that all holders have confirmed, and the number of
+    /// other members among these holders.
+    confirmed: Option<(u64, usize)>,
+}
+
+impl Save {
+    fn latest(&self) -> &StateCopy {
+        self.next.as_ref().unwrap_or(&self.current)
+    }
+}
+
+impl Saves {
+    pub(super) fn is_due(&self) -> bool {
+        !self.due.is_empty() && self.in_transit.len() < IN_TRANSIT_MAX
+    }
+
+    pub(super) fn incomplete(&self) -> usize {
+        self.incomplete.len()
+    }
+
+    /// Returns the copy that this node offers for the child `key`.
+    pub(super) fn offered(&self, key: &ChildKey) -> Option<&StateCopy> {
+        self.by_child.get(key).map(|save| &save.current)
+    }
+
+    fn latest_version(&self, key: &ChildKey) -> Option<CopyVersion> {
+        self.by_child.get(key).map(|save| save.latest().header.version)
+    }
+
+    /// Schedules a new choice of holders for all children.
+    pub(super) fn recheck(&mut self) {
+        self.in_transit.clear();
+        self.due.extend(self.by_child.keys().copied());
+        self.incomplete.extend(self.by_child.keys().copied());
+    }
+
+    #[cfg(feature = "flight")]
+    pub(super) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut Blob)) {
+        for Save { current, next, .. } in self.by_child.values_mut() {
+            next.iter_mut().chain([current]).for_each(|copy| visit(&mut copy.state));
+        }
+    }
+}
+
+impl Instance {
+    /// Returns whether the process runs, and its lease has not expired.
+    fn may_save(&self) -> bool {
+        let then = AfterStop::Removed(DeletionReason::LeaseExpired);
+        self.phase.has_process() && self.phase != RunPhase::Stopping { then }
+    }
+}
+
+impl Supervisor {
+    /// Saves the state of the process `number` on request. Returns the child, and the sequence
+    /// number of its latest state; `None` if the process has never saved a state.
+    pub(crate) fn handle_save(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        state: Option<Blob>,
+    ) -> Result<Option<(ChildKey, u64)>, CopyError> {
+        let instance = self.instances.get(&number).filter(|instance| instance.may_save());
+        let instance = instance.ok_or(CopyError::Ended)?;
+        let key = instance.spec.copies.map(|_| instance.key).ok_or(CopyError::NoCopies)?;
+        if let Some(state) = state {
+            RequestError::check_size("state", state.len(), STATE_BYTES_MAX)?;
+            let saved_at = context.clock.stamp().wall();
+            self.save(context, number, state, saved_at);
+        }
+        Ok(self.saves.latest_version(&key).map(|version| (key, version.sequence)))
+    }
+
+    /// Returns the result of the save `sequence` by the process `number`, or `None` while the
+    /// holders have not confirmed the save.
+    pub(crate) fn save_result(
+        &self,
+        number: u64,
+        sequence: u64,
+    ) -> Option<Result<usize, CopyError>> {
+        let Some(instance) = self.instances.get(&number).filter(|instance| instance.may_save())
+        else {
+            return Some(Err(CopyError::Ended));
+        };
+        let (confirmed, members) = self.saves.by_child.get(&instance.key)?.confirmed?;
+        (sequence <= confirmed).then_some(Ok(members))
+    }
+
+    /// Makes `state` the newest copy of the child that the process `number` runs. Does nothing if
+    /// the child has no copies, or if the state is too large.
+    pub(super) fn save(
+        &mut self,
+        context: &Context<'_>,
+        number: u64,
+        state: Blob,
+        saved_at: WallTime,
+    ) {
+        let Instance { key, spec, claim, .. } = &*self.instances[&number];
+        if spec.copies.is_none() || STATE_BYTES_MAX < state.len() {
+            return;
+        }
+        let (key, sequence) = (*key, self.copies.next_number());
+        // A child without leases keeps the token of copies from a time when it was exclusive.
+        let inherited = || Some(self.child(&key)?.ballot).filter(|ballot| *ballot != 0);
+        let ballot = claim.rank_inputs.ballot.or_else(inherited);
+        let (epoch, writer) = (claim.epoch, context.me.key());
+        let header = CopyHeader {
+            version: CopyVersion { ballot, epoch, writer, sequence },
+            origin: claim.rank_inputs.rank(context.me).origin.stamp,
+            saved_at,
+            number: sequence,
+            bytes: state.len() as u64,
+        };
+        let copy = StateCopy { header, state };
+        if let Some(save) = self.saves.by_child.get_mut(&key) {
+            (save.next, save.updated_at) = (Some(copy), context.now);
+        } else {
+            let (updated_at, holders) = (context.now, Map::new());
+            let save = Save { current: copy, next: None, updated_at, holders, confirmed: None };
+            self.saves.by_child.insert(key, save);
+            self.saves.incomplete.insert(key);
+        }
+        if !self.saves.in_transit.contains_key(&key) {
+            self.saves.due.insert(key);
+        }
+    }
+
+    /// Saves the state that the process `number` has left, if its child has copies. Returns the
+    /// version of the state.
+    pub(super) fn save_final_state(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        state: Blob,
+    ) -> Option<CopyVersion> {
+        let instance = &self.instances[&number];
+        let key = instance.spec.copies.map(|_| instance.key)?;
+        let saved_at = context.clock.stamp().wall();
+        self.save(context, number, state, saved_at);
+        self.saves.latest_version(&key)
+    }
+
+    /// Stops sending the copies of the child `key`, because its process has ended. This node keeps
+    /// the latest state for the next process.
+    pub(super) fn end_saves(&mut self, key: ChildKey) {
+        let Some(save) = self.saves.by_child.remove(&key) else { return };
+        self.saves.due.remove(&key);
+        self.saves.in_transit.remove(&key);
+        self.saves.incomplete.remove(&key);
+        self.saves.outranked.remove(&key);
+        self.hold(save.updated_at, key, save.next.unwrap_or(save.current));
+    }
+
+    /// Offers the due copies to their holders, up to the limit of copies in transit.
+    pub(super) fn send_due_copies(&mut self, context: &Context<'_>) {
+        while self.saves.is_due()
+            && let Some(key) = self.saves.due.pop_first()
+        {
+            let Some(holders) = self.choose_holders(context, key) else { continue };
+            let save = self.saves.by_child.get_mut(&key).expect("due children have a save");
+            if let Some(next) = save.next.take() {
+                (save.current, save.holders) = (next, Map::new());
+            }
+            let has_copy = |holder: &MemberId| save.holders.get(holder) == Some(&true);
+            save.holders = holders.iter().map(|to| (to.clone(), has_copy(to))).collect();
+            self.offer(context, key);
+            self.check_confirmed(key);
+        }
+    }
+
+    /// Returns this node, and the next workers on the ring that have a session with this node.
+    ///
+    /// Returns `None` if too few workers are connected. An exclusive child needs all its holders,
+    /// or all workers on the side of the majority. Any other child needs one holder, if another
+    /// worker is up.
+    fn choose_holders(&self, context: &Context<'_>, key: ChildKey) -> Option<Vec<MemberId>> {
+        let child = self.child(&key)?;
+        let count = usize::from(self.instances[&self.process_of(&key)?].spec.copies?.members);
+        let workers = context.candidate_set.workers(&child.placement_key(key.1));
+        let mut up = 0_usize;
+        let others = workers.filter(|node| *node != context.me.node());
+        let others = others.inspect(|_| up = up.saturating_add(1));
+        let connected = others.filter(|node| context.membership.is_open(node));
+        let connected = connected.filter_map(|node| context.membership.current(node)).take(count);
+        let holders: Vec<MemberId> = connected.chain([context.me]).cloned().collect();
+        let is_enough = if context.config.is_exclusive(key.0) {
+            up < holders.len() && context.candidate_set.cluster_health().has_majority
+        } else {
+            up == 0 || 1 < holders.len()
+        };
+        (count < holders.len() || is_enough).then_some(holders)
+    }
+
+    /// Offers the current copy of the child `key` to the holders that have not confirmed it.
+    fn offer(&mut self, context: &Context<'_>, key: ChildKey) {
+        let Save { current, holders, .. } = &self.saves.by_child[&key];
+        for (to, _) in holders.iter().filter(|(_, has_copy)| !**has_copy) {
+            let (to, message) = (to.clone(), current.offer(key, to == context.me));
+            self.effects.push_back(Effect::SendToIncarnation { to, message });
+        }
+        self.saves.in_transit.insert(key, context.now);
+    }
+
+    /// Completes the save of the child `key` if all holders have confirmed its current copy.
+    fn check_confirmed(&mut self, key: ChildKey) {
+        let save = self.saves.by_child.get_mut(&key).expect("the child has a save");
+        if save.holders.values().all(|has_copy| *has_copy) {
+            let members = save.holders.len().saturating_sub(1);
+            save.confirmed = Some((save.current.header.version.sequence, members));
+            self.saves.incomplete.remove(&key);
+            self.saves.outranked.remove(&key);
+            self.effects.push_back(Effect::Copied { key });
+            self.end_transit(key);
+        }
+    }
+
+    fn end_transit(&mut self, key: ChildKey) {
+        self.saves.in_transit.remove(&key);
+        if self.saves.by_child[&key].next.is_some() {
+            self.saves.due.insert(key);
+        }
+    }
+
+    /// Handles the report that the member `from` keeps the copy `id`.
+    pub(crate) fn handle_copy_held(&mut self, now: Time, from: &MemberId, id: CopyId) {
+        let key = (id.scope, id.child);
+        let Some(save) = self.saves.by_child.get_mut(&key) else {
+            return self.copies.handle_repaired(from, id);
+        };
+        let (current, is_in_transit) =
+            (save.current.header.version, self.saves.in_transit.contains_key(&key));
+        if current < id.version {
+            let (newest, _) = self.saves.outranked.get_or_insert_with(key, || (id.version, now));
+            *newest = id.version.max(*newest);
+            self.end_transit(key);
+        } else if let Some(has_copy) = save.holders.get_mut(from) {
+            *has_copy |= id.version == current;
+            if is_in_transit {
+                self.check_confirmed(key);
+            }
+        } else if !self.saves.incomplete.contains(&key) {
+            let (to, message) = (from.clone(), Message::CopyRelease(id));
+            self.effects.push_back(Effect::SendToIncarnation { to, message });
+        }
+    }
+
+    /// Repeats unanswered offers, and replaces newer copies that no merge has resolved. Runs at
+    /// every heartbeat.
+    pub(super) fn check_saves(&mut self, context: &Context<'_>) {
+        let (now, config) = (context.now, context.config);
+        let sent = self.saves.in_transit.iter();
+        let late = sent.filter(|(_, at)| config.heartbeat_interval / 2 <= now.since(**at));
+        for key in late.map(|(key, _)| *key).collect::<Vec<ChildKey>>() {
+            self.offer(context, key);
+        }
+        let outranked = self.saves.outranked.iter();
+        let late = outranked.filter(|(_, (_, since))| config.failure_timeout <= now.since(*since));
+        for (key, version) in late.map(|(key, of)| (*key, of.0)).collect::<Vec<_>>() {
+            self.saves.outranked.remove(&key);
+            self.overrule(context, key, version);
+        }
+    }
+
+    /// Resolves that a holder has the copy `newer` from another process of the child `key`.
+    ///
+    /// A process with a lower fencing token stops, and the child starts again from the newest copy.
+    /// Any other process continues in a higher epoch, and its state replaces the copy.
+    fn overrule(&mut self, context: &Context<'_>, key: ChildKey, newer: CopyVersion) {
+        let Some(number) = self.process_of(&key) else { return };
+        self.raise_ballot(key, newer);
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        if instance.claim.rank_inputs.ballot.is_some_and(|own| Some(own) < newer.ballot) {
+            let then = AfterStop::Removed(DeletionReason::Ended);
+            return self.stop(number, StopReason::Restarting, then);
+        }
+        let StateCopy { header, state } = self.saves.by_child[&key].latest().clone();
+        if newer < header.version {
+            return;
+        }
+        if instance.phase == RunPhase::Running {
+            instance.claim.epoch = instance.claim.epoch.max(newer.epoch.saturating_add(1));
+            self.write_claim(number);
+            self.save(context, number, state, header.saved_at);
+            if self.child(&key).is_some_and(|child| child.visible_claims().count() == 1) {
+                let (child, reason) = (Some(key.1), StateLoss::Superseded);
+                self.effects.push_back(Effect::event(Event::StateLost { child, number, reason }));
+            }
+        } else {
+            // Offer the copy again, so that this check repeats.
+            self.saves.in_transit.remove(&key);
+            self.saves.due.insert(key);
+        }
+    }
+
+    /// Makes the next lease request for the child `key` use a higher ballot than `version`.
+    pub(super) fn raise_ballot(&mut self, key: ChildKey, version: CopyVersion) {
+        if let Some(ballot) = version.ballot {
+            self.children.change(key, |child| child.ballot = child.ballot.max(ballot));
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Messages about the copies of states.
+
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Blob, ChildId, MemberKey, Scope, Stamp, WallTime};
+
+/// Orders the copies of one child's state. The fields are compared from first to last, and the
+/// greater version is the newer one. Copies with the same version have the same bytes.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct CopyVersion {
+    /// The fencing token of the process that saved the state; `None` if it needs no lease.
+    pub ballot: Option<u64>,
+    /// The epoch of the claim under which the process ran.
+    pub epoch: u64,
+    /// The incarnation on which the process ran.
+    pub writer: MemberKey,
+    /// The number of the save, counted over all children of the writer.
+    pub sequence: u64,
+}
+
+/// Describes a copy of a state.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct CopyHeader {
+    /// The version of the copy.
+    pub version: CopyVersion,
+    /// The time at which the cluster accepted the child. A later child can have the same id, and
+    /// ignores the copies of the earlier one.
+    pub origin: Stamp,
+    /// The time at which the process saved the state.
+    pub saved_at: WallTime,
+    /// The number under which the sender serves the chunks of the copy.
+    pub number: u64,
+    /// The length of the state.
+    pub bytes: u64,
+}
+
+/// Identifies a copy of a state.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct CopyId {
+    /// The supervisor of the child.
+    pub scope: Scope,
+    /// The child.
+    pub child: ChildId,
+    /// The version of the copy.
+    pub version: CopyVersion,
+}
+
+/// Asks the receiver to keep a copy of a state.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct CopyOffer {
+    /// The supervisor of the child.
+    pub scope: Scope,
+    /// The child.
+    pub child: ChildId,
+    /// The description of the copy.
+    pub header: CopyHeader,
+    /// The state, if it is small. The receiver fetches a larger state in chunks.
+    pub state: Option<Blob>,
+}
+
+/// Asks which copies the receiver keeps for the children that the sender is about to start.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct CopyQuery {
+    /// The number of the query. Later queries of the sender have higher numbers.
+    pub id: u64,
+    /// The children.
+    pub children: Vec<(Scope, ChildId)>,
+}
+
+/// The answer to a [`CopyQuery`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct CopyList {
+    /// The number of the query.
+    pub id: u64,
+    /// Each child of the query, with the copy that the sender keeps, if any.
+    pub copies: Vec<((Scope, ChildId), Option<CopyHeader>)>,
+}

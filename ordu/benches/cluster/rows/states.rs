@@ -1,0 +1,37 @@
+//! Measures moves of children with their states, and the cost of copies.
+
+use crate::process::Cluster;
+use crate::protocol::Request;
+use crate::rows::{COUNT, ReportRow, Row, mean_micros, traffic};
+
+fn row(work: &'static str, value: f64, unit: &'static str) -> Row {
+    Row { work, value, unit, target: "none", peers: "" }
+}
+
+/// Measures the leave of a node that runs all children.
+pub(super) fn moves(report: ReportRow<'_>) {
+    let mut cluster = Cluster::start_observed(1);
+    cluster.nodes[0].call(&Request::StartStateful { count: COUNT });
+    cluster.join();
+    cluster.await_converged();
+    let before = traffic(&mut cluster);
+    let millis = cluster.nodes[0].call(&Request::Leave).nanos() / 1e6;
+    let bytes = (traffic(&mut cluster) - before) as f64 / COUNT as f64;
+    report(row("move 10,000 children with 1 kB of state each to another node", millis, "ms"));
+    report(row("… traffic for each child, in both directions", bytes, "bytes"));
+}
+
+/// Measures local calls that change a state, without a copy and with a copy before each reply.
+pub(super) fn copies(report: ReportRow<'_>) {
+    let mut cluster = Cluster::start_observed(2);
+    let mut measure = |has_copy| {
+        let before = traffic(&mut cluster);
+        let nanos =
+            cluster.nodes[0].call(&Request::CallStateful { count: COUNT, has_copy }).nanos();
+        (mean_micros(nanos, COUNT), (traffic(&mut cluster) - before) as f64 / COUNT as f64)
+    };
+    let ((plain, _), (copied, bytes)) = (measure(false), measure(true));
+    report(row("local call that changes 1 kB of state, without copies", plain, "µs"));
+    report(row("… with a copy on another node before each reply", copied, "µs"));
+    report(row("… traffic for each call with a copy, in both directions", bytes, "bytes"));
+}

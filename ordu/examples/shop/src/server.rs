@@ -1,0 +1,90 @@
+//! One process of the shop: a node of the cluster, and an HTTP server.
+
+use std::net::Ipv4Addr;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use ordu::{CallError, ChildSpec, Event, MemberStatus, Node, Process};
+use tokio::net::TcpListener;
+
+use crate::{Failure, Options};
+
+type Response = Result<String, (StatusCode, String)>;
+
+/// Runs the process `number` with carts of type `P`, which have items of type `I`.
+pub(crate) async fn serve<P, I>(options: &Options, number: u16) -> Result<(), Failure>
+where
+    P: Process<Args = (), Message = Option<I>, Reply = Vec<I>>,
+    I: From<u64> + Into<u64> + Send + Sync + 'static,
+{
+    let address = |number| (Ipv4Addr::LOCALHOST, options.cluster_port(number));
+    let seeds = (0..options.nodes).filter(|other| *other != number).map(address);
+    let mut builder = Node::builder(format!("n{number}"))
+        .cluster("shop")
+        .kind::<P>()
+        .listen(address(number))
+        .seeds(seeds.map(|(host, port)| format!("{host}:{port}")));
+    if options.has_store {
+        builder = builder.store(options.directory.join(format!("n{number}.ordu")));
+    }
+    let node = builder.start().await?;
+    let leave = node.leave_on_signal()?;
+    tokio::spawn(print_pauses(node.clone()));
+
+    let routes = Router::new()
+        .route("/", get(status::<P>))
+        .route("/carts/{cart}", get(|node, Path(cart)| call::<P, I>(node, cart, None)))
+        .route(
+            "/carts/{cart}/{article}",
+            post(|node, Path((cart, article))| call::<P, I>(node, cart, Some(article))),
+        );
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.http_port(number))).await?;
+    tokio::spawn(axum::serve(listener, routes.with_state(node.clone())).into_future());
+    leave.await?;
+    Ok(())
+}
+
+/// Adds `article` to a cart, if there is one. Returns the articles in the cart, one in each line.
+async fn call<P, I>(State(node): State<Node>, cart: u64, article: Option<u64>) -> Response
+where
+    P: Process<Args = (), Message = Option<I>, Reply = Vec<I>>,
+    I: From<u64> + Into<u64> + Send + Sync + 'static,
+{
+    let (name, item) = (format!("cart/{cart}"), article.map(I::from));
+    let items = match node.registry("default").call::<P>(&name, &item).await {
+        Err(CallError::NotFound) if item.is_some() => {
+            let cart = node.supervisor("default").ensure(&name, ChildSpec::new::<P>(&())).await;
+            cart.map_err(unavailable)?.call(&item).await
+        }
+        Err(CallError::NotFound) => return Err((StatusCode::NOT_FOUND, "no such cart\n".into())),
+        items => items,
+    };
+    Ok(items.map_err(unavailable)?.into_iter().map(|item| format!("{}\n", item.into())).collect())
+}
+
+/// Returns the version of the code, the number of members, and the number of carts on this node.
+async fn status<P: Process>(State(node): State<Node>) -> Response {
+    if !node.is_ready() {
+        return Err(unavailable("the node is not ready"));
+    }
+    let up = node.members().into_iter().filter(|of| of.status == MemberStatus::Alive).count();
+    let processes = node.supervisor("default").children().into_iter().filter_map(|of| of.process);
+    let carts = processes.filter(|process| process.node() == node.id()).count();
+    Ok(format!("{up} members, {carts} of {}\n", P::KIND))
+}
+
+fn unavailable(error: impl ToString) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, error.to_string() + "\n")
+}
+
+/// Prints how long each cart that moves away has no process, in microseconds.
+async fn print_pauses(node: Node) {
+    let mut events = node.events();
+    while let Some(event) = events.next().await {
+        if let Ok(Event::StateMoved { duration, .. }) = event {
+            println!("{}", duration.as_micros());
+        }
+    }
+}
