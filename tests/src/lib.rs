@@ -17,6 +17,9 @@ mod documents {
     #[doc = include_str!("../../docs/src/state.md")]
     pub struct StateOfProcesses;
 
+    #[doc = include_str!("../../docs/src/deploys.md")]
+    pub struct Deploys;
+
     #[doc = include_str!("../../docs/src/kubernetes.md")]
     pub struct Kubernetes;
 
