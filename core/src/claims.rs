@@ -1,5 +1,6 @@
-//! The claim index contains the processes that claim each child and each name. Claims of members
-//! that are down are not included.
+//! The claim index lists, for each child and each name, the processes that claim it. A process
+//! claims a child in order to run it, and a name in order to hold it. Claims of members that are
+//! down are not included.
 //!
 //! The content of the index does not depend on the order in which journal entries arrive.
 
@@ -20,11 +21,11 @@ use crate::wire::message::ClaimKey;
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Claimant {
     pub(crate) rank: Rank,
-    /// The child that the process runs. `None` if the claim is on a name that the process itself
-    /// registered.
+    /// The child that the process runs. `None` if the claim is on a name that the process
+    /// registered at run time.
     pub(crate) child: Option<(Scope, ChildId)>,
-    /// Whether the process is running. `false` while the process is starting, or waits for a lease
-    /// or a restart.
+    /// Whether the process is running. `false` while the process is starting, waiting for a lease,
+    /// or waiting for a restart.
     pub(crate) running: bool,
     /// Whether the process has ever run, even if it now waits for a restart.
     pub(crate) has_run: bool,
@@ -35,15 +36,15 @@ pub(crate) struct Claimant {
 }
 
 impl Claimant {
-    /// Returns a claimant of a name. The claimant has no value, no lease and no precedence. The
-    /// process is unsupervised, and `stamp` is the time at which it was spawned.
+    /// Returns the simplest claimant of a name: an unsupervised process with no value, no lease and
+    /// no precedence (a user-defined priority). `stamp` is the spawn time of the process.
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
         let inputs = RankInputs::unsupervised(process.number, stamp, Precedence::default());
         let (rank, value) = (inputs.rank(&process.member_id), Blob::default());
         Self { rank, child: None, running: true, has_run: true, value, token: None }
     }
 
-    /// Returns the outcome of a child that loses its name to this claimant.
+    /// Returns how a child ends if it loses its name to this claimant.
     pub(crate) fn outcome_of_loser(&self) -> Outcome {
         match self.child {
             Some((_, winner)) => Outcome::MergedInto { winner },
@@ -58,14 +59,14 @@ impl Claimant {
     }
 }
 
-/// The stored claimants of one key, best first.
+/// The claimants of one key, in a compact form. The claimant with the best rank comes first.
 ///
 /// Most names have a single unsupervised claimant with no value, lease or precedence. The `Plain`
 /// variant stores such a claimant in 24 bytes instead of 200.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Vec<Claimant>", into = "Vec<Claimant>")]
 enum Claimants {
-    /// A single claimant, which [`Claimant::plain`] creates from these arguments.
+    /// A single claimant. [`Claimant::plain`] rebuilds the claimant from the two fields.
     Plain(ProcessId, Stamp),
     Any(Box<[Claimant]>),
 }
@@ -97,7 +98,7 @@ impl From<Claimants> for Vec<Claimant> {
     }
 }
 
-/// The visible claims on each child and each name.
+/// The claims on each child and each name, except the claims of members that are down.
 ///
 /// Invariants:
 ///
@@ -116,9 +117,9 @@ impl ClaimIndex {
     }
 
     /// Replaces a claim on `claim_key`. `before` is the process of the old claim, and `after` is
-    /// the new claim. If the holder of a name changes, returns the new holder, and the reason why
-    /// the previous holder lost the name. The reason is `LostConflict` if the previous holder still
-    /// runs and still claims the name. Otherwise, the reason is `loss`.
+    /// the new claim. If the holder of a name changes, returns a pair: the new holder, and the
+    /// reason why the previous holder lost the name. The reason is `LostConflict` if the previous
+    /// holder still runs and still claims the name. Otherwise, the reason is `loss`.
     pub(crate) fn replace(
         &mut self,
         config: &Config,
@@ -128,7 +129,7 @@ impl ClaimIndex {
         loss: DeletionReason,
     ) -> Option<(Option<Holder>, Option<DeletionReason>)> {
         // Leased names ignore the configured conflict rule, because the latest lease always wins.
-        // The default rule compares the ballots of the leases.
+        // The default rule finds the latest lease by comparing ballot numbers.
         let by_ballot = Rule::default();
         let is_name = matches!(claim_key, ClaimKey::Name(..));
         let rule = if is_name && is_leased(config, claim_key) { &by_ballot } else { &config.rule };
@@ -153,8 +154,8 @@ impl ClaimIndex {
     /// Returns whether `winner` ranks ahead of `loser` among the claimants of `claim_key`.
     ///
     /// Uses the positions of both claimants in the sorted list, and does not call the conflict
-    /// rule. A user-defined rule can be cyclic (a beats b, b beats c, c beats a), so its result
-    /// could contradict the list.
+    /// rule. A user-defined rule can be cyclic (a beats b, b beats c, c beats a), so a direct
+    /// comparison could contradict the order of the list.
     pub(crate) fn beats(&self, claim_key: &ClaimKey, winner: &Claimant, loser: &Claimant) -> bool {
         let claimants = self.claimants(claim_key);
         let better = claimants.iter().find(|&other| other == winner || other == loser);
@@ -257,8 +258,8 @@ fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
     claimants.iter().find(|claimant| claimant.running)
 }
 
-/// Sorts `claimants` by a user-defined conflict rule, independently of their previous order. The
-/// rule may be cyclic, and the standard library's sort can panic on a cyclic order.
+/// Sorts `claimants` by a user-defined conflict rule. The result does not depend on the previous
+/// order. Uses an insertion sort, because the standard library's sort can panic on a cyclic rule.
 fn sort_by_rule(rule: &Rule, claimants: &mut [Claimant]) {
     if claimants.len() < 2 {
         return;
@@ -273,7 +274,7 @@ fn sort_by_rule(rule: &Rule, claimants: &mut [Claimant]) {
 }
 
 /// Returns whether two of the `claimants` conflict, so that one of them must stop. Claims that need
-/// a lease never conflict, because the voters decide between them.
+/// a lease never conflict, because the voters grant the lease to only one claimant.
 fn is_contested(config: &Config, claim_key: &ClaimKey, claimants: &[Claimant]) -> bool {
     let mut pairs = claimants.windows(2);
     !is_leased(config, claim_key) && pairs.any(|pair| are_rivals(claim_key, &pair[0], &pair[1]))
@@ -288,8 +289,9 @@ pub(crate) fn is_leased(config: &Config, claim_key: &ClaimKey) -> bool {
 
 /// Returns whether only one of `a` and `b` can keep `claim_key`.
 ///
-/// Two processes that run the same child may both claim a *name*. These claims do not count as a
-/// conflict, because the conflict between their claims on the child already stops one process.
+/// Two processes that run the same child may both claim a *name*. The two claims on the name are
+/// not a conflict. The processes already conflict over the child, and that conflict stops one of
+/// them.
 pub(crate) fn are_rivals(claim_key: &ClaimKey, a: &Claimant, b: &Claimant) -> bool {
     let is_name = matches!(claim_key, ClaimKey::Name(..));
     let is_of_one_child = is_name && a.child.is_some() && a.child == b.child;

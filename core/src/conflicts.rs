@@ -10,11 +10,11 @@
 //!     │──── journal ──────────────────────────▶│ sees the record of the merge: is removed
 //! ```
 //!
-//! The loser stops only when it receives a notice from the winner. The loser does not stop merely
-//! because it sees a better claim, since the process with that claim may not be running. A
-//! supervised loser resumes if one of the two claims disappears before the winner has merged the
-//! state. This happens, for example, when the winner stops. A process that has lost a conflict
-//! sends no notices and merges no state, so two processes never stop each other.
+//! The loser stops only when it receives a notice from the winner. Seeing a better claim is not
+//! enough, because the process with that claim may not be running. The claim of the winner or of
+//! the loser can disappear before the merge, for example when the winner stops. In that case, the
+//! loser restarts if it is supervised. A process that has lost a conflict sends no notices and
+//! merges no state, so two processes never stop each other.
 
 use alloc::collections::VecDeque;
 
@@ -38,7 +38,7 @@ pub(crate) struct Conflicts {
     /// Conflict notices that arrived before the claim of the winner. The keys are the loser's
     /// process number and the winner's incarnation.
     notices: Map<u64, Map<MemberId, ConflictNotice>>,
-    /// The losers that have had their state merged into a winner on this node. The key is the
+    /// One record for each merge of a loser's state into a winner on this node. The key is the
     /// loser's incarnation and process number.
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
     rounds: u64,
@@ -53,8 +53,8 @@ pub(crate) struct FrozenLoser {
     winner: ProcessId,
     /// How the loser's child ends; `None` if the child continues.
     ///
-    /// A child ends only if it loses the name in its specification. If the child's process loses a
-    /// name that it registered at run time, the child restarts without that name. If two processes
+    /// A child ends only if the lost name is the name given in the child's specification. If the
+    /// lost name was registered at run time, the child restarts without that name. If two processes
     /// run the same child, the winner continues to run the child.
     outcome: Option<Outcome>,
     round: u64,
@@ -66,8 +66,8 @@ pub(crate) struct FrozenLoser {
 /// The record that a winner on this node has merged the state of a loser.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MergedLoser {
-    /// The sequence number of the conflict in which the loser's state was merged. A loser that
-    /// resumes can lose another conflict, with a higher number.
+    /// The sequence number of the conflict that led to the merge. The loser can restart and lose
+    /// another conflict, which then has a higher sequence number.
     round: u64,
     pub(crate) winner: u64,
     /// The journal key of the loser's claim.
@@ -117,7 +117,8 @@ impl Conflicts {
     /// Resends unanswered messages: conflict notices to losers, and the states of losers to
     /// winners.
     pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>) {
-        // Drop the stored notices, because running winners resend their notices at each heartbeat.
+        // Drop the notices that arrived before the winner's claim. A winner that is still running
+        // resends its notice at each heartbeat.
         self.notices.clear();
         for claim_key in &own.claim_index.contested {
             self.notify(own, claim_key);
@@ -164,8 +165,8 @@ impl Conflicts {
         let loser = own.claim(&notice.claim_key, own.me, notice.loser);
         let Some(loser) = &loser else { return };
         let Some(winner) = &winner else {
-            // Keep the notice until the claim of the winner, and the specification of its child,
-            // have arrived.
+            // This node still lacks the winner's claim or the specification of the winner's child.
+            // Keep the notice until both have arrived.
             self.notices.get_or_default(notice.loser).insert(from.clone(), notice);
             return;
         };
@@ -251,15 +252,15 @@ impl Conflicts {
         if !is_ours {
             return;
         }
-        // Use the outcome that was stored when the conflict began. The outcome is derived from the
-        // winner's claim, which may have changed since.
+        // Use the outcome that was stored when the conflict began. Computing the outcome again
+        // could give a different result, because the winner's claim may have changed.
         let outcome = frozen_loser.outcome.clone();
         self.frozen.remove(&number);
         self.effects.push_back(Effect::Release { number, outcome });
         self.effects.push_back(Effect::event(Event::Merged { winner, loser: number }));
     }
 
-    /// Deletes the records of merged losers for which `is_needed` returns `false`.
+    /// Deletes each record of a merge if `is_needed` returns `false` for that record.
     pub(crate) fn collect(&mut self, is_needed: impl Fn(MemberKey, u64, &MergedLoser) -> bool) {
         let effects = &mut self.effects;
         self.merged.retain(|&(member_id, number), merged_loser| {
@@ -296,7 +297,7 @@ impl Conflicts {
     }
 
     /// Sends the state of the loser `number` to the winner, if the loser has stopped and both
-    /// claims still exist.
+    /// processes still have their claims.
     fn offer(&mut self, own: &LocalState<'_>, number: u64) {
         self.resume_if_over(own, number);
         let Some(frozen_loser) = self.frozen.get(&number) else { return };

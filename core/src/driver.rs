@@ -101,11 +101,11 @@ impl<T: Clone + Ord> Driver<T> {
         self.node.handle(now, input);
     }
 
-    /// Handles an input of the router: a message of a user, or the answer of a process.
+    /// Handles an input of the router: a message from a user, or an answer from a process.
     ///
     /// # Panics
     ///
-    /// Panics if two open calls or monitors have the same tag.
+    /// Panics if two pending calls or active monitors have the same tag.
     pub fn route(&mut self, now: Time, input: RouterInput<T>) {
         self.now = now;
         self.router.handle(now, input);
@@ -125,8 +125,8 @@ impl<T: Clone + Ord> Driver<T> {
         }
     }
 
-    /// Returns the next output, or `None` if there is none. First passes [`Input::Flush`] to the
-    /// node if necessary.
+    /// Returns the next output, or `None` if there is none. When the outputs run out, passes
+    /// [`Input::Flush`] to the node if the node needs a flush.
     pub fn poll_output(&mut self) -> Option<DriverOutput<T>> {
         if let Some(output) = self.router.poll_output() {
             return Some(output_of_router(output));

@@ -25,10 +25,11 @@ pub(crate) enum Effect {
     SendToIncarnation { to: MemberId, message: Message },
     /// Like `SendToIncarnation`, but wait until all earlier changes of the store are durable.
     SendWhenStored { to: MemberId, message: Message },
-    /// Change the record of a child's copy in the store, if the node has one.
+    /// Write the copy of a child's state to the store, or delete the copy if `value` is `None`.
+    /// Does nothing if the node has no store.
     StoreCopy { key: ChildKey, value: Option<StoredValue> },
-    /// The copies of a child's state are stored, so the requests that wait for them may be
-    /// complete.
+    /// The copies of a child's state are stored. The node checks whether it can now answer the
+    /// requests that wait for these copies.
     Copied { key: ChildKey },
     /// Pass an output to the caller of the node, unchanged.
     Emit(Output),
@@ -47,7 +48,8 @@ pub(crate) enum Effect {
     /// The winner of a conflict has merged the loser's state, so the loser is removed. `outcome` is
     /// set if the loser's child ends permanently.
     Release { number: u64, outcome: Option<Outcome> },
-    /// The winner of a conflict has stopped before the merge, so the loser restarts from `state`.
+    /// The claim of the winner or of the loser has disappeared before the loser's state was merged.
+    /// A supervised loser restarts from `state`, and an unsupervised loser ends.
     Resume { number: u64, state: Option<Blob> },
     /// A process has merged the state of a loser. The claim of the process now needs a higher epoch
     /// (run number) than all other claims on the same child.

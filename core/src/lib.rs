@@ -4,7 +4,7 @@
 //! random iteration order.
 
 #![no_std]
-// Peers can send any number, so arithmetic must not overflow.
+// Numbers from peers can have any value, so this lint forbids arithmetic that could overflow.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
 extern crate alloc;

@@ -30,25 +30,27 @@ pub struct Config {
     /// Addresses of members through which the node joins the cluster. Without seeds, a node starts
     /// a new cluster by default.
     pub seeds: Vec<Address>,
-    /// Whether a node without seeds waits up to `failure_timeout` for
-    /// [`Input::Seeds`](crate::Input::Seeds) before it starts a cluster. Default: `false`.
+    /// Whether a node without seeds waits for [`Input::Seeds`](crate::Input::Seeds) before it
+    /// starts a cluster. The wait lasts at most `failure_timeout`. Default: `false`.
     pub awaits_seeds: bool,
     /// Whether the node starts a new cluster if no seed answers within `failure_timeout`. Default:
-    /// `true`. A node that may not start a cluster waits until a seed answers. Clients never start
-    /// a cluster.
+    /// `true`. With `false`, the node waits until a seed answers. Clients never start a cluster.
     pub may_create_cluster: bool,
     /// The kinds of processes that the node has code for.
     pub kinds: Vec<String>,
-    /// The older kinds that the node runs with newer code, each with the kind of that code.
-    /// [`kinds`](Self::kinds) must contain both kinds. A child keeps the kind in its specification,
-    /// so the code that starts processes must convert their arguments, states and messages.
+    /// Pairs of an old and a new kind. The node runs children of the old kind with the code of the
+    /// new kind. [`kinds`](Self::kinds) must contain both kinds. The specification of such a child
+    /// still names the old kind. The code that starts the process must therefore convert its
+    /// arguments, state and messages between the two kinds.
     pub replaced_kinds: Vec<(String, String)>,
-    /// Whether the node keeps its copies of states, and the shared entries of the cluster, in a
-    /// durable store ([`Output::Store`](crate::Output::Store)). Default: `false`.
+    /// Whether the node has a durable store ([`Output::Store`](crate::Output::Store)). The store
+    /// keeps this node's copies of child states. It also keeps the cluster's shared entries, such
+    /// as child specifications and metadata. Default: `false`.
     ///
-    /// A reply that reports a change of a shared entry waits until the change is stored, even
-    /// beyond the timeout of the request. If all members have stopped, a restarted node waits up to
-    /// `min_members_wait` for the other workers. It then restores the stored entries.
+    /// If a request changes a shared entry, the node replies only after it has stored the change.
+    /// The reply can therefore come after the timeout of the request. If all members have stopped,
+    /// a restarted node waits up to `min_members_wait` for the other workers. The node then
+    /// restores the stored entries.
     pub has_store: bool,
     /// The role of the node. Default: [`Role::Worker`], which runs children.
     pub role: Role,
@@ -57,19 +59,22 @@ pub struct Config {
     /// Initial metadata of registries. Once the node is ready, it writes each metadata key that has
     /// no value yet. Concurrent writes by other members take precedence over this metadata.
     pub metadata: BTreeMap<(Scope, Name), Blob>,
-    /// The exported state of an earlier cluster. Once the node is ready, it adds the children,
-    /// metadata and member list that are missing in the new cluster.
+    /// The exported state of an earlier cluster. Once the node is ready, it adds the exported
+    /// children, metadata and member list to the new cluster. The node skips anything that the new
+    /// cluster already has.
     ///
     /// Set this field on one or more members of a new cluster. Do not set this field in a running
-    /// cluster, because children that ended more than ten minutes ago could start again.
+    /// cluster. A cluster may forget an ended child after ten minutes, and the export would then
+    /// start that child again.
     pub restore: Export,
-    /// The nodes that may be members, including this one. Default: all nodes. Set the same list on
-    /// all nodes.
+    /// The nodes that may be members. The list must include this node. Default: all nodes. Set the
+    /// same list on all nodes.
     ///
-    /// Once the node is ready, it sets this list for the cluster ([`Command::SetMembers`]). The
-    /// node skips this step if the cluster has a list, or if an operator removed the list in the
-    /// last ten minutes. Concurrent changes by operators take precedence over this setting. The
-    /// list in [`restore`](Self::restore) also takes precedence.
+    /// Once the node is ready, it publishes this list as the cluster's member list
+    /// ([`Command::SetMembers`]). The node skips this step if the cluster already has a member
+    /// list, or if an operator removed the member list in the last ten minutes. Concurrent changes
+    /// by operators take precedence over this setting. The list in [`restore`](Self::restore) also
+    /// takes precedence.
     ///
     /// [`Command::SetMembers`]: crate::Command::SetMembers
     pub members: Option<BTreeSet<NodeId>>,
@@ -80,29 +85,30 @@ pub struct Config {
     /// The heartbeat interval. Default: 500 ms; maximum: a third of `failure_timeout`. Less
     /// frequent heartbeats save bandwidth, but delay failure detection.
     pub heartbeat_interval: Duration,
-    /// How often a node compares its journals with those of a random peer, to find entries that
-    /// were lost in transit. Default: 1 s.
+    /// How often a node compares its journals (replicated logs of writes) with those of a random
+    /// peer, to find entries that were lost in transit. Default: 1 s.
     pub digest_interval: Duration,
     /// How long the cluster remembers a silent member and its journal. Default: 24 h. A forgotten
     /// node can only join again as a new incarnation.
     ///
     /// While a member is silent, the other members cannot delete the records of ended children.
-    /// Each record takes a few hundred bytes. If there are more than two million such records, the
-    /// cluster forgets the member that has been down for longest.
+    /// Each record takes a few hundred bytes. If more than two million such records pile up, the
+    /// cluster does not wait for `forget_after`. It forgets the member that has been down the
+    /// longest.
     pub forget_after: Duration,
-    /// How far the wall clocks of two nodes may differ before both nodes report
-    /// [`Event::ClockDiffers`](crate::Event::ClockDiffers). Default: 500 ms.
+    /// The maximum difference between the wall clocks of two nodes. If the difference is larger,
+    /// both nodes report [`Event::ClockDiffers`](crate::Event::ClockDiffers). Default: 500 ms.
     pub clock_tolerance: Duration,
     /// How long the start function of a process may take. Default: 10 s.
     pub start_timeout: Duration,
-    /// How long the losing process of a conflict may take to stop before it is stopped by force.
-    /// Default: 1 s.
+    /// How long a process may take to stop after it has lost a conflict over a child or name. After
+    /// this time, the process is stopped by force. Default: 1 s.
     pub conflict_grace: Duration,
     /// The delay before the first restart of a failed child. Default: 100 ms. The delay doubles
     /// with each failure, up to `backoff_max`, and has jitter.
     pub backoff_min: Duration,
-    /// The maximum restart delay. Default: 30 s. If a child has run for at least `backoff_max`
-    /// before it fails, its restart delay begins at `backoff_min` again.
+    /// The maximum restart delay. Default: 30 s. A child's restart delay is reset to `backoff_min`
+    /// once the child has run for `backoff_max` without a failure.
     pub backoff_max: Duration,
     /// How many processes may be starting at the same time. Further starts are queued. Default:
     /// 1,000.
@@ -113,23 +119,25 @@ pub struct Config {
     /// How many members must be ready before this node starts children. Clients do not
     /// [count](Role::counts). Default: 1.
     ///
-    /// In a new cluster, a higher value prevents the first members from starting all children. Once
-    /// the minimum has been reached, the node keeps starting children even if the number of members
-    /// drops again.
+    /// With a higher value, the first members of a new cluster wait for more members, and do not
+    /// take all children themselves. Once the minimum has been reached, the node keeps starting
+    /// children even if the number of members drops again.
     pub min_members: usize,
     /// How long a newly started node waits for `min_members` members to be ready. Default: 30 s.
     ///
-    /// After all nodes have stopped, a node with a store waits equally long for the other workers.
-    /// If it continues without them, its children can start from outdated copies.
+    /// After a restart of the whole cluster, a node with a store also waits up to this long for the
+    /// other workers. If a worker is still missing then, children can start from outdated copies of
+    /// their states.
     pub min_members_wait: Duration,
-    /// Whether children move to their preferred members after a membership change. Default:
-    /// [`Rebalance::ACTIVE`].
+    /// Whether running children move after a membership change, to the members that their placement
+    /// strategy now prefers. Default: [`Rebalance::ACTIVE`].
     pub rebalance: Rebalance,
-    /// If this many children fail on this node but run on other nodes, this node is probably
-    /// unhealthy and leaves the cluster. Default: no limit; 0 is treated as 1.
+    /// The node leaves the cluster once this many children have failed here but run well on other
+    /// nodes. Such failures suggest that this node is unhealthy. Default: no limit; 0 is treated as
+    /// 1.
     ///
-    /// A child counts if it exceeded its restart budget on this node, and has then run on another
-    /// node for [`Budget::within`](crate::Budget::within) without a failure.
+    /// A child counts towards this limit if it first exceeded its restart budget on this node, and
+    /// then ran on another node for [`Budget::within`](crate::Budget::within) without a failure.
     pub unfit_after: Option<usize>,
     /// The weight of the node. With ring, random and bounded placement, the node's share of the
     /// children is proportional to its weight. Default: [`Weight::DEFAULT`].
@@ -141,11 +149,11 @@ pub struct Config {
     /// deltas delay other messages less, but cost more messages.
     pub delta_entries_max: usize,
     /// Maximum bytes of keys and values in one delta. Default and upper limit: 256 KiB. An entry
-    /// above the limit is sent in its own delta.
+    /// that is larger than this setting is sent in its own delta.
     pub delta_bytes_max: usize,
-    /// The largest cluster in which a node sends its writes to all members directly. Default: 16.
-    /// In larger clusters, members relay the writes. Set the same value on all nodes, or some
-    /// writes may be delayed until the next heartbeat.
+    /// Up to this cluster size, a node sends its writes directly to all members. Default: 16. In
+    /// larger clusters, members relay the writes. Set the same value on all nodes, or some writes
+    /// may be delayed until the next heartbeat.
     ///
     /// With relaying, a node in a cluster of n members sends each write to only 2 log₂ n members.
     /// However, the write reaches the last member after log₂ n network delays instead of one.
@@ -156,12 +164,12 @@ pub struct Config {
     /// The nodes that grant leases. Default: none. [`Mode::Exclusive`] and [`Quorum::Voters`]
     /// require voters. Nodes with different voters reject each other.
     pub voters: Option<Voters>,
-    /// The durable store for this node's decisions as a voter. Default: none. If the store contains
-    /// a later voter set than `voters`, the node uses the stored voter set.
+    /// The durable store for this node's decisions as a voter. Default: none. If the stored voter
+    /// set is newer than `voters`, the node uses the stored set.
     pub voter_store: VoterStore,
     /// What happens to the children of each supervisor, and to the names of each registry, when the
-    /// network splits. Default: each side runs all children, and registers names independently.
-    /// Nodes with different modes reject each other.
+    /// network splits. Default: each side of the split runs all children, and registers names
+    /// independently. Nodes with different modes reject each other.
     ///
     /// In a registry with [`Mode::Exclusive`], a process holds a name only under a lease. In a
     /// registry with [`Mode::Stopping`], a node without a quorum releases the names that its
@@ -325,8 +333,8 @@ impl Config {
         self.mode(Domain::Registry(scope)).is_exclusive()
     }
 
-    /// Returns whether the registry `scope` forbids supervised children to hold names. This is the
-    /// case if a running process can lose its name under the registry's mode.
+    /// Returns whether the registry `scope` forbids supervised children to hold names. A registry
+    /// forbids this if its mode can take a name away from a running process.
     pub(crate) fn excludes_children(&self, scope: Scope) -> bool {
         self.mode(Domain::Registry(scope)) != Mode::default()
     }
@@ -359,7 +367,8 @@ pub enum ConfigError {
         /// The setting.
         what: &'static str,
     },
-    /// A setting is above its limit. Store large metadata elsewhere.
+    /// A setting is above its limit. If the setting is metadata, store the data outside the
+    /// cluster.
     #[error("{what} of {value} exceeds the limit of {max}")]
     TooLarge {
         /// The setting.
@@ -371,8 +380,8 @@ pub enum ConfigError {
     },
     /// `failure_timeout` is below three heartbeat intervals, or `forget_after` is below four
     /// failure timeouts. A shorter `failure_timeout` could mark members as down after one lost
-    /// heartbeat. With a shorter `forget_after`, a node could forget a member that other nodes
-    /// still wait for.
+    /// heartbeat. With a shorter `forget_after`, one node could forget a silent member while other
+    /// nodes still wait for that member.
     #[error("{what} of {value:?} is below the minimum of {min:?}")]
     TooShort {
         /// The setting.
@@ -395,11 +404,11 @@ pub enum ConfigError {
         /// The supervisor or the registry.
         domain: Domain,
     },
-    /// The stored voter set is not a successor of the configured voter set. Configure the stored
-    /// voter set.
+    /// The stored voter set neither equals the configured voter set nor descends from it. Change
+    /// the configuration to match the stored voter set.
     ///
-    /// To replace the stored voter set, stop all nodes, wait for the duration that
-    /// [`Voters::promise`] returns, and use a higher epoch.
+    /// To replace the stored voter set instead, stop all nodes and wait for the duration that
+    /// [`Voters::promise`] returns. Then configure the new voters with a higher epoch.
     #[error("the stored voters ({stored}) do not follow from the configured ones ({named})")]
     VoterSetMismatch {
         /// The stored voter set.
@@ -419,7 +428,7 @@ pub enum ConfigError {
     /// The voters are invalid.
     #[error(transparent)]
     Voters(#[from] VotersError),
-    /// A conflict rule or placement strategy has an invalid name, or the name of a built-in one.
+    /// The name of a custom conflict rule or placement strategy is invalid, or is a built-in name.
     #[error("invalid {what} name {name:?}; use 1 to 64 bytes, and no built-in name")]
     InvalidName {
         /// "conflict rule" or "placement strategy".

@@ -14,8 +14,8 @@ use crate::wire::message::CallFailure;
 
 pub use crate::api::error::{child::*, node::*};
 
-/// No registry or group scope (a namespace for process groups) with this name is declared on this
-/// node. The name probably has a typo.
+/// This node has not declared the requested registry or group scope. A group scope is a namespace
+/// for process groups. The name probably has a typo.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("{name:?} is not declared on this node; declared are {}", declared.join(", "))]
 pub struct UnknownRegistry {
@@ -47,8 +47,8 @@ pub enum RequestError {
     /// The name or key is invalid. Choose another name.
     #[error(transparent)]
     BadName(#[from] NameError),
-    /// The registry is not declared on this node. Declare the registry on the builder, or correct
-    /// the name.
+    /// The registry is not declared on this node. Declare the registry when you build the node, or
+    /// correct the name.
     #[error(transparent)]
     UnknownRegistry(#[from] UnknownRegistry),
 }
@@ -98,27 +98,28 @@ pub enum WriteError {
         /// The current value.
         value: Blob,
     },
-    /// This node sees too few members or voters to register names of this registry
-    /// ([`Mode`](crate::Mode)). Retry when more members or voters are up.
+    /// The [`Mode`](crate::Mode) of the registry requires a quorum, and this node sees too few
+    /// members or voters. Retry when more members or voters are up.
     #[error("no quorum: {up} of {of} are up, as seen by the node of the process")]
     NoQuorum {
         /// The number of members or voters that are up.
         up: usize,
         /// The total number of members or voters. With [`Quorum::Static`](crate::Quorum::Static),
-        /// the number of members that must be up.
+        /// this field is instead the number of members that must be up.
         of: usize,
     },
     /// No majority of the voters granted the lease on the name in time, so the request is
-    /// withdrawn. A voter refuses the lease until its earlier grant to another process has expired,
-    /// even if that process has stopped. A voter that has just started refuses all leases. Retry
-    /// after the duration of a lease, or with a longer deadline.
+    /// withdrawn. If a voter has granted the lease to another process, the voter refuses the lease
+    /// until that grant has expired. The grant lasts even if the other process has stopped. A voter
+    /// that has just started refuses all leases. Retry after the duration of a lease, or with a
+    /// longer deadline.
     #[error("no majority of the voters granted the lease on name {name} in time")]
     NotGranted {
         /// The requested name.
         name: Name,
     },
-    /// Children cannot hold names in this registry, because a running process can lose its name
-    /// under the registry's [`Mode`](crate::Mode). Register an unsupervised process, or set the
+    /// Children cannot hold names in this registry, because the registry's [`Mode`](crate::Mode)
+    /// can take a name away from a running process. Register an unsupervised process, or set the
     /// mode on the supervisor instead.
     #[error("process {process} runs a child, which cannot hold names of this registry")]
     RunsChild {
@@ -132,15 +133,16 @@ pub enum WriteError {
         /// The name.
         name: Name,
     },
-    /// In the mode of this registry, only the node that runs the process can register the name.
-    /// Send the request to that node.
+    /// The process runs on another node, and the mode of this registry allows only that node to
+    /// register the name. Send the request to that node.
     #[error("register the name on the node of process {process}, as this registry requires")]
     OtherNode {
         /// The process.
         process: ProcessId,
     },
-    /// The registry has too many metadata entries, including those deleted in the last minutes.
-    /// Delete some metadata and wait a few minutes, or combine several entries in one value.
+    /// The registry has too many metadata entries. A deleted entry still counts towards the limit
+    /// for a few minutes. Delete some metadata and wait a few minutes, or combine several entries
+    /// in one value.
     #[error(
         "the registry has {max} metadata entries, the maximum, including recently deleted ones; \
          delete some and wait, or combine several in one value"
@@ -149,22 +151,23 @@ pub enum WriteError {
         /// The maximum number of entries.
         max: usize,
     },
-    /// The node to cordon is not a member.
+    /// The request would cordon a node (close it to new children), but that node is not a member.
     #[error("{node} is not a member")]
     UnknownNode {
         /// The node.
         node: NodeId,
     },
-    /// No member has code that replaces the kind. Start such a member before the rollout.
+    /// A rollout moves the children of a kind to newer code, but no member has newer code for this
+    /// kind. Start a member with that code first.
     #[error("no member has code that replaces the kind {kind}; start such a member first")]
     NotReplaced {
         /// The kind.
         kind: Name,
     },
-    /// The share of a rollout is above 100 percent.
+    /// A rollout was requested for more than 100 percent of the children.
     #[error("a rollout of {percent} percent exceeds 100 percent")]
     BadPercentage {
-        /// The requested share.
+        /// The requested percentage.
         percent: u8,
     },
     /// The list of members is empty. The previous list still applies.
@@ -180,9 +183,9 @@ pub enum WriteError {
         max: usize,
     },
     /// The deadline passed before enough members reported that they had stored the change. An
-    /// update also times out if other users keep changing the value. The change may still take
-    /// effect. If the request changed metadata or the list of members, this node has stored the
-    /// change. In that case, repeat the request to keep waiting for the other members.
+    /// update of a name's value also times out if other users keep changing that value. The change
+    /// may still take effect. A change of metadata or of the member list is already stored on this
+    /// node. Repeat such a request to keep waiting for the other members.
     #[error("the deadline passed before {wanted} members confirmed the change")]
     TimedOut {
         /// The required number of members.

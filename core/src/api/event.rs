@@ -50,8 +50,9 @@ pub enum Event {
         /// The incarnation that has ended.
         member_id: MemberId,
     },
-    /// Two processes claim the same child or name. The loser's node reports this event when it
-    /// stops the loser. The winner's node reports the event when it merges the loser's state.
+    /// Two processes claim the same child or name. The node of the losing process reports this
+    /// event when it stops that process. The node of the winning process reports the event when it
+    /// merges the loser's state.
     Conflict(Conflict),
     /// A process of this node lost a conflict, and its state was merged into the winning process.
     Merged {
@@ -60,14 +61,14 @@ pub enum Event {
         /// Local id of the process that lost.
         loser: u64,
     },
-    /// A child has moved, and its new process has received the state of the old process from this
-    /// node.
+    /// A child has moved. Its old process ran on this node, and its new process has received the
+    /// state of the old process.
     StateMoved {
         /// The child.
         child: ChildId,
         /// Local id of the stopped process that produced the state.
         number: u64,
-        /// The node of the next process. It is this node if the child has moved back here.
+        /// The node of the new process. This can be the local node, if the child has moved back.
         to: NodeId,
         /// The length of the state.
         bytes: usize,
@@ -90,12 +91,13 @@ pub enum Event {
         child: ChildId,
         /// The node that has the state.
         source: NodeId,
-        /// The node that starts the child instead: the source, or a member that is connected to it.
-        /// With `None`, the child starts on this node without the state.
+        /// The node that starts the child instead of this node: `source`, or a member that is
+        /// connected to `source`. With `None`, the child starts on this node without the state.
         next: Option<NodeId>,
     },
-    /// A child with [copies](crate::Copies) starts on this node, and has searched for its newest
-    /// copy. Not reported for first starts and planned moves, unless a member did not answer.
+    /// This node is starting a child, and has asked the members for the newest
+    /// [copy](crate::Copies) of the child's state. For a first start or a planned move, the event
+    /// is reported only if a member did not answer.
     StateRecovered {
         /// The child.
         child: ChildId,
@@ -132,8 +134,9 @@ pub enum Event {
         child: ChildId,
         /// The kind of the child.
         kind: String,
-        /// Why the most suitable member cannot run the child; `None` if the placement strategy
-        /// chose no member. See [`Node::explain`](crate::Node::explain) for all members.
+        /// The obstacle on the member that comes closest to being able to run the child; `None` if
+        /// the placement strategy chose no member. [`Node::explain`](crate::Node::explain) lists
+        /// the obstacles on all members.
         obstacle: Option<Exclusion>,
     },
     /// This node started its own cluster, because no seed answered. Other nodes that cannot reach
@@ -145,16 +148,16 @@ pub enum Event {
         /// The seeds that did not answer.
         seeds: Vec<Address>,
     },
-    /// All nodes had stopped, and this node continues without some of the workers that its store
-    /// lists. Their stores can contain newer states, which are then lost. See
-    /// [`Config::min_members_wait`](crate::Config::min_members_wait).
+    /// The whole cluster has restarted, and this node no longer waits for the workers that have not
+    /// returned. The stores of those workers can contain newer states of children. Such states are
+    /// lost. See [`Config::min_members_wait`](crate::Config::min_members_wait).
     StoresMissing {
         /// The workers that have not returned.
         nodes: Vec<NodeId>,
     },
     /// The wall clocks of this node and a peer differ by more than
-    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). Synchronise the clocks, because
-    /// conflict rules that compare ages may choose the wrong process.
+    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). A conflict rule that compares
+    /// the ages of processes may then choose the wrong winner. Synchronise the clocks.
     ClockDiffers {
         /// The peer.
         peer: NodeId,
@@ -180,17 +183,20 @@ pub enum Event {
     /// This node's lease on a child or a name has expired, because no majority of the voters
     /// renewed the lease.
     LeaseExpired(ClaimKey),
-    /// This node has gained or lost a quorum. The quorum is either a majority of the voters, or the
-    /// quorum of a supervisor or registry in the mode [`Stopping`](crate::Mode::Stopping).
+    /// This node has gained or lost a quorum. The event is reported for the majority of the voters.
+    /// It is also reported for each supervisor or registry in the mode
+    /// [`Stopping`](crate::Mode::Stopping).
     Quorum {
-        /// The supervisor, or the registry; `None` for the majority of the voters.
+        /// The supervisor or registry that needs the quorum; `None` if the quorum is the majority
+        /// of the voters.
         domain: Option<Domain>,
         /// Whether this node has the quorum.
         met: bool,
-        /// How many of the counted members or voters are up.
+        /// The number of members or voters that are up and count towards the quorum.
         up: usize,
-        /// How many members or voters are counted. With [`Quorum::Static`](crate::Quorum::Static),
-        /// how many members must be up.
+        /// The total number of members or voters that count towards the quorum. With
+        /// [`Quorum::Static`](crate::Quorum::Static), this field is instead the number of members
+        /// that must be up.
         of: usize,
     },
     /// A message that expects no reply was not delivered to a process of this node.
@@ -213,7 +219,8 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateLoss {
-    /// The state exceeds the size limit. The limit is smaller after a conflict than for a move.
+    /// The state exceeds the size limit. The loser of a conflict has a smaller limit than a child
+    /// that moves.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The length of the state.
@@ -224,7 +231,7 @@ pub enum StateLoss {
     /// The child ended during its move.
     #[error("the child has ended")]
     ChildEnded,
-    /// The child has already started again under a later lease, without the state.
+    /// The child has already started again under a newer lease, and did not receive this state.
     #[error("the child already runs under a later lease")]
     LaterLease,
     /// The child already runs from another [copy](crate::Copies) of its state.
@@ -233,8 +240,8 @@ pub enum StateLoss {
     /// The node is leaving, and no other member can run the child.
     #[error("no other member can run the child")]
     NoEligibleMember,
-    /// The node is leaving, and its moves have made no progress for the sum of
-    /// [`failure_timeout`](crate::Config::failure_timeout) and
+    /// The node is leaving, and the handover of its children has stalled for too long. The limit is
+    /// the sum of [`failure_timeout`](crate::Config::failure_timeout) and
     /// [`start_timeout`](crate::Config::start_timeout).
     #[error("no member started the child from the state in time")]
     TimedOut,

@@ -25,8 +25,8 @@ pub struct GivenUp {
 /// A child in quarantine. No node starts the child, because the child exceeded its restart budget
 /// on too many nodes.
 ///
-/// [`Command::Release`](crate::Command::Release) ends the quarantine. The quarantine also ends when
-/// a new member can run the child, unless the child has already exceeded its budget on
+/// [`Command::Release`](crate::Command::Release) ends the quarantine. A new member that can run the
+/// child also ends the quarantine, but only if the child has exceeded its budget on fewer than
 /// [`Budget::nodes`](crate::Budget::nodes) nodes.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -51,8 +51,8 @@ pub struct CandidateView {
     pub exclusion: Option<Exclusion>,
     /// Number of other children that run on the member, or are assigned to it.
     pub children: usize,
-    /// Number of other children on the member with the same supervisor and placement key. Always 0
-    /// if the child uses ring placement.
+    /// Number of other children on the member that have the same supervisor and placement key as
+    /// this child. Always 0 if the child uses ring placement.
     pub with_same_key: usize,
 }
 
@@ -60,7 +60,7 @@ pub struct CandidateView {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChildMove {
-    /// The time at which the process on the new node was created, by the clock of that node.
+    /// When the new node created the child's process, according to the new node's clock.
     pub at: WallTime,
     /// The previous node.
     pub from: NodeId,
@@ -78,17 +78,18 @@ pub struct Explanation {
     pub strategy: String,
     /// The key that determines the child's position on the ring.
     pub placement_key: Blob,
-    /// The claims on the child, including those of nodes that are down. A child normally has one
-    /// claim. A child that is moving to another node has no claim.
+    /// The claims of nodes to run the child, including claims of nodes that are down. A child
+    /// normally has one claim. A child that is moving to another node has no claim.
     pub claims: Vec<ClaimView>,
     /// The owner: the member that starts the child if the child is not running. The placement
     /// strategy chooses the owner. Until the strategy has chosen, the owner is the first member in
-    /// `candidates` that can run the child. That member calls the strategy.
+    /// `candidates` that can run the child. This provisional owner calls the strategy.
     pub owner: Option<NodeId>,
     /// The member on which the child should run, if the child currently runs on a different member.
     /// [`Rebalance`](crate::placement::Rebalance) determines whether the child moves there.
     pub preferred_node: Option<NodeId>,
-    /// The last moves of the child that this node has seen, at most 8, oldest first.
+    /// The child's most recent moves, oldest first. The list has at most 8 moves, and only those
+    /// that this node has seen.
     pub history: Vec<ChildMove>,
     /// All live members, in ring order.
     pub candidates: Vec<CandidateView>,
@@ -104,7 +105,7 @@ pub struct Explanation {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClaimView {
-    /// The rank of the process, which conflict rules compare.
+    /// The rank of the process. A conflict rule compares ranks to choose between two claims.
     pub rank: Rank,
     /// Whether the process is running; `false` while it is starting, stopping, or waiting for a
     /// restart.
@@ -116,11 +117,11 @@ pub struct ClaimView {
     pub epoch: u64,
 }
 
-/// Why the owner of a child does not start it yet.
+/// Why a child's owner (the member responsible for starting it) does not start the child yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Delay {
-    /// This node does not know enough about the members yet, or too few members are up
+    /// This node still waits for information about other members, or too few members are up
     /// ([`Config::min_members`](crate::Config::min_members)).
     TooFewMembers,
     /// Failovers are paused, for example because more than half of the members went silent at once.
@@ -132,6 +133,7 @@ pub enum Delay {
     NoMemberChosen,
     /// This node sees too few members to run the child ([`Mode`](crate::Mode)).
     NoQuorum,
-    /// The child is moving, and its next process has not yet started with the transferred state.
+    /// The child is moving to another node, and has not yet started there with its transferred
+    /// state.
     AwaitsState,
 }

@@ -11,12 +11,12 @@ use crate::types::{Blob, Name, NodeId, Scope};
 use crate::wire::entry::{Entry as _, Key, SpecEntry};
 
 /// The shared state of a cluster: the children that have not ended, the metadata of registries, and
-/// the list of members, if there is one.
+/// the member list (if the cluster has one).
 ///
 /// [`Node::export`](crate::Node::export) returns an export, and
-/// [`Config::restore`](crate::Config::restore) passes it to the nodes of a new cluster. Each child
-/// keeps its id, name and age. The export does not contain the state of processes, so each child
-/// starts again from its start arguments.
+/// [`Config::restore`](crate::Config::restore) passes the export to the nodes of a new cluster.
+/// Each child keeps its id, name and age. The export does not contain the state of processes, so
+/// each child starts again from its start arguments.
 ///
 /// # Example
 ///
@@ -77,7 +77,7 @@ impl Export {
     ///
     /// # Errors
     ///
-    /// Fails if `bytes` are not a complete, valid export in the format of this program.
+    /// Fails if `bytes` are not a complete, valid export, or have a different format version.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let body = Self::FILE_HEADER.verify(bytes)?;
         let (export, used) = decode_first::<Self>(body).map_err(|_| DecodeError::Malformed)?;

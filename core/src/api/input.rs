@@ -82,14 +82,16 @@ pub enum Input {
     /// has no session.
     Seeds(Vec<Address>),
     /// A record that an earlier run of this node has [stored](crate::Output::Store). Pass all
-    /// records before any other input, because the node ignores later ones.
+    /// records before any other input. The node ignores a record that arrives after another kind of
+    /// input.
     Load {
         /// The key of the record.
         key: Blob,
         /// The value of the record.
         value: StoredValue,
     },
-    /// The result of all outputs [`Output::Store`](crate::Output::Store) up to `number`.
+    /// The combined result of every [`Output::Store`](crate::Output::Store) up to and including the
+    /// output `number`.
     Stored {
         /// The number of the last output.
         number: u64,
@@ -108,8 +110,9 @@ pub enum Command {
         /// The specification.
         spec: ChildSpec,
     },
-    /// Start a child unless a child of the same name exists, and wait until the child runs. If
-    /// several nodes concurrently start children with the same name, only one of the children runs.
+    /// Start a child, or find the existing child with the same name. In both cases, wait until the
+    /// child is running. If several nodes concurrently start children with the same name, only one
+    /// of the children runs.
     Ensure {
         /// The supervisor.
         scope: Scope,
@@ -126,15 +129,15 @@ pub enum Command {
         /// The specification, which must be the same in all requests with this key.
         spec: ChildSpec,
     },
-    /// Replace the process of a child, and reset its restart budget. If the child waits for a
-    /// restart, it starts immediately.
+    /// Replace the process of a child, and reset the child's restart budget. If the child is
+    /// waiting out a restart delay, the child starts immediately.
     Restart {
         /// The supervisor.
         scope: Scope,
         /// The child.
         child: ChildId,
     },
-    /// Let a child start again on the nodes on which it exceeded its restart budget.
+    /// Allow a child to start again on the nodes where the child exceeded its restart budget.
     Release {
         /// The supervisor.
         scope: Scope,
@@ -162,8 +165,8 @@ pub enum Command {
     },
     /// Assign an id to an unsupervised process on this node.
     Spawn {
-        /// Bytes that custom conflict rules can compare. The bytes do not change while the process
-        /// runs.
+        /// Bytes that a custom conflict rule can compare to choose between two processes. The bytes
+        /// do not change while the process runs.
         precedence: Precedence,
     },
     /// Register a name for a process.
@@ -221,7 +224,7 @@ pub enum Command {
         /// The process, which must be a member.
         process: ProcessId,
     },
-    /// Wait until this node has received all writes that a causal token covers.
+    /// Wait until this node has received all writes that a causal token refers to.
     CatchUp {
         /// The token.
         token: CausalToken,
@@ -230,7 +233,8 @@ pub enum Command {
     Leave,
     /// Wait until more than half of the members are up and ready. The majority is computed over all
     /// nodes on the member list. Without a member list, the majority is computed over all members
-    /// with a [role that counts](crate::Role::counts), including members that are down.
+    /// that have a [counted role](crate::Role::counts) (not clients), including members that are
+    /// down.
     AwaitMajority,
     /// Wait until all live members have the same state, and no work is in progress.
     Converged,
@@ -256,16 +260,17 @@ pub enum Command {
     Evict {
         /// The member.
         node: NodeId,
-        /// Whether to remove the member immediately, even if it is up and could hand over its
-        /// children first.
+        /// Whether to remove the member immediately. With `false`, a member that is up hands over
+        /// its children first.
         at_once: bool,
     },
-    /// Save the state of a child in its [copies](crate::Copies), and wait until they are stored.
-    /// The node continues to send the copies after the request has timed out.
+    /// Save [copies](crate::Copies) of a child's state, and wait until the copies are stored. If
+    /// the request times out, the node still continues to send the copies.
     SaveCopy {
         /// The local id of the child's process.
         number: u64,
-        /// The state. With `None`, the request only waits for the state that was saved last.
+        /// The state. With `None`, the request saves nothing new, and waits until the copies of the
+        /// last saved state are stored.
         state: Option<Blob>,
     },
     /// Restrict the placement of children on a node.
@@ -275,13 +280,14 @@ pub enum Command {
         /// The restriction; `None` removes it.
         cordon: Option<Cordon>,
     },
-    /// Choose how many children of a kind run the code that
-    /// [replaces](crate::Config::replaced_kinds) the kind. The other children run the original
-    /// code. A child runs either version while no member has the chosen one.
+    /// Set the percentage of a kind's children that run the
+    /// [newer code](crate::Config::replaced_kinds) for that kind. The other children of the kind
+    /// run the old code. If no member can run a child with its assigned version, the child may run
+    /// the other version.
     SetRollout {
         /// The replaced kind.
         kind: Name,
-        /// The share of the children, at most 100. With `None`, each child runs either version.
+        /// The percentage, at most 100. With `None`, each child may run the old or the newer code.
         percent: Option<u8>,
     },
 }
@@ -295,12 +301,12 @@ pub enum Replicas {
     One,
     /// This node and one other member must store the change.
     Two,
-    /// More than half of the members with a [role that counts](crate::Role::counts) must store the
-    /// change. A member that is down counts until the cluster
+    /// More than half of the members must store the change. Clients are not
+    /// [counted](crate::Role::counts). A member that is down is counted until the cluster
     /// [forgets](crate::Config::forget_after) it.
     Majority,
-    /// All members with a [role that counts](crate::Role::counts) must store the change. A member
-    /// that is down counts until the cluster [forgets](crate::Config::forget_after) it.
+    /// All members must store the change. Clients are not [counted](crate::Role::counts). A member
+    /// that is down is counted until the cluster [forgets](crate::Config::forget_after) it.
     All,
 }
 
@@ -345,7 +351,8 @@ pub enum ProcessEvent {
     /// The process was told to stop and has ended, or was stopped by force after its grace period.
     Stopped {
         /// The final state of the process. After a move, the child's next process receives the
-        /// state. After a conflict, the winner receives it. Otherwise, the node ignores it.
+        /// state. After a conflict, the winner receives it. After any other stop, the node ignores
+        /// the state.
         state: Option<Blob>,
     },
 }

@@ -10,9 +10,9 @@ use crate::wire::message::Link;
 
 /// The direct link between two members, in one direction, as seen by one node.
 ///
-/// A member counts as up as long as its heartbeats arrive directly or through other members. If
-/// only the direct link between two members breaks, both members therefore stay up. The `Display`
-/// output is, for example, "b receives nothing from c: silent for 12.3s".
+/// A member is considered up while its heartbeats arrive directly or through other members. If only
+/// the direct link between two members breaks, both members therefore stay up. The `Display` output
+/// is, for example, "b receives nothing from c: silent for 12.3s".
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkView {
@@ -22,15 +22,15 @@ pub struct LinkView {
     pub subject: NodeId,
     /// The state of the observer's session with the subject.
     pub session: Link,
-    /// How long the observer has received no frame from the subject on a direct session. Relayed
-    /// heartbeats do not count. If no frame has ever arrived, the value is the time since the
-    /// observer learned of the subject.
+    /// The time since the observer last received a frame directly from the subject. Heartbeats that
+    /// other members relay do not reset this time. If no frame has ever arrived, the value is the
+    /// time since the observer learned of the subject.
     pub silence: Duration,
     /// The age of this report: the time since this node received the observer's last heartbeat. The
     /// age is zero if the observer is this node.
     pub age: Duration,
-    /// Whether the link looks broken: the observer has received no frame directly for half of the
-    /// failure timeout, but heartbeats of the subject arrive through other members.
+    /// Whether the link looks broken. In that case, heartbeats of the subject arrive through other
+    /// members, but no frame has reached the observer directly for half of the failure timeout.
     ///
     /// If one direction of a link fails, the receiver ends the session, so the opposite direction
     /// falls silent too. Only the direction that failed first is reported as broken. Both are

@@ -69,9 +69,9 @@ pub enum Output {
         /// Local ids of the processes with leases that are not extended.
         except: Vec<u64>,
     },
-    /// Replace the stored voter record with `record`, and report the result with
-    /// [`Input::Persisted`](crate::Input::Persisted). After a restart, pass the record in
-    /// [`Config::voter_store`](crate::Config).
+    /// Replace the stored record of this node's decisions as a voter with `record`. Report the
+    /// result with [`Input::Persisted`](crate::Input::Persisted). When the node restarts, pass the
+    /// stored record in [`Config::voter_store`](crate::Config).
     Persist {
         /// Id of this output. Pass the same id in [`Input::Persisted`](crate::Input::Persisted).
         number: u64,
@@ -90,9 +90,9 @@ pub enum Output {
         value: Option<StoredValue>,
     },
     /// A process has acquired a lease on a name, or has unregistered a leased name.
-    /// [`Output::Renew`] extends the lease.
+    /// [`Output::Renew`] extends an acquired lease.
     ///
-    /// When the lease on the name has expired on the monotonic clock of this node, pass
+    /// Check the lease against the monotonic clock of this node. If the lease has expired, pass
     /// [`StopReason::NameLeaseExpired`] to the process before you poll the process again.
     Hold {
         /// Local id of the process.
@@ -104,9 +104,9 @@ pub enum Output {
         /// The lease; `None` if the name was unregistered.
         lease: Option<Lease>,
     },
-    /// Give a running process the final state of another process. The other process can be the
-    /// loser of a conflict. The other process can also be an earlier process of the same child, if
-    /// its state arrived after the running process had started.
+    /// Give a running process the final state of another process. The state can come from the loser
+    /// of a conflict. The state can also come from an earlier process of the same child, if the
+    /// state arrived too late for the start of the running process.
     Merge {
         /// Local id of the running process.
         number: u64,
@@ -140,8 +140,8 @@ pub enum StopReason {
     Restarting,
     /// A rebalance moves the child to another node, with its state.
     Moving,
-    /// A nested child of this process is in quarantine. The quarantine
-    /// [counts](crate::ChildSpec::escalates) as a failure of this process.
+    /// This process is the parent of a child that is in quarantine after repeated failures. The
+    /// child's failure [escalates](crate::ChildSpec::escalates), so this process fails too.
     Escalated,
     /// The process lost a conflict with another process that runs the same child or claims the same
     /// name. The winner receives the state of this process.
@@ -152,14 +152,14 @@ pub enum StopReason {
     LeaseExpired,
     /// The lease on a name of the process has expired. Another process may hold the name now.
     NameLeaseExpired,
-    /// The node lacks the quorum that the child or a name of the process requires
+    /// The node has no quorum, and the process needs a quorum to run its child or to hold a name
     /// ([`Mode`](crate::Mode)). Another node may take over the child or the name.
     NoQuorum,
 }
 
 impl StopReason {
-    /// Returns whether another process may have taken over the child or a name. If so, the stopping
-    /// process receives no further messages.
+    /// Returns whether another process may have taken over the child or a name of the stopping
+    /// process. If so, the stopping process receives no further messages.
     pub const fn rejects_messages(&self) -> bool {
         matches!(self, Self::Conflict(_) | Self::NameLeaseExpired | Self::NoQuorum)
     }
@@ -221,11 +221,12 @@ pub enum Reply {
 
 /// How many nodes and group members a message was sent to.
 ///
-/// Sending does not guarantee delivery. A group member misses the message if the session with its
-/// node breaks, or if its mailbox is full. A member also misses the message if the member is a
-/// process of the wrong kind, has just stopped, or has just left the group. A node that drops the
-/// message reports [`Event::MessageDropped`]. This node sends the message only to nodes on which it
-/// knows a group member. A new group member on any other node misses the message.
+/// Sending does not guarantee delivery. A group member misses the message if the session with the
+/// member's node breaks, or if the member's mailbox is full. A member also misses the message if
+/// the member is a process of the wrong kind, has just stopped, or has just left the group. A node
+/// that drops the message reports [`Event::MessageDropped`]. This node sends the message only to
+/// nodes with a known group member. A process that has just joined the group can therefore miss the
+/// message.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Published {
@@ -245,7 +246,7 @@ pub struct StartedChild {
     pub child: ChildId,
     /// The process that runs the child.
     pub process: ProcessId,
-    /// Whether a second live member had a copy of the child's specification at the time of the
+    /// Whether another live member also had a copy of the child's specification at the time of the
     /// reply. Without a second copy, the child can be lost if this node fails.
     pub replicated: bool,
     /// Whether the child existed before the request.
@@ -296,8 +297,7 @@ pub enum ViewChange {
         child: ChildId,
         /// The new state of the child; `None` if it has ended.
         view: Option<ChildView>,
-        /// The winning child, if this child lost a conflict over a name and was merged into the
-        /// winner.
+        /// The child into which this child was merged, if this child lost a conflict over a name.
         merged_into: Option<ChildId>,
     },
     /// Metadata of a registry was added, changed or deleted.
@@ -341,9 +341,9 @@ pub struct MemberView {
     /// The member's share of the children, relative to other members
     /// ([`Config::weight`](crate::Config)).
     pub weight: Weight,
-    /// The time at which the current incarnation joined, by the member's hybrid clock; `None` until
-    /// known. The join time is later than the clock readings of the peers that admitted this
-    /// member. The oldest member has the lowest join time
+    /// The time at which the current incarnation joined, by the member's hybrid logical clock;
+    /// `None` until known. The join time is later than the clock readings of the peers that
+    /// admitted this member. The oldest member has the lowest join time
     /// ([`Quorum::KeepOldest`](crate::Quorum::KeepOldest)).
     pub joined: Option<Stamp>,
 }

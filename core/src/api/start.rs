@@ -11,7 +11,8 @@ use crate::types::{Blob, ChildId, Scope, Time};
 /// A process to start.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Start {
-    /// Local id of the process. An id is reused only if the process resumes after a conflict.
+    /// Local id of the process. An id is reused only when a process lost a conflict and starts
+    /// again because the winner has stopped.
     pub number: u64,
     /// The supervisor.
     pub scope: Scope,
@@ -25,12 +26,13 @@ pub struct Start {
     pub args: Blob,
     /// Why the process starts.
     pub reason: StartReason,
-    /// The final state of an earlier process, if the child has moved or resumes after a conflict.
-    /// For a child with copies, the newest copy.
+    /// The final state of the child's previous process, if the child has moved or resumes after a
+    /// conflict. If the child keeps copies of its state, this field holds the newest copy.
     pub state: Option<Blob>,
     /// The age of `state`, if the state comes from a copy.
     pub copy_age: Option<Duration>,
-    /// The copies that the process must [save](crate::Command::SaveCopy), if any.
+    /// The settings for copies of the child's state. If set, the process must
+    /// [save](crate::Command::SaveCopy) such copies.
     pub copies: Option<Copies>,
     /// How long the start function may take.
     pub timeout: Duration,
@@ -41,9 +43,9 @@ pub struct Start {
 /// The exclusive right of a process to run a child, or to hold a name
 /// ([`Output::Hold`](crate::Output::Hold)).
 ///
-/// Do not poll a process that holds a lease once the monotonic clock of the node has reached the
-/// expiry time (`until`). Each [`Output::Renew`](crate::Output::Renew) sets a later expiry time.
-/// Read the clock before each poll, because the lease can expire while the machine sleeps.
+/// The lease expires when the monotonic clock of the node reaches `until`. Do not poll the process
+/// after that time. Each [`Output::Renew`](crate::Output::Renew) sets a later expiry time. Read the
+/// clock before each poll, because the lease can expire while the machine sleeps.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Lease {
     /// The fencing token, with which a store can reject writes of earlier holders.
@@ -58,12 +60,12 @@ pub struct Lease {
 pub enum StartReason {
     /// The child starts for the first time.
     Fresh,
-    /// The previous process on this node ended, and the restart policy or a user requires a new
-    /// one.
+    /// The child's previous process on this node ended, and the restart policy or a user requested
+    /// a restart.
     Restarted,
     /// The node that ran the child went down, or that node's lease on the child expired.
     FailedOver,
-    /// The node that ran the child stopped it on purpose, for example to move it to this node.
+    /// The child's previous node stopped the child on purpose, for example to move the child here.
     Moved,
     /// The process lost a conflict, but the winner has stopped. The losing process therefore
     /// resumes from its saved state.

@@ -9,6 +9,7 @@ use crate::types::Blob;
 pub struct StoredValue {
     /// Data that only the node interprets.
     pub entry: Blob,
-    /// The state of a process if the record is a copy, or else no bytes.
+    /// If the record is a copy of a process's state, the bytes of that state. Empty in all other
+    /// records.
     pub state: Blob,
 }

@@ -37,9 +37,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns whether the caller runs on the machine of this runtime. Default: `true`.
     ///
     /// A node handles requests in the tasks of its callers. Only a simulation of several machines
-    /// returns `false`, for callers on another machine. The node handles requests from other
-    /// machines in its own task instead. That task does not run while the simulation pauses the
-    /// node's machine, so a paused node does no work.
+    /// returns `false`, for callers on another machine. A request from such a caller is handled in
+    /// the node's own task instead. When the simulation pauses the node's machine, that task stops,
+    /// so a paused node does no work.
     fn is_same_machine(&self) -> bool {
         true
     }
@@ -95,9 +95,9 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns the address at which peers reach this transport.
     fn local_address(&self) -> Address;
 
-    /// Dials `address` until a session with the node there is open, or [`Transport::hang_up`] is
-    /// called. The first attempt starts at once. Failed attempts are repeated after a backoff with
-    /// jitter. Does nothing if the transport is already dialling `address`.
+    /// Dials `address` repeatedly, until a session opens or [`Transport::hang_up`] is called. The
+    /// first attempt starts at once. Failed attempts are repeated after a backoff with jitter. Does
+    /// nothing if the transport is already dialling `address`.
     fn dial(&self, address: &Address);
 
     /// Stops dialling `address`. An existing session continues.

@@ -60,14 +60,15 @@ pub enum DecodeError {
     /// The content does not match its hash, so the file is damaged. Look for another copy.
     #[error("the file is damaged: its hash does not match")]
     Damaged,
-    /// The hash of the file matches, but its content cannot be decoded. Another program wrote the
-    /// file.
+    /// The content matches its hash, but cannot be decoded. The file is therefore undamaged, but
+    /// comes from another program.
     #[error("the content of the file is malformed")]
     Malformed,
 }
 
 impl FileHeader {
-    /// Prepends the header to `body`: the magic bytes, the format version, the length and the hash.
+    /// Prepends the header to `body`. The header contains the magic bytes, the format version, and
+    /// the length and hash of `body`.
     pub(crate) fn prepend_to(self, body: &[u8]) -> Vec<u8> {
         let (length, hash) = ((body.len() as u64).to_le_bytes(), hash64(body).to_le_bytes());
         [&self.magic[..], &self.format.to_le_bytes(), &length, &hash, body].concat()

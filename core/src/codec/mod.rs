@@ -31,12 +31,12 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Decodes a value from `bytes`.
 ///
-/// Memory use is a small multiple of the length of `bytes`, plus at most 1 MiB for each text or
-/// list, even if `bytes` contain an invalid length.
+/// Memory use is a small multiple of the length of `bytes`, plus at most 1 MiB for each string or
+/// list. This bound also holds if a length prefix in `bytes` is invalid.
 ///
-/// The decoder also limits the decoded size to the maximum size of a frame. Each integer counts
-/// with its size in memory, although small integers are encoded in fewer bytes. The decoder can
-/// therefore reject a short frame with very many small integers. No correct node sends such a
+/// The decoded value must not exceed the maximum size of a frame either. This check uses the
+/// in-memory size of each integer, although a small integer is encoded in fewer bytes. The decoder
+/// can therefore reject a short frame with very many small integers. No correct node sends such a
 /// frame.
 ///
 /// # Errors
@@ -46,8 +46,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     decode_whole::<T, FRAME_BYTES_MAX>(bytes, FRAME_BYTES_MAX)
 }
 
-/// Like [`decode`], but for the state of a process, which can have up to
-/// [`STATE_BYTES_MAX`] bytes. An invalid length in `bytes` allocates at most 256 MiB.
+/// Like [`decode`], but for the state of a process, which can have up to [`STATE_BYTES_MAX`] bytes.
+/// An invalid length prefix in `bytes` makes the decoder allocate at most 256 MiB.
 ///
 /// # Errors
 ///
@@ -93,8 +93,8 @@ pub(crate) const FILE_BYTES_MAX: usize = 128 << 20;
 
 /// Decodes the value at the start of `bytes`. Returns the value and its encoded length.
 ///
-/// Memory use is limited even if the input contains an invalid length. The limit is 16 MiB for an
-/// input shorter than 1 MiB, and 2 GiB for a longer input.
+/// Memory use is limited even if a length prefix in the input is invalid. The limit is 16 MiB for
+/// an input shorter than 1 MiB, and 2 GiB for a longer input.
 ///
 /// # Errors
 ///
@@ -109,8 +109,8 @@ pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usiz
     }
 }
 
-/// Like [`decode_first`], but the memory limit is 2 GiB for every input. The compiler therefore
-/// generates only one decoder of `T`.
+/// Like [`decode_first`], but the memory limit is 2 GiB for every input. With a single limit, the
+/// compiler generates only one decoder of `T`.
 pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
     if FILE_BYTES_MAX < bytes.len() {
         return Err(WireError::TooLong { bytes: bytes.len(), max: FILE_BYTES_MAX });
@@ -137,8 +137,8 @@ pub fn decode_first_text(bytes: &[u8]) -> Result<(&str, usize), WireError> {
 /// # Errors
 ///
 /// Fails if `bytes` do not start with a `T`, or if the value has more than `CLAIMED_BYTES_MAX`
-/// bytes. Each integer counts with its size in memory, although small integers are encoded in fewer
-/// bytes.
+/// bytes. This check uses the in-memory size of each integer, although a small integer is encoded
+/// in fewer bytes.
 pub(crate) fn decode_with_limit<T: DeserializeOwned, const CLAIMED_BYTES_MAX: usize>(
     bytes: &[u8],
 ) -> Result<(T, usize), WireError> {
@@ -182,7 +182,7 @@ pub enum WireError {
         max: usize,
     },
     /// The message type is unknown, and the flags of the frame do not allow the receiver to skip
-    /// it. The peer runs a newer version of Ordu.
+    /// the message. The peer runs a newer version of Ordu.
     #[error("unknown message type {kind} from a newer peer; upgrade this node")]
     UnknownType {
         /// The type byte of the frame.

@@ -1,5 +1,5 @@
-//! Deserializes sets only if their elements are in ascending order, so that each set has exactly
-//! one encoding.
+//! Deserializers for sets. They accept elements only in ascending order, so that each set has
+//! exactly one encoding.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

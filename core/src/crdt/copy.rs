@@ -12,28 +12,29 @@ use crate::types::{Blob, Map};
 
 /// A copy of a journal that another node writes.
 ///
-/// A delta omits entries that the sender has already overwritten, even if the newer write is only
-/// in a later delta. A copy with only some of the deltas can therefore be in a state that the
-/// original journal never had. To hide this state, a copy first *stages* received entries: it
-/// buffers them where readers do not see them. Each delta contains its sender's *head*: the latest
-/// version of the journal that the sender has. The copy *closes* when it has received all entries
-/// up to the highest of these heads. Closing makes the staged entries visible. Staged entries are
-/// neither acknowledged nor relayed.
+/// A journal is sent in parts, called deltas. A delta omits overwritten entries, even if the
+/// overwriting entry arrives only in a later delta. Between the two deltas, a copy can therefore be
+/// in a state that the original journal never had. To hide this state, a copy first *stages*
+/// received entries in a buffer that readers do not see. Each delta contains its sender's *head*:
+/// the latest version of the journal that the sender has. The copy *closes* when it has received
+/// all entries up to the highest of these heads. Closing makes the staged entries visible to
+/// readers. Until then, the node neither acknowledges nor relays them.
 ///
-/// If a sender has dropped tombstones that the copy lacks, the sender sends the whole journal as a
-/// *replacement*. The replacement is staged too, and replaces the earlier content when the copy
-/// closes.
+/// A sender may have dropped tombstones before the copy received them. The sender then sends the
+/// whole journal as a *replacement*. The replacement is staged too, and replaces the earlier
+/// content when the copy closes.
 ///
 /// Old, repeated and overlapping deltas are harmless, because a copy ignores entries that it
 /// already has.
 ///
-/// Invariants: `staged.to` is below `staged.until`. Unless the staged entries are a replacement,
-/// `staged.to` is above the latest visible version.
+/// Invariants: `staged.to` (the last received version) is below `staged.until` (the version at
+/// which the copy closes). If the staged entries are not a replacement, `staged.to` is above the
+/// latest version that readers see.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct JournalCopy {
     closed: Journal,
     staged: Option<Staged>,
-    /// Set while the copy fetches the whole journal again, because the visible content may be
+    /// Set while the copy fetches the whole journal again, because the current content may be
     /// incorrect. The fetched journal must reach at least this version.
     refetch: Option<Version>,
 }
@@ -45,8 +46,8 @@ struct Staged {
     replaces: bool,
     /// The copy has received all entries up to this version.
     to: Version,
-    /// The highest journal version that any sender of the staged entries had. The staged entries
-    /// become visible when `to` reaches this version.
+    /// Each sender reports its latest journal version, and this field is the highest reported
+    /// version. The staged entries become visible when `to` reaches this version.
     until: Version,
     /// The lowest [`Delta::until`] among the deltas that were staged.
     until_min: Version,
@@ -61,16 +62,16 @@ struct Staged {
 pub enum Applied {
     /// The copy already had all entries of the delta.
     Known,
-    /// The entries of the delta are stored but not visible, because the copy has not reached the
-    /// sender's latest version yet. The next delta must start at or below the version in this
-    /// variant.
+    /// The entries of the delta are stored but hidden from readers, because the copy has not
+    /// reached the sender's latest version yet. The next delta must start at or below the version
+    /// in this variant.
     Staged(Version),
     /// The delta was not applied, because the copy lacks earlier entries. The sender's next delta
     /// must start at or below the version in this variant.
     Missing(Version),
-    /// The received entries became visible, and readers see these changes. If the whole journal was
-    /// replaced, the keys that no longer exist come first. The other changes follow in the order of
-    /// their versions.
+    /// Readers now see the received entries. The variant lists the resulting changes. If the whole
+    /// journal was replaced, the list starts with the keys that no longer exist. The other changes
+    /// follow in the order of their versions.
     Closed(Vec<Change>),
 }
 
@@ -80,7 +81,8 @@ impl JournalCopy {
         Self::default()
     }
 
-    /// Returns the content that readers see, which is a state that the original journal has had.
+    /// Returns the content that readers see. The original journal had exactly this content at some
+    /// time.
     pub const fn journal(&self) -> &Journal {
         &self.closed
     }
@@ -90,20 +92,20 @@ impl JournalCopy {
         self.closed.head()
     }
 
-    /// Returns the version at which the staged entries become visible, or `None` if no entries are
-    /// staged.
+    /// Returns the version that the copy must reach before readers see the staged (buffered)
+    /// entries. Returns `None` if no entries are staged.
     pub fn staged_until(&self) -> Option<Version> {
         self.staged.as_ref().map(|staged| staged.until)
     }
 
-    /// Returns the version that the journal must reach when it is fetched again after
-    /// [`refetch`](Self::refetch). Returns `None` if the copy is not waiting for a refetch.
+    /// After [`refetch`](Self::refetch), returns the minimum version of the journal that must be
+    /// fetched. Returns `None` if the copy is not waiting for a refetch.
     pub const fn refetching(&self) -> Option<Version> {
         self.refetch
     }
 
-    /// Returns the highest [`Delta::from`] that the copy accepts from a sender that has dropped its
-    /// tombstones up to version `floor`.
+    /// Returns the highest [`Delta::from`] that the copy accepts in the next delta. `floor` is the
+    /// version up to which the sender has dropped its tombstones.
     pub fn need(&self, floor: Version) -> Version {
         let (reach, floor_max) = self.reach();
         if floor <= floor_max { reach } else { 0 }
@@ -112,7 +114,7 @@ impl JournalCopy {
     /// Applies the entries of `delta` that the copy lacks.
     ///
     /// Takes O(e log n) time for e entries and a journal of n entries, or O(n log n) time if the
-    /// delta completes a replacement.
+    /// delta is the last part of a replacement of the whole journal.
     ///
     /// # Errors
     ///
@@ -136,8 +138,9 @@ impl JournalCopy {
         } else if fits {
             self.extend(delta)
         } else if delta.from == 0 {
-            // The sender can be behind this copy, so the replacement must reach at least the head
-            // of the copy, or the version that `refetch` requires.
+            // The delta starts a replacement of the whole journal. The sender can be behind this
+            // copy, so require a minimum version. The minimum is `refetch` if that is set, or else
+            // the latest version of the copy.
             self.staged = Some(Staged::new(true, self.refetch.unwrap_or(self.head())));
             self.extend(delta)
         } else {
@@ -154,15 +157,17 @@ impl JournalCopy {
         self.closed.collect_tombstones(floor);
     }
 
-    /// Drops the staged entries. Call this method if no peer can send the missing entries.
+    /// Drops the staged entries, which are buffered until the remaining deltas arrive. Call this
+    /// method if no peer can send those deltas.
     pub fn drop_staged(&mut self) {
         self.staged = None;
     }
 
-    /// Marks the visible content as possibly incorrect, so that the whole journal is fetched again.
+    /// Marks the content of the copy as possibly incorrect, so that the whole journal is fetched
+    /// again.
     ///
-    /// The content stays visible until a replacement is complete. `least` is the version that the
-    /// replacement must reach.
+    /// Readers see the old content until the whole journal has arrived again. The fetched journal
+    /// must reach at least version `least`.
     pub fn refetch(&mut self, least: Version) {
         self.staged = None;
         self.refetch = Some(least);
@@ -171,11 +176,11 @@ impl JournalCopy {
     /// Returns two versions. The copy has all entries up to the first version. The second version
     /// is the highest [`Delta::floor`] that the copy accepts in the next delta.
     ///
-    /// A delta omits dropped tombstones. If the copy accepted a higher floor, it could therefore
-    /// miss a deletion and keep the deleted entry. While the copy stages a replacement, it also
-    /// accepts a floor up to `until_min`. All senders of the replacement had applied the deletions
-    /// up to `until_min`. The replacement therefore lacks the deleted entries, and needs no
-    /// tombstones for them.
+    /// A delta omits the tombstones up to its `floor`. If `floor` is above the first version, the
+    /// copy could miss a deletion and keep the deleted entry. There is one exception: while the
+    /// copy receives a replacement of the whole journal, `floor` may be as high as `until_min`.
+    /// Every sender of the replacement had already applied the deletions up to `until_min`. The
+    /// deleted entries are therefore not in the replacement, and need no tombstones.
     fn reach(&self) -> (Version, Version) {
         match &self.staged {
             Some(staged) if staged.replaces => (staged.to, staged.to.max(staged.until_min)),
@@ -185,8 +190,8 @@ impl JournalCopy {
         }
     }
 
-    /// Adds the entries of `delta` that the copy lacks, and makes the staged entries visible if
-    /// they are complete.
+    /// Stages (buffers) the entries of `delta` that the copy lacks. Shows the staged entries to
+    /// readers once the copy has reached the latest version of every sender.
     fn extend(&mut self, delta: Delta) -> Applied {
         let (reach, _) = self.reach();
         assert!(delta.from <= reach, "there is no gap before the delta");
@@ -213,7 +218,7 @@ impl JournalCopy {
     fn close(&mut self, staged: Staged) -> Vec<Change> {
         assert!(staged.until <= staged.to, "staged data is complete before it closes");
         let mut head_before = self.head();
-        // The version and the value that readers have seen for each changed key.
+        // For each changed key, the version and the value that readers saw before the change.
         let mut seen = Map::new();
         if staged.replaces {
             let empty = Journal::with_secret(self.closed.secret());
@@ -256,7 +261,7 @@ impl JournalCopy {
 }
 
 impl From<Journal> for JournalCopy {
-    /// Returns a copy in which the whole journal is visible.
+    /// Returns a copy that shows the given journal to its readers.
     fn from(closed: Journal) -> Self {
         Self { closed, ..Self::default() }
     }

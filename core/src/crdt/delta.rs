@@ -1,4 +1,5 @@
-//! Deltas: parts of a journal that are sent to its copies, and the changes that they cause.
+//! Deltas, and the changes that they cause. A delta is a part of a journal, sent to update a copy
+//! of that journal.
 
 use alloc::vec::Vec;
 
@@ -23,13 +24,14 @@ pub struct Delta {
     /// The delta contains the entries up to and including this version.
     pub to: Version,
     /// The latest version of the journal that the sender has. The delta omits entries that were
-    /// overwritten at this version or earlier. The overwriting entries may arrive only in a later
-    /// delta. A copy therefore hides this delta from readers until the copy has reached this
-    /// version.
+    /// overwritten at version `until` or earlier. The overwriting entries may arrive only in a
+    /// later delta. A copy therefore hides this delta from readers until the copy has reached
+    /// version `until`.
     pub until: Version,
     /// The sender has dropped its tombstones up to and including this version.
     pub floor: Version,
-    /// The time since the last direct or relayed heartbeat of the journal's owner, in milliseconds.
+    /// The time since the sender last received a heartbeat of the journal's owner, in milliseconds.
+    /// Heartbeats relayed by other nodes are included.
     pub silence_ms: u64,
     /// The entries, in ascending order of version.
     pub entries: Vec<DeltaEntry>,
@@ -38,8 +40,8 @@ pub struct Delta {
 /// One entry of a [`Delta`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DeltaEntry {
-    /// The version of the entry, as the difference from the previous entry. For the first entry,
-    /// this is the difference from [`Delta::from`].
+    /// The version of this entry minus the version of the previous entry. For the first entry,
+    /// [`Delta::from`] is subtracted instead.
     pub step: Version,
     /// The key.
     pub key: Blob,
@@ -129,27 +131,29 @@ impl Default for DeltaLimits {
 /// A change of the value that readers see for a key of a journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    /// The version of the write. If the key vanished because a copy was removed or replaced, this
-    /// is the latest version of the journal.
+    /// The version of the write. A key can also vanish without a write, when a copy of the journal
+    /// is removed or replaced. The field is then the latest version of the journal.
     pub version: Version,
     /// The key.
     pub key: Blob,
     /// The previous value, or `None` if the key did not exist.
     pub before: Option<Blob>,
-    /// The new value or tombstone. If the tombstone was dropped, its reason byte is 0.
+    /// The new value or tombstone. If the key vanished and its original tombstone is not available,
+    /// the reason byte is 0.
     pub after: Written,
 }
 
 impl Change {
-    /// Returns the change of a key that vanishes because a copy was removed or replaced.
+    /// Returns the deletion of `key` that readers see when a copy of the journal is removed or
+    /// replaced.
     pub(crate) fn vanished(version: Version, key: &Blob, value: &Blob) -> Self {
         let (key, before) = (key.clone(), Some(value.clone()));
         Self { version, key, before, after: Written::Deleted(0) }
     }
 }
 
-/// Why a copy rejected a delta and remained unchanged. No correct node sends a delta that is
-/// rejected.
+/// Why a copy of a journal rejected a delta. The copy remains unchanged. No correct node sends such
+/// a delta.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeltaError {

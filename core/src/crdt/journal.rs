@@ -1,4 +1,4 @@
-//! A map with a single writer, which keeps its entries in the order in which they were written.
+//! A map with a single writer. The map keeps its entries in write order.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::crdt::delta::{Change, Delta, DeltaEntry, DeltaLimits, Version, Written};
 use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 
-/// A map that one incarnation writes and all other members copy.
+/// A replicated map. One incarnation of a node writes the map, and all other members copy it.
 ///
 /// Every write takes the next [`Version`] and replaces the previous entry of its key. A journal
 /// therefore has one entry for each key, sorted by version. A deleted key leaves a tombstone until
@@ -20,10 +20,10 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// memory. A write takes O(log n) amortized time for n entries. A write that compacts the storage
 /// takes O(n) time.
 ///
-/// Invariants: `slots` have ascending versions from 1 to `head`, and at most half are empty.
-/// `places` contains the positions of the non-empty slots, indexed by the hash of the key.
-/// `tombstones` contains the versions of the entries without a value, all above `floor`.
-/// `fingerprint` is the sum of `entry_hash` over the entries with a value.
+/// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most half of the
+/// slots are empty. `places` contains the positions of the non-empty slots, indexed by the hash of
+/// the key. `tombstones` contains the versions of the entries without a value. All these versions
+/// are above `floor`. `fingerprint` is the sum of `entry_hash` over the entries with a value.
 #[derive(Clone, Default)]
 pub struct Journal {
     head: Version,
@@ -157,8 +157,8 @@ impl Journal {
         Change { version, key, before: replaced.and_then(|(_, before)| before), after }
     }
 
-    /// Drops the tombstones up to and including version `up_to`, which is capped at the journal's
-    /// latest version.
+    /// Drops the tombstones up to and including version `up_to`. If `up_to` is above the journal's
+    /// latest version, the latest version is used instead.
     ///
     /// Deltas do not contain dropped tombstones. A copy that has not reached version `up_to` could
     /// therefore miss deletions, and must fetch the whole journal again. Takes O(t log n) time for
@@ -175,13 +175,13 @@ impl Journal {
         self.check();
     }
 
-    /// Returns a delta with the entries after version `from`. The delta has as
-    /// many entries as `budget` allows, but at least one. Returns `None` if there is no version
-    /// above `from`.
+    /// Returns a delta with the entries after version `from`. The delta has as many entries as
+    /// `budget` allows. The first entry is included even if it exceeds `budget`. Returns `None` if
+    /// there is no version above `from`.
     ///
-    /// A receiver that has not reached [`Journal::floor`] needs the journal from version 0, because
-    /// deltas do not contain dropped tombstones. Takes O(log n + e) time for e entries in the
-    /// delta.
+    /// Deltas do not contain the tombstones up to version [`Journal::floor`], which were dropped. A
+    /// receiver below that version could miss deletions, so it needs the journal from version 0.
+    /// Takes O(log n + e) time for e entries in the delta.
     pub fn delta(&self, member_id: &MemberId, from: Version, budget: DeltaLimits) -> Option<Delta> {
         if self.head <= from {
             return None;
@@ -233,9 +233,9 @@ impl Journal {
         replaced
     }
 
-    /// Sets the head of a copy that has all entries up to version `head`. The head can exceed the
-    /// version of the last entry, because the latest writes may have been deletions with
-    /// dropped tombstones.
+    /// Sets the latest version of a copy to `head`. The copy must have all entries up to that
+    /// version. `head` can exceed the version of the last entry: if the latest writes were
+    /// deletions and their tombstones were dropped, those writes leave no entries.
     pub(crate) fn advance(&mut self, head: Version) {
         assert!(self.head <= head, "the head never decreases");
         self.head = head;

@@ -2,8 +2,8 @@
 //!
 //! The replicated state consists of one [`Journal`] per incarnation of a node. Only the incarnation
 //! that owns a journal writes it. All other members hold a [`JournalCopy`], which they update with
-//! [`Delta`]s. Readers of a copy see only states that the original journal has had, never half of
-//! an update. Of two copies of a journal, the copy with the higher version is newer. A
+//! [`Delta`]s. Readers of a copy see only past or current states of the original journal, never
+//! half of an update. Of two copies of a journal, the copy with the higher version is newer. A
 //! [`SharedEntry`] is a key that several incarnations can write, each in its own journal.
 //!
 //! ```
@@ -23,8 +23,8 @@
 //!
 //! Source: the delta-intervals of Almeida, Shoker, Baquero, "Delta State Replicated Data Types",
 //! JPDC 2018. A version number replaces the causal context, because each map has a single writer.
-//! [`JournalCopy`] hides received entries until it has reached the sender's latest version. Hiding
-//! the entries replaces the paper's causal delta-merging condition.
+//! [`JournalCopy`] hides received entries until the copy has reached the sender's latest version.
+//! This rule takes the place of the paper's causal delta-merging condition.
 
 mod copy;
 mod delta;

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Blob, MemberId, MemberKey, Stamp};
 
-/// Identifies a write of a shared entry. Another member can adopt the write by copying it into its
-/// own journal. The copy has the same dot.
+/// Identifies a write of a shared entry. A member other than the writer can adopt the write, which
+/// means copying the write into that member's journal. The copy has the same `Dot`.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Dot {
     /// The time of the write. Each later write of the same writer has a higher stamp.
@@ -21,17 +21,18 @@ pub struct Dot {
 pub struct Write {
     /// The value, or `None` for a delete.
     pub value: Option<Blob>,
-    /// For each other writer, the stamp of its latest write that this write supersedes. This write
-    /// also supersedes all earlier writes of the listed writers and of its own writer.
+    /// A version vector with one stamp for each other writer. This write supersedes the writes of a
+    /// listed writer up to and including the listed stamp. Earlier writes by the same writer as
+    /// this write are also superseded, but are not listed.
     pub seen: Vec<(MemberKey, Stamp)>,
 }
 
 /// A write, and the journal that contains it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct HeldWrite {
-    /// The owner of the journal: the writer, or a member that adopted the write.
+    /// The owner of the journal: the writer, or a member that has copied (adopted) the write.
     pub holder: MemberId,
-    /// The dot of the write.
+    /// The id of the write.
     pub dot: Dot,
     /// The content of the write.
     pub write: Write,
@@ -39,14 +40,15 @@ pub struct HeldWrite {
 
 /// All writes of one key, from all journals that a node holds.
 ///
-/// A write supersedes every write that its writer had received. Among concurrent writes, values
-/// take precedence over deletes, and readers see the latest value. The visible value depends only
-/// on the content of the journals, not on the order in which they arrive.
+/// A new write supersedes all writes of the key that the writer has already received. Among
+/// concurrent writes, values take precedence over deletes, and readers see the latest value. The
+/// visible value depends only on the content of the journals, not on the order in which they
+/// arrive.
 ///
-/// A superseded write can be removed once every member has a write that supersedes it. A delete can
-/// be removed once no journal contains a write that the delete supersedes. A value's list of
-/// superseded writes ([`Write::seen`]) can be removed once no journal contains a write that the
-/// value supersedes.
+/// Cleanup has two steps. First, a superseded write can be removed once every member has the
+/// superseding write. The second step waits until the superseded writes are gone from all journals.
+/// If the superseding write is a delete, it can then be removed. If it is a value, its list of
+/// superseded writes ([`Write::seen`]) can then be removed.
 ///
 /// Methods take at most O(w²) time for w writes. Usually, a key has one write per concurrent
 /// writer.
@@ -55,7 +57,7 @@ pub struct HeldWrite {
 ///
 /// Source: the observed-remove and multi-value registers of Shapiro et al., "A comprehensive study
 /// of Convergent and Commutative Replicated Data Types", INRIA 2011. Unlike in the paper, a version
-/// vector is dropped when no journal contains a write that the vector covers. Also, readers see
+/// vector is dropped once the writes that it covers are gone from all journals. Also, readers see
 /// only one of several concurrent values.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct SharedEntry {
@@ -73,15 +75,16 @@ impl Write {
         place.is_ok_and(|place| other.stamp <= self.seen[place].1)
     }
 
-    /// Returns whether this write is a delete or lists writes that it supersedes.
+    /// Returns whether this write leaves data to remove later: the write is a delete, or its list
+    /// of superseded writes is not empty.
     pub fn needs_cleanup(&self) -> bool {
         self.value.is_none() || !self.seen.is_empty()
     }
 }
 
 impl SharedEntry {
-    /// Adds a write that the journal of `holder` contains. If `write` is `None`, removes the write
-    /// with this `dot`.
+    /// Records that the journal of `holder` contains `write`. If `write` is `None`, removes the
+    /// write with this `dot`.
     pub fn set(&mut self, holder: &MemberId, dot: Dot, write: Option<Write>) {
         self.writes.retain(|held| (&held.holder, held.dot) != (holder, dot));
         if let Some(write) = write {
@@ -109,7 +112,7 @@ impl SharedEntry {
         values.max_by_key(|(dot, _)| *dot).map(|(_, value)| value)
     }
 
-    /// Iterates over the writes that supersede the write that `dot` identifies.
+    /// Iterates over the writes that supersede the write with the id `dot`.
     pub fn superseding(&self, dot: Dot) -> impl Iterator<Item = &HeldWrite> {
         self.writes.iter().filter(move |held| held.write.supersedes(held.dot, dot))
     }
@@ -137,9 +140,9 @@ impl SharedEntry {
     /// * The superseding write is a delete, and the removed write is a value with an empty
     ///   [`Write::seen`].
     ///
-    /// In all other cases, every member must have the superseding write (`is_everywhere`).
-    /// Otherwise, a member that lacks the superseding write would briefly see no value or an older
-    /// one.
+    /// In all other cases, every member must have the superseding write (`is_everywhere`). After an
+    /// earlier removal, a member without the superseding write would briefly see no value or an
+    /// older value.
     pub fn outdated<'a>(
         &'a self,
         me: &'a MemberId,
@@ -154,7 +157,7 @@ impl SharedEntry {
         self.of(me).filter(is_outdated).map(|held| held.dot)
     }
 
-    /// Returns whether all writes that the given write supersedes are gone from all journals.
+    /// Returns whether the writes superseded by `held` are gone from all journals.
     pub fn has_outlived(&self, held: &HeldWrite) -> bool {
         !self.writes.iter().any(|other| held.write.supersedes(held.dot, other.dot))
     }

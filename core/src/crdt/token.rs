@@ -7,12 +7,13 @@ use crate::types::{Map, MemberId};
 
 /// Identifies writes, so that a client can wait until another node has received them.
 ///
-/// Commands that write, such as registrations and starts, return a token. A client that moves to
-/// another node passes the token to [`Command::CatchUp`](crate::Command::CatchUp) on that node.
-/// When `CatchUp` has succeeded, reads on the new node include the writes that the token
+/// Commands that write, such as registrations and starts, return a token. After switching to
+/// another node, a client passes the token to [`Command::CatchUp`](crate::Command::CatchUp) on the
+/// new node. When `CatchUp` has succeeded, reads on the new node include the writes that the token
 /// identifies. To wait for several writes, join their tokens.
 ///
-/// A token contains the version of one or more journals, and takes about 40 bytes per journal.
+/// A token contains one version number for each journal that it covers, and takes about 40 bytes
+/// per journal.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CausalToken(Map<MemberId, Version>);
 

@@ -27,8 +27,8 @@ pub struct Dump {
     pub seed: u64,
     /// The time at which the node was created, on its monotonic clock.
     pub created_at: Time,
-    /// The number of earlier inputs that are not in the dump. If this number is 0, the dump starts
-    /// with the creation of the node.
+    /// The number of inputs that the node handled before the first input of the dump. If this
+    /// number is 0, the dump starts with the creation of the node.
     pub dropped: u64,
     /// The encoded state of the node before the first input, without its pending outputs; `None`
     /// for the state of a new node.
@@ -40,12 +40,13 @@ pub struct Dump {
     /// The hash of the state after the last input; `None` if the node panicked.
     ///
     /// The hash can differ from [`Node::state_hash`](crate::Node::state_hash) of the live node,
-    /// which includes pending outputs and the original payloads.
+    /// because only the hash of the live node covers pending outputs and the original payloads (the
+    /// states that processes hand over).
     pub state_hash: Option<u64>,
 }
 
-/// A recorded input: a [`Token`] with the length and hash of the payload, the arrival time, and the
-/// input itself. If the `Token` is present, the payload was removed from the input.
+/// A recorded input: an optional [`Token`], the arrival time, and the input itself. A `Token` is
+/// present if the payload was removed from the input, and contains the payload's length and hash.
 type RecordedInput = (Option<Token>, Time, Input);
 
 /// Why a dump was taken.
@@ -71,16 +72,17 @@ impl fmt::Display for DumpReason {
 }
 
 impl Dump {
-    /// The file header of a dump. Its format version does not cover the encoding of states and
-    /// inputs, which depends on `VERSION`.
+    /// The file header of a dump. The `format` in the header does not identify the encoding of
+    /// states and inputs. `VERSION` identifies that encoding.
     const FILE_HEADER: FileHeader =
         FileHeader { magic: *b"ordu\0fly", format: 1, kind: "dump of a flight recorder" };
 
     /// The version of this crate, which determines the encoding of states and inputs.
     const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-    /// Iterates over the inputs in order, each with its time. Decodes the inputs one by one, and
-    /// replaces hashed payloads by placeholders of the same length.
+    /// Iterates over the inputs in order, each with its time. Decodes the inputs one by one. If
+    /// only the hash of a payload was recorded, the input contains a placeholder as long as the
+    /// payload.
     pub fn inputs(&self) -> impl Iterator<Item = (Time, Input)> {
         let mut rest = self.inputs.as_bytes();
         iter::from_fn(move || {
@@ -106,8 +108,9 @@ impl Dump {
 
     /// Decodes a dump.
     ///
-    /// Never panics. Allocates at most a multiple of the length of `bytes`, even for invalid input.
-    /// The recorded state is not verified, so the replay of a forged dump may panic.
+    /// Never panics. An invalid length prefix makes the decoder allocate at most 16 MiB if `bytes`
+    /// are shorter than 1 MiB, and at most 2 GiB for longer input. The recorded state is not
+    /// verified, so the replay of a forged dump may panic.
     ///
     /// # Errors
     ///

@@ -9,9 +9,9 @@
 //!
 //! The state of a node depends only on its configuration, its seed and its inputs. A [`Recorder`]
 //! keeps the last inputs in a ring buffer. From time to time, the recorder also records the whole
-//! state of the node, because a replay needs the state before the first input. A [`Dump`] can be
-//! replayed on any machine, for example in a debugger. The replay ends in the same state as the
-//! live node.
+//! state of the node, because a replay starts from the state before the oldest input in the buffer.
+//! A [`Dump`] can be replayed on any machine, for example in a debugger. The replay ends in the
+//! same state as the live node.
 //!
 //! # Privacy
 //!
@@ -29,8 +29,9 @@
 //!
 //! * Each input is encoded into the ring buffer. Encoding takes 30 to 150 ns, plus the time to hash
 //!   the payload.
-//! * The state of the node is encoded again whenever the new inputs reach three to four times the
-//!   size of the last recorded state. Encoding a state takes about 3 ms per MiB.
+//! * The state of the node is encoded again at intervals. The inputs of one interval take three to
+//!   four times as many bytes as the last recorded state. Encoding a state takes about 3 ms per
+//!   MiB.
 //! * In total, recording adds 7 to 40 % to the time that the state machine takes for an input. The
 //!   overhead is higher if the input has a payload of many KiB.
 //! * Messages to processes are not recorded, and cost nothing.

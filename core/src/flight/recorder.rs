@@ -17,10 +17,10 @@ pub struct RecorderSettings {
     /// Maximum length of all recorded inputs and states, in bytes. Default: 8 MiB. Maximum: 96 MiB.
     /// Buffers may take up to 64 KiB more for each recorded state.
     ///
-    /// One recorded state may take up to an eighth of this limit. If the state of the node is
-    /// larger, the recorder cannot record the state. Inputs cannot be replayed without a state, so
-    /// the recorder then drops all inputs once they exceed the limit. Encoding a state blocks the
-    /// node for about 3 ms per MiB, so the limit also bounds this pause.
+    /// One recorded state may take up to an eighth of this limit. A larger state is not recorded.
+    /// When the limit is then reached, the recorder drops the last recorded state. The recorder
+    /// also drops all inputs, because a replay of the inputs would need that state. Encoding a
+    /// state blocks the node for about 3 ms per MiB, so the limit also bounds this pause.
     pub bytes_max: usize,
     /// How payloads are stored. Default: [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With
     /// [`Payloads::Kept`], payloads are copied, and count towards `bytes_max`.
@@ -38,10 +38,10 @@ impl Default for RecorderSettings {
 /// Call [`record`](Self::record) for every input before [`Node::handle`]. A recording starts with
 /// the initial state or a later state of the node, and contains all inputs since that state.
 ///
-/// [`RecorderSettings::bytes_max`] limits the memory. A replay needs the state before the first
-/// input. If the state of the node is too large to be recorded, the recorder therefore becomes
-/// empty when its memory is full. An input that is larger than the memory limit also empties the
-/// recorder.
+/// [`RecorderSettings::bytes_max`] limits the memory. When the memory is full, the recorder drops
+/// the oldest recorded state and the inputs up to the next recorded state. If the node's state has
+/// become too large to record, there is no next state, and the recorder becomes empty. An input
+/// that is larger than the memory limit also empties the recorder.
 ///
 /// # Example
 ///
@@ -64,7 +64,7 @@ impl Default for RecorderSettings {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Invariant: all segments together take at most `bytes_max` bytes.
+/// Invariant: all recorded states and inputs together take at most `bytes_max` bytes.
 #[derive(Clone)]
 pub struct Recorder {
     config: Config,
@@ -97,7 +97,8 @@ impl Segment {
     /// therefore grow without copying its earlier inputs.
     const CHUNK: usize = 32 << 10;
 
-    /// Extra capacity of a chunk, so that its last input seldom causes a reallocation.
+    /// Capacity of a chunk beyond `CHUNK` bytes. The input that crosses `CHUNK` therefore seldom
+    /// causes a reallocation.
     const SPARE: usize = 1 << 10;
 
     /// Appends `input`, which arrived at `now`. Returns its encoded length.
@@ -130,7 +131,7 @@ impl Recorder {
     /// Minimum number of input bytes between two recorded states, if the memory limit allows it.
     const INTERVAL_MIN: usize = 256 << 10;
 
-    /// The next state is recorded when the new inputs reach this multiple of the size of the last
+    /// The number of input bytes to record before the next state, for each byte of the last
     /// recorded state. The memory limit can shorten this interval.
     const INPUTS_PER_STATE: usize = 4;
 
@@ -141,8 +142,9 @@ impl Recorder {
     /// interval before it tries again.
     const RETRY_INTERVALS: usize = 8;
 
-    /// The assumed size of an input that is not stored. The recorder uses this size to schedule the
-    /// next attempt to record a state.
+    /// The assumed size of an input while the recorder is empty and does not encode inputs. The
+    /// recorder needs a size, because the interval until it tries to record a state again is
+    /// measured in input bytes.
     const UNRECORDED_INPUT_BYTES: usize = 64;
 
     /// Creates the recorder for the node that `Node::new(config, seed, created_at)` creates.
@@ -264,7 +266,8 @@ impl Recorder {
 
     /// Returns how many bytes of input to record before the next state. `state` is the size of the
     /// last recorded state, in bytes. A long interval reduces the cost of encoding states. But two
-    /// segments must fit into the memory, so that one remains when the older one is dropped.
+    /// segments (each a state and its inputs) must fit into the memory limit, so that the newer
+    /// segment remains when the older segment is dropped.
     fn interval(&self, state: usize) -> usize {
         let cheap = (Self::INPUTS_PER_STATE * state).max(Self::INTERVAL_MIN);
         let room = (self.settings.bytes_max / 2).saturating_sub(state);
@@ -286,8 +289,9 @@ impl Recorder {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DumpError {
-    /// The recorder is empty. The state of the node takes more than an eighth of the recorder's
-    /// memory, or one input does not fit into the memory. Increase [`RecorderSettings::bytes_max`].
+    /// The recorder is empty. Either the state of the node exceeds an eighth of the recorder's
+    /// memory limit, or a single input exceeds the whole limit. Increase
+    /// [`RecorderSettings::bytes_max`].
     #[error("the state of the node does not fit into the {bytes_max} bytes of the flight recorder")]
     NothingRecorded {
         /// The memory limit of the recorder.

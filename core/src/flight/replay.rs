@@ -19,7 +19,7 @@ impl Dump {
     /// # Panics
     ///
     /// If the dump was taken because the node panicked, the replay panics at the same input. The
-    /// replay may also panic, or allocate up to 2 GiB, if the dump does not come from a recorder.
+    /// replay may also panic, or allocate up to 2 GiB, if the dump is forged.
     pub fn replay(&self) -> Result<Node, ReplayError> {
         self.replay_with(|_, _, _| ())
     }

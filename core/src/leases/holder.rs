@@ -12,8 +12,8 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{ChildKey, Map, NodeId, Time};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message, UngrantedClaim};
 
-/// Minimum time between two lease requests. The minimum does not apply if there are new claims and
-/// a majority of the voters has answered the last request.
+/// Minimum time between two lease requests. A request for new claims can be sent earlier, as soon
+/// as a majority of the voters has answered the previous request.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 
 /// Maximum number of lease requests for which the holder still accepts answers.
@@ -27,11 +27,11 @@ pub(crate) struct LeaseHolder {
     voters: Voters,
     /// Id of the last request.
     attempt: u64,
-    /// The lease requests that voters can still answer, by id. Answers to different requests are
-    /// not counted together.
+    /// The lease requests that voters can still answer, by id. A lease needs a majority among the
+    /// answers to a single request.
     attempts: Map<u64, LeaseAttempt>,
-    /// The claims of this node. The map key is the fixed-size form of the claim's key
-    /// ([`ClaimKey::wire_key`]).
+    /// The claims of this node. The map key identifies the claimed child or name in a fixed-size
+    /// form ([`ClaimKey::wire_key`]).
     claims: Map<ChildKey, HolderClaim>,
     /// The time at which the next lease request is due.
     next: Time,
@@ -68,8 +68,8 @@ struct VoterReply {
 struct HolderClaim {
     key: ClaimKey,
     number: u64,
-    /// The version at which the claim was written. The field keeps its value if the journal entry
-    /// is later updated with the same ballot.
+    /// The journal version at which the claim was written. A later update of the journal entry
+    /// changes this field only if the update has a different ballot.
     version: Version,
     ballot: u64,
     made: Time,
@@ -88,7 +88,8 @@ enum ClaimState {
     /// The lease is granted. `until` is its expiry time. `by` is the id of the last request that
     /// obtained or renewed the lease.
     Held { until: Time, by: u64 },
-    /// The lease expired, or the holder abandoned the claim. The journal still contains the claim.
+    /// The lease has expired, or this node has stopped requesting it. The journal still contains
+    /// the claim.
     Ended,
 }
 
@@ -168,8 +169,8 @@ impl LeaseHolder {
     /// Records that this node's journal contains a claim on `key` for process `number`. `version`
     /// is the journal version of the claim.
     ///
-    /// Does nothing if the ballot is unchanged, because the journal entry then only updates an
-    /// existing claim.
+    /// Does nothing if this node already has a claim on `key` with the same `ballot`. The journal
+    /// entry then only updates that claim.
     pub(crate) fn handle_claimed(
         &mut self,
         now: Time,
@@ -227,8 +228,8 @@ impl LeaseHolder {
         self.has_unsent_claims && is_due()
     }
 
-    /// Reports the leases that have expired by `now`. After a pause, the node must call this method
-    /// before handling any input.
+    /// Reports the leases that have expired by `now`. Leases can expire while the node is paused,
+    /// so the node must then call this method before it handles any input.
     pub(crate) fn expire_leases(&mut self, now: Time) {
         if self.earliest.is_none_or(|at| now < at) {
             return;
@@ -313,13 +314,14 @@ impl LeaseHolder {
         }
     }
 
-    /// Postpones the deadline of each claim that a voter cannot grant yet. A voter must wait if it
-    /// has promised the key to another node, or if the voter has started recently. A deadline is
-    /// postponed by at most about the length of a promise.
+    /// Postpones the deadline of each claim that the voter `from` cannot grant yet. At the
+    /// deadline, the holder abandons the claim. A voter cannot grant a claim shortly after
+    /// starting, or while it has promised (reserved) the key to another node. The postponement is
+    /// at most roughly the duration of one promise.
     ///
-    /// If the voter later reports a longer wait, it has renewed its promise to the other node. The
-    /// other node is therefore alive, and waiting is useless. The claim then gets its original
-    /// deadline back.
+    /// A later answer can show that the voter's wait has been extended. In that case, the voter has
+    /// renewed its promise to the other node. The other node is therefore alive, and waiting is
+    /// useless. The claim then gets its original deadline back.
     fn postpone_deadlines(&mut self, now: Time, from: &NodeId, reply: &LeaseReply) {
         let period = self.voters.period();
         let most = self.voters.promise().saturating_add(period.saturating_mul(2));
@@ -353,8 +355,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Grants, renews or abandons claims according to the answers to the request with the id
-    /// `number`. Does nothing until a majority of the voters has answered.
+    /// Counts the replies to the lease request `number`, once a majority of the voters has
+    /// answered. Each claim then gets its lease, gets a longer lease, or is abandoned.
     fn count(&mut self, number: u64) {
         let majority = self.voters.majority();
         let most_lost = self.voters.nodes.len() - majority;

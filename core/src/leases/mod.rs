@@ -11,25 +11,26 @@
 //!     │ with a majority: runs for one lease length from that time          │
 //! ```
 //!
-//! A lease request does not list any keys, because the journal of the holder already contains its
-//! claims. One lease request per renewal period renews all leases of a node. A voter ends its
-//! promise for a key when it learns that the claim was deleted.
+//! A key identifies a child or a name. A lease request lists no keys, because the voter reads the
+//! holder's claims from its copy of the holder's journal. One lease request per renewal period
+//! renews all leases of a node. A voter ends its promise for a key when it learns that the claim
+//! was deleted.
 //!
 //! Voters keep their promises only in memory. After a restart, a voter grants no leases until all
 //! promises from before the restart have expired.
 //!
 //! # Safety
 //!
-//! No two leases on one key overlap. Each lease was granted by a majority of the voters, and two
-//! majorities share at least one voter. The first lease started before its holder sent the request.
-//! The voter that is in both majorities made its promise after receiving that request. The promise
-//! therefore started later than the lease. The same voter promised the key to the second holder
-//! only after one of these events:
+//! Two leases on one key never overlap in time. Each lease was granted by a majority of the voters,
+//! and two majorities share at least one voter. The holder of the first lease counts the lease time
+//! from before it sent its request. The voter that is in both majorities made its promise after
+//! receiving that request. The promise therefore started later than the first lease. The same voter
+//! promised the key to the second holder only after one of these events:
 //!
 //! * The first promise expired. A promise lasts longer than a lease, even if the clocks of the two
 //!   nodes run at different rates ([`Voters::rate_error_ppm`](crate::Voters::rate_error_ppm)).
-//! * The first holder withdrew its claim. A holder withdraws a claim only after the process has
-//!   stopped.
+//! * The first holder withdrew its claim. A holder withdraws a claim only after the process that
+//!   used the lease has stopped.
 //! * The voter restarted, lost its promises, and granted no leases for as long as a promise lasts.
 //!
 //! Sources: leases are from Gray and Cheriton, SOSP 1989. The idea that a majority grants a lease
@@ -78,8 +79,8 @@ impl ClaimKey {
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
     pub(crate) ballot: u64,
-    /// Whether the claim's process is running or holds the name. If so, its lease was already
-    /// granted.
+    /// Whether the claim's process runs as the claimed child, or holds the claimed name. In both
+    /// cases, the lease was already granted.
     pub(crate) has_run: bool,
 }
 

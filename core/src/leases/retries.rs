@@ -1,4 +1,5 @@
-//! Back-offs of lease requests that were not granted, and pending requests for names with leases.
+//! Retries refused lease requests after a back-off. Also tracks the pending requests to register
+//! names that need a lease.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -17,8 +18,8 @@ const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 /// Invariant: `timers` has one element for each entry of `keys` that has a `timer`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRetries<K: Ord> {
-    /// The interval at which leases are renewed. The first back-off has the same length, unless the
-    /// claim was refused only because its ballot was too low.
+    /// The interval at which leases are renewed. This is also the length of the first back-off. If
+    /// a low ballot was the only reason for the refusal, `BACK_OFF_MIN` applies instead.
     pub(crate) period: Duration,
     /// The longest back-off, before jitter.
     back_off_max: Duration,
@@ -28,8 +29,8 @@ pub(crate) struct LeaseRetries<K: Ord> {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Retry {
-    /// The time at which this node began to wait for its turn. Members take turns to request the
-    /// lease on a child.
+    /// Members take turns to request the lease on a child. This is the time at which this node
+    /// began to wait for its turn.
     waits_since: Option<Time>,
     /// How many consecutive requests for the lease were not granted.
     refusals: u32,
@@ -51,16 +52,16 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Returns a ballot for a new claim on `key`. The ballot is at least `stamp`. It exceeds both
-    /// the `known` argument and all ballots that voters have reported.
+    /// Returns a ballot for a new claim on `key`. The ballot is at least `stamp`. The ballot is
+    /// also higher than `known`, and higher than all ballots that voters have reported for `key`.
     pub(crate) fn next_ballot(&self, key: &K, stamp: Stamp, known: u64) -> u64 {
         let reported = self.keys.get(key).map_or(0, |retry| retry.ballot);
         stamp.as_u64().max(known.max(reported).saturating_add(1))
     }
 
     /// Starts a back-off for `key`, and sets a timer for the end of the back-off. The back-off
-    /// doubles with each refusal. Competing nodes then retry at different times, so that one of
-    /// them can get a majority.
+    /// doubles with each refusal. Random jitter makes competing nodes retry at different times, so
+    /// that one of them can get a majority.
     ///
     /// `ballot` is the highest ballot that voters have reported. `is_outbid` tells whether the
     /// claim was refused only because its ballot was too low.
@@ -156,7 +157,7 @@ pub(crate) struct NameRequest {
     /// The local id of the process that will hold the name.
     pub(crate) number: u64,
     pub(crate) value: Blob,
-    /// How many members must hold the entry before the request is answered.
+    /// How many members must store the name's journal entry before the request is answered.
     pub(crate) replicas: Replicas,
 }
 

@@ -12,8 +12,8 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{Map, MemberId, Set, Time, millis};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, UngrantedClaim};
 
-/// How long a voter keeps the ballot of a key after the last claim on the key was removed. Applies
-/// to names, and to children that this node does not know.
+/// How long a voter keeps the ballot of a key after the last claim on the key was removed. This
+/// limit applies only to the keys of names and of unknown children.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// The promises that this node has made as a voter.
@@ -24,8 +24,8 @@ const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// * The promise has expired. Every lease request of the incarnation renews the promise.
 /// * The incarnation has deleted the claim from its journal.
 ///
-/// Invariant: [`IncarnationClaims::open`] contains exactly the keys that the incarnation claims but
-/// has no promise for.
+/// Invariant: a key is in [`IncarnationClaims::open`] if and only if the incarnation claims the key
+/// and has no promise for that claim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Voter {
     promise: Duration,
@@ -43,8 +43,8 @@ pub(crate) struct Voter {
 struct IncarnationClaims {
     until: Time,
     open: Set<ClaimKey>,
-    /// Whether the incarnation has stopped or was forgotten. A stopped incarnation gets no new
-    /// promises, but its earlier promises stay valid until they expire.
+    /// Whether the incarnation has stopped, or this node has forgotten the incarnation. A stopped
+    /// incarnation gets no new promises, but its earlier promises stay valid until they expire.
     has_stopped: bool,
 }
 
@@ -55,7 +55,8 @@ struct KeyState {
     /// incarnation that received the promise for this ballot.
     ballot: u64,
     promised: Option<MemberId>,
-    /// The incarnation to which the key is promised until [`IncarnationClaims::until`].
+    /// The incarnation that holds the promise for the key. The promise expires at the time
+    /// [`IncarnationClaims::until`] of that incarnation.
     holder: Option<MemberId>,
     /// The claims on the key, by incarnation. A claim is `None` if this node cannot decode it, for
     /// example because a later version of Ordu wrote it. A claim that cannot be decoded is never
@@ -117,7 +118,7 @@ impl Voter {
 
     /// Records that the incarnation `session` has stopped or was forgotten. `keys` lists the keys
     /// that the incarnation claims. Promises to the incarnation stay valid until they expire,
-    /// because the incarnation may still run on the other side of a partition.
+    /// because an incarnation that seems stopped may still run on the other side of a partition.
     pub(crate) fn handle_incarnation_stopped(
         &mut self,
         now: Time,
@@ -138,8 +139,8 @@ impl Voter {
     /// Answers a lease request of the incarnation `session`. A long answer is split into several
     /// messages. `have` is the version up to which this node has copied the journal of `session`.
     ///
-    /// Takes time proportional to the number of claims without a promise. The number of renewed
-    /// leases does not affect the time.
+    /// The running time is proportional to the number of claims that have no promise yet. Renewing
+    /// the existing promises takes constant time.
     pub(crate) fn handle_request(
         &mut self,
         now: Time,
@@ -199,9 +200,9 @@ impl Voter {
         };
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
-        // Accept a low ballot if the claim's process already runs, because a running process holds
-        // the lease. Leases never overlap, so no majority has granted the competing claim with the
-        // higher ballot. The voter can therefore promise the key to this incarnation again.
+        // Refuse a low ballot only if the claim's process is not running. A running process already
+        // holds the lease. Leases never overlap, so no majority has granted the competing claim
+        // with the higher ballot. The voter can therefore safely promise the key to `session`.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }
@@ -224,9 +225,9 @@ impl Voter {
     /// Removes stopped incarnations and the keys of ended children, once the promises for them have
     /// expired. Called once per heartbeat interval.
     ///
-    /// `has_ended` returns whether the child of a key has ended, or `None` if this is unknown or
-    /// the key is a name. If the result is `None`, the key is removed once it has had no claim for
-    /// `UNCLAIMED_KEY_RETENTION`.
+    /// `has_ended` returns whether the child of a key has ended. For a name or an unknown child,
+    /// `has_ended` returns `None`. Such a key is removed after `UNCLAIMED_KEY_RETENTION` has passed
+    /// without a claim on the key.
     pub(crate) fn clean_up(&mut self, now: Time, has_ended: impl Fn(&ClaimKey) -> Option<bool>) {
         self.incarnations.retain(|_, own| now < own.until || !own.has_stopped);
         self.idle.retain(|key, since| {
@@ -241,7 +242,7 @@ impl Voter {
         });
     }
 
-    /// Returns how much longer the voter refuses all leases after its startup.
+    /// Returns the remaining time of the startup period in which the voter grants no leases.
     pub(crate) fn abstains_for(&self, now: Time) -> Duration {
         self.abstains_until.since(now)
     }

@@ -2,12 +2,12 @@
 //!
 //! Without the state of the other members, a joining node could register names that are already
 //! held, and start children that have ended. A joining node therefore waits for a digest from each
-//! live member. The digest lists the journals that the member holds, and their heads (latest
-//! versions). The bootstrap is complete when the node's copies have reached the heads in all
-//! digests.
+//! live member. The digest lists the journals that the member stores, with the head (latest
+//! version) of each journal. The bootstrap is complete when the node's copies have reached the
+//! heads in all digests.
 //!
 //! The bootstrap always ends. If a member goes down, the node stops waiting for that member's
-//! digest. The node also stops waiting for journals that no other member listed. If the node
+//! digest. The node also stops waiting for the journals that only this member listed. If the node
 //! receives none of the missing data for a whole failure timeout, it completes the bootstrap
 //! without that data.
 
@@ -23,8 +23,8 @@ use crate::types::{Map, MemberId, Time};
 pub(crate) struct Bootstrap {
     /// The time of the last progress: the arrival of missing data, or of a member's first digest.
     progressed: Time,
-    /// For each member that has sent a digest: the journals that are still incomplete on this node,
-    /// and the versions that they must reach.
+    /// One entry for each member that has sent a digest. The entry lists the journals that this
+    /// node must still copy, each with the version to reach.
     missing: Map<MemberId, Map<MemberId, Version>>,
 }
 
@@ -33,12 +33,13 @@ impl Bootstrap {
         Self { progressed: now, missing: Map::new() }
     }
 
-    /// Handles a digest of `member`. The iterator `ahead` yields each journal with entries that
-    /// this node lacks, and the latest version of that journal. The function `names` returns
+    /// Handles a digest of `member`. The iterator `ahead` yields the journals for which the digest
+    /// is ahead of this node's copy, each with its latest version. The function `names` returns
     /// whether the digest lists a journal.
     ///
-    /// The first digest of a member determines the versions that this node waits for. Later digests
-    /// only end the wait for journals that the member no longer holds.
+    /// The first digest of a member determines the versions that this node waits for. A later
+    /// digest has only one effect: if it no longer lists a journal, this node stops waiting for
+    /// that journal.
     pub(crate) fn handle_digest(
         &mut self,
         now: Time,
@@ -61,7 +62,7 @@ impl Bootstrap {
         }
     }
 
-    /// Records that the copy of `journal` is complete up to the version `head`.
+    /// Records that this node has copied `journal` without gaps up to the version `head`.
     pub(crate) fn handle_closed(&mut self, journal: &MemberId, head: Version) {
         for missing in self.missing.values_mut() {
             if missing.get(journal).is_some_and(|wanted| *wanted <= head) {

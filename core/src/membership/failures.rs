@@ -1,7 +1,7 @@
 //! Failure detection: marks silent members as suspect or down. A slow node extends its timeouts.
 //!
-//! A node forgets members that have been silent for `forget_after`, or earlier if its node table is
-//! full.
+//! A node forgets a member that has been silent for `forget_after`. If the table of known nodes is
+//! full, the node can forget a member earlier.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -14,7 +14,8 @@ use crate::membership::{
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{MemberId, MemberKey, NodeId};
 
-/// The minimum delay before an incarnation that no member can reach is marked as down.
+/// If no member can reach an incarnation, this node waits at least this long before it marks the
+/// incarnation as down.
 const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 const LATENESS_MAX: u32 = 8;
@@ -82,13 +83,13 @@ impl Membership {
         assert!(now < self.next_check, "the next check is in the future");
     }
 
-    /// Updates which incarnations are isolated. An isolated incarnation is marked as down before
-    /// the failure timeout.
+    /// Updates which incarnations are isolated. This node marks an isolated incarnation as down
+    /// without waiting for the full failure timeout.
     ///
-    /// An incarnation is isolated if it has refused a connection from this node, and the last
-    /// heartbeats of all other live members report no open session with that incarnation. Reports
-    /// of members that this node cannot reach are ignored, because these members may have failed as
-    /// well.
+    /// An incarnation is isolated if two conditions hold. First, it has refused a connection from
+    /// this node. Second, every other live member has reported in its last heartbeat that it has no
+    /// open session with the incarnation. The second condition ignores members that also refuse
+    /// connections, because they may have failed as well.
     pub(super) fn update_isolated(&mut self) {
         let up = self.incarnations.values().filter(|record| record.state.is_up());
         let (unreachable, others): (Vec<_>, Vec<_>) = up.partition(|record| record.is_unreachable);
@@ -121,15 +122,15 @@ impl Membership {
             before.saturating_add(if late < interval { 1 } else { 2 }).min(LATENESS_MAX)
         };
         if self.lateness < before {
-            // A lower lateness shortens the timeouts, so the next check may be due earlier.
+            // A lower lateness shortens the timeouts, so check for silent members again now.
             self.next_check = self.now;
         }
         assert!(self.lateness <= LATENESS_MAX, "the lateness is bounded");
     }
 
-    /// Handles a pause of this node. `gap` is the length of the pause. The pause does not count as
-    /// silence of other members. No member is marked as down during the next heartbeat interval,
-    /// because messages that arrived during the pause are still unread.
+    /// Handles a pause of this node. `gap` is the length of the pause. The pause is not added to
+    /// the time for which other members have been silent. No member is marked as down during the
+    /// next heartbeat interval, because messages that arrived during the pause are still unread.
     pub(super) fn resume(&mut self, gap: Duration) {
         self.grace_until = self.now + self.settings.heartbeat_interval;
         self.takeover_after = self.takeover_after.max(self.grace_until);
@@ -172,14 +173,16 @@ impl Membership {
         (record.state, record.since) = (Liveness::Down, now);
         (record.link_reports, record.is_unreachable) = (None, false);
         let (member_id, silent) = (record.member_id.clone(), now.since(record.heard));
-        // A member that was still returning from an earlier failure already has a hidden journal.
+        // A member in the state `Returning` was never marked as up again after its last failure, so
+        // its journal is still hidden.
         if was_up {
             self.hide(member_id, silent);
         }
     }
 
-    /// Delays takeovers if more than half of the members went silent within one failure timeout,
-    /// because this node is probably cut off from a working cluster.
+    /// Delays the takeover of failed members' children if more than half of the members went silent
+    /// within one failure timeout. In that case, this node is probably cut off, and the silent
+    /// members still run their children.
     fn delay_takeovers(&mut self) {
         let now = self.now;
         // A refused connection shows that the member has failed, not that this node is cut off.
@@ -200,16 +203,16 @@ impl Membership {
         }
     }
 
-    /// Returns the delay before an incarnation that no member can reach is marked as down.
+    /// Returns how long an incarnation must be unreachable for all members to be marked as down.
     fn unreachable_timeout(&self) -> Duration {
         let slowest = self.nodes.values().filter_map(|known| known.round_trip).max();
         let round_trips = slowest.unwrap_or(Duration::ZERO).saturating_mul(2);
         self.extended(round_trips.max(UNREACHABLE_TIMEOUT_MIN))
     }
 
-    /// Forgets members that are not up and have been silent for `forget_after`. Also forgets nodes
-    /// that never joined, unless another member recently reported their address. Never forgets a
-    /// node that has a session with this node.
+    /// Forgets members that are not up and have been silent for `forget_after`. Also forgets a node
+    /// that never joined, if its address is unknown or was last reported at least `forget_after`
+    /// ago. Never forgets a node that has a session with this node.
     pub(super) fn forget(&mut self) {
         let (now, forget_after) = (self.now, self.settings.forget_after);
         let is_expired = |(node, known): &(&NodeId, &NodeRecord)| {
@@ -229,10 +232,11 @@ impl Membership {
     /// a node that has a session with this node. Nodes that are not members are forgotten first,
     /// and then members that are down.
     ///
-    /// If `is_connected` is true, the new node can also replace a member that is known only from
-    /// reports of other members. A faulty peer therefore cannot fill the table with false members.
-    /// `silence` is how long the new node has been silent. If `is_connected` is false, the new node
-    /// replaces only a node that has been silent for longer.
+    /// `is_connected` tells whether the new node has a session with this node. A connected node can
+    /// also replace a live member that is known only from reports of other members. A faulty peer
+    /// therefore cannot keep real nodes out by reporting false members. `silence` is how long the
+    /// new node has been silent. If `is_connected` is false, the new node replaces only a node that
+    /// has been silent for longer.
     pub(super) fn free_node_slot(&mut self, silence: Duration, is_connected: bool) -> bool {
         if self.nodes.len() < MEMBERS_MAX {
             return true;
@@ -267,8 +271,8 @@ impl Membership {
         }
         let record = known.current.and_then(|key| self.incarnations.remove(&key));
         let Some(IncarnationRecord { member_id, state, .. }) = record else { return };
-        // A member that was down may return, and must then take an incarnation above the stored
-        // counter. A member that has left does not return.
+        // A member that was down may return, and must then use a higher incarnation counter than
+        // the one in `forgotten`. A retired incarnation never returns, so it needs no entry.
         if state != Liveness::Retired {
             self.forgotten.insert(node.clone(), member_id.incarnation().counter);
             if self.forgotten.len() > MEMBERS_MAX {
@@ -279,8 +283,8 @@ impl Membership {
     }
 
     /// Forgets the down member that has been silent for longest, even before `forget_after` has
-    /// passed. A down member prevents the deletion of the records of ended children. The node calls
-    /// this method when it has too many of these records.
+    /// passed. While a member is down, this node cannot delete its records of ended children. The
+    /// node calls this method when too many of these records have accumulated.
     pub(crate) fn forget_down(&mut self) {
         let is_down = |record: &&IncarnationRecord| {
             let known = &self.nodes[record.member_id.node()];

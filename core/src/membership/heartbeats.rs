@@ -91,7 +91,8 @@ impl Membership {
         let record = self.incarnations.get_mut(&key).expect("it was found or admitted");
         record.session_since = Some(session_since);
         if record.state == Liveness::Retired {
-            // A node that has left still sends messages until its peers have copied its journal.
+            // After a node has left, it keeps sending messages until the other members have copied
+            // its journal.
             let has_left = record.entry.as_ref().is_some_and(|e| e.presence == Presence::Left);
             if has_left {
                 return SenderStatus::Left(record.member_id.clone());
@@ -109,8 +110,8 @@ impl Membership {
         for row in heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX) {
             let age = Duration::from_millis(row.age_ms);
             if self.own == Some(row.member_id) {
-                // The peer may know a higher counter for this node than the real one, and would
-                // then ignore this node's heartbeats. Catch up with the peer's value.
+                // The peer may have stored a counter for this node that is too high. The peer would
+                // then ignore this node's heartbeats, so raise the own counter to the peer's value.
                 if row.counter.saturating_sub(self.heartbeat) <= JUMP_MAX {
                     self.heartbeat = self.heartbeat.max(row.counter);
                 }
@@ -119,8 +120,8 @@ impl Membership {
                 self.raise_counter(row.member_id, row.counter, age);
             }
             let Some(record) = self.incarnations.get_mut(&row.member_id) else { continue };
-            // A member that was down is returning. Its journal stays hidden until this node's copy
-            // has reached the version in this row.
+            // A member that was down is returning. This node marks the member as up only after
+            // copying the member's journal up to the version `row.head`.
             if record.state == (Liveness::Returning { head: None }) && record.counter <= row.counter
             {
                 record.state = Liveness::Returning { head: Some(row.head) };
@@ -137,7 +138,7 @@ impl Membership {
     /// Handles a report that another member knows `member_id`. `silence` is the time since the last
     /// heartbeat of `member_id`. Returns whether to keep the journal of `member_id`.
     ///
-    /// This node refuses an unknown incarnation that has been silent for half of `forget_after`.
+    /// This node refuses an unknown incarnation if `silence` is at least half of `forget_after`.
     /// Other members may already have forgotten that incarnation, and this node must not
     /// reintroduce it.
     pub(crate) fn handle_known_incarnation(
@@ -149,14 +150,14 @@ impl Membership {
         let is_fresh = silence < self.settings.forget_after / 2;
         let has_stopped = match member_id.incarnation().cmp(&self.latest(node)) {
             Ordering::Less => true,
-            // `latest` returns `Incarnation::NONE` for an unknown node. Only a faulty peer reports
-            // that incarnation, so keep the journal only if the node is known.
+            // `latest` returns `Incarnation::NONE` for an unknown node. A faulty peer could report
+            // that same value, so also check that the node is known.
             Ordering::Equal => return self.current(node).is_some(),
             Ordering::Greater if *node == self.settings.id => self.handle_rival(member_id, silence),
             Ordering::Greater => return is_fresh && self.admit(member_id, silence).is_ok(),
         };
-        // Keep the journal of a stopped incarnation until other members have adopted its shared
-        // entries.
+        // The journal of a stopped incarnation can contain entries that belong to the whole
+        // cluster. Keep the journal until other members have taken over these entries.
         let is_kept = has_stopped && is_fresh;
         if is_kept {
             self.outputs.push_back(MembershipOutput::Retired { member_id: member_id.clone() });
@@ -171,9 +172,9 @@ impl Membership {
 
     /// Handles the member entry in the journal of `member_id`, which may be this node.
     ///
-    /// `entry` is `None` if this node cannot decode the entry, for example one from a later version
-    /// of Ordu. The last decoded entry of a member stays valid until this node can decode a new
-    /// one.
+    /// `entry` is `None` if this node cannot decode the entry, for example because a later version
+    /// of Ordu wrote it. The last decoded entry of a member stays valid until this node can decode
+    /// a new one.
     pub(crate) fn handle_member(&mut self, member_id: &MemberId, entry: Option<MemberEntry>) {
         let Some(record) = self.record_mut(member_id) else { return };
         record.has_published = true;
@@ -202,8 +203,8 @@ impl Membership {
         self.check();
     }
 
-    /// Records that the copy of `member_id`'s journal is complete up to the version `head`. For
-    /// this node's own journal, `head` is the version of the last write.
+    /// Records that this node has copied the journal of `member_id` without gaps up to the version
+    /// `head`. For this node's own journal, `head` is the version of the last write.
     pub(crate) fn handle_closed(&mut self, member_id: &MemberId, head: Version) {
         let Some(record) = self.record_mut(member_id) else { return };
         record.closed = record.closed.max(head);
@@ -279,8 +280,8 @@ impl Membership {
         assert!(self.incarnations[&key].heard <= now, "a heartbeat was heard in the future");
     }
 
-    /// Marks an incarnation that was down as alive again, once this node's copy of its journal has
-    /// caught up.
+    /// Changes the state of an incarnation from `Returning` to `Alive`, once this node has copied
+    /// the incarnation's journal up to the reported version.
     fn complete_return(&mut self, key: MemberKey) {
         let suspect_after = self.suspect_after();
         let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");
@@ -348,7 +349,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Retires an incarnation that has stopped or must stop, and hides its journal permanently.
+    /// Retires an incarnation that has stopped or must stop. The incarnation can never be up again.
     pub(super) fn retire(&mut self, key: MemberKey) {
         let record = self.incarnations.get_mut(&key).expect("only a known incarnation is retired");
         if record.state == Liveness::Retired {
@@ -366,7 +367,8 @@ impl Membership {
         self.incarnations.get_mut(&member_id.key()).filter(|record| record.member_id == *member_id)
     }
 
-    /// Refuses the incarnations of `peer` up to `counter`, so that `peer` takes a higher one.
+    /// Tells `peer` that this node refuses its incarnations up to `counter`. `peer` must then take
+    /// a higher incarnation.
     pub(super) fn refuse_incarnations(&mut self, peer: &NodeId, counter: u64) {
         let counter = counter.saturating_add(1);
         self.send_refusal(peer, Message::Welcome(Welcome { counter, ..Welcome::default() }));

@@ -11,9 +11,9 @@ use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Stamp, Time, quotient};
 use crate::wire::message::{Excluded, Message, Welcome};
 
-/// How many times the heartbeat counter of a rival must rise before the rival counts as alive. A
-/// rival is a higher incarnation of this node. Heartbeats of a stopped rival can still arrive late.
-/// They usually arrive out of order, so only a few of them raise the highest known counter.
+/// How many times the heartbeat counter of a rival must rise before the rival is considered alive.
+/// A rival is a higher incarnation of this node. Heartbeats of a stopped rival can still arrive
+/// late. They usually arrive out of order, so only a few of them raise the highest known counter.
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 impl Membership {
@@ -36,7 +36,8 @@ impl Membership {
 
     /// Handles the answer of the peer `from` to [`Message::Join`].
     pub(crate) fn handle_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
-        // Clients cannot form a cluster, so a client joins only through a node that has joined.
+        // Clients cannot form a cluster, so a client ignores a welcome from a peer that is still
+        // joining.
         let has_joined = welcome.members.iter().any(|(node, _)| node == from);
         if !self.settings.role.counts() && !has_joined {
             return;
@@ -82,14 +83,15 @@ impl Membership {
 
     /// Handles a report that a peer has not heard from `member_id` for the duration `silence`.
     /// `member_id` is a higher incarnation of this node than the current one. Returns whether to
-    /// treat `member_id` as stopped. This is the case only while this node is joining, because the
-    /// node then takes an incarnation above `member_id`.
+    /// treat `member_id` as stopped. The result is `true` only while this node is joining, because
+    /// the join replaces `member_id` with an even higher incarnation.
     ///
     /// After this node has joined, a higher incarnation is a rival. If the rival is alive, this
     /// node stops. If the rival has stopped, this node takes an even higher incarnation.
     ///
-    /// This node keeps each incarnation for at least `rival_pause`. This limits how often a faulty
-    /// peer can make the node restart its processes by reporting false rivals.
+    /// This node keeps each incarnation for at least `rival_pause`. Each new incarnation restarts
+    /// the node's processes. The pause limits how often a faulty peer can cause such restarts by
+    /// reporting false rivals.
     pub(super) fn handle_rival(&mut self, member_id: &MemberId, silence: Duration) -> bool {
         let theirs = member_id.incarnation();
         if theirs.counter > self.incarnation().counter.saturating_add(JUMP_MAX) {
@@ -111,8 +113,8 @@ impl Membership {
     }
 
     /// Handles a report that the incarnation `key` sent the heartbeat `counter`. `age` is the time
-    /// since that heartbeat. If `key` is the rival and has sent heartbeats for a failure timeout,
-    /// this node stops.
+    /// since that heartbeat. This node stops if `key` is a rival (a higher incarnation of this
+    /// node) and has kept sending heartbeats for a whole failure timeout.
     ///
     /// A few heartbeats do not prove that the rival is alive, because the last heartbeats of a
     /// stopped node can arrive late.
@@ -128,8 +130,8 @@ impl Membership {
         rival.until = rival.until.max(now + timeout);
         rival.heartbeats = Some((first, counter));
         rival.heard = rival.heard.saturating_add(1);
-        // The rival must have sent this heartbeat at least a failure timeout after the rival was
-        // first reported.
+        // The rival is considered alive only if it sent this heartbeat at least a failure timeout
+        // after this node first learned of the rival.
         let lasts = timeout <= watched.saturating_sub(age);
         let heartbeats = quotient(timeout, self.settings.heartbeat_interval);
         let is_steady = RIVAL_HEARTBEATS_MIN <= rival.heard
@@ -148,7 +150,8 @@ impl Membership {
         }
     }
 
-    /// Handles a refusal from a peer that this node also refuses.
+    /// Handles a peer's refusal of this node's incarnation, while this node also refuses the peer's
+    /// incarnation.
     ///
     /// After a partition that lasted longer than `forget_after`, two nodes have forgotten each
     /// other, and refuse each other's incarnations. Both nodes take new incarnations.
@@ -162,7 +165,7 @@ impl Membership {
     /// refuses lower incarnations of this node.
     ///
     /// Each peer can force only one new incarnation per `forget_after`, so that a faulty peer
-    /// cannot keep this node from becoming ready.
+    /// cannot make this node restart endlessly.
     fn handle_refused_incarnation(&mut self, from: &NodeId, counter: u64) {
         let (now, ours) = (self.now, self.incarnation().counter);
         if counter <= ours || JUMP_MAX < counter.saturating_sub(ours) || self.rival.is_some() {
@@ -176,8 +179,8 @@ impl Membership {
         self.take_new_incarnation(counter);
     }
 
-    /// Returns how long a node may take to stop its processes after a newer node with the same id
-    /// has replaced it.
+    /// Returns the time that a replaced node gets to stop its processes. A node is replaced when a
+    /// newer node with the same id joins.
     pub(super) fn succession_grace(&self) -> Duration {
         self.settings.conflict_grace.saturating_add(self.settings.heartbeat_interval)
     }
@@ -208,8 +211,8 @@ impl Membership {
 
     /// Joins a cluster, starts a cluster, or exits, once no more answers are expected.
     ///
-    /// * The node joins when all connected peers have answered and at least one has welcomed it,
-    ///   but no later than a heartbeat interval after the first welcome.
+    /// * After the first welcome, the node joins as soon as all connected peers have answered. It
+    ///   waits at most one heartbeat interval for these answers.
     /// * If peers have refused the node and none has welcomed it, the node exits.
     /// * A node without seeds may start a cluster at once. A node with seeds waits for the failure
     ///   timeout first, because its seeds may still be starting.
@@ -240,8 +243,8 @@ impl Membership {
         self.phase = JoinPhase::Joined;
         let member_id = self.create_incarnation(highest);
         self.outputs.push_back(MembershipOutput::Joined { member_id, stamp_floor });
-        // An operator may already have evicted or unlisted this node. A node cannot leave before it
-        // has joined, so apply these decisions now.
+        // An operator may already have evicted this node, or removed it from the member list. The
+        // node could not leave while it was still joining, so apply these decisions now.
         self.apply_policy();
         self.is_alone = has_seeds && !is_welcome;
         if self.is_alone {

@@ -1,9 +1,9 @@
 //! The direct links between members, as reported in their last heartbeats.
 //!
-//! Members relay the heartbeat counters of other members, so a recent counter does not show that
-//! the direct link works. To reveal broken links, each heartbeat row also contains the time since
-//! the last frame on the direct link. A node stores about 20 bytes per link: 200 kB for 100
-//! members, 20 MB for 1,024.
+//! Members relay the heartbeat counters of other members, so a rising counter does not prove that
+//! the direct link to that member works. To reveal broken links, a heartbeat also reports how long
+//! ago its sender last received a frame directly from each member. A node stores about 20 bytes per
+//! link: 200 kB for 100 members, 20 MB for 1,024.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -53,7 +53,7 @@ impl Membership {
     /// Returns the links between all members that are up. Takes O(n² log n) time for n members.
     ///
     /// If both directions of a link are broken, only the direction that failed first is reported as
-    /// broken. If both directions failed at about the same time, both are reported.
+    /// broken. Both are reported if they failed less than half of the failure timeout apart.
     pub(crate) fn links(&self) -> Vec<LinkView> {
         let present = self.nodes.keys().filter_map(|node| self.present(node));
         let up: Vec<&IncarnationRecord> = present.filter(|record| record.state.is_up()).collect();
@@ -72,8 +72,8 @@ impl Membership {
     }
 
     /// Returns whether the last heartbeat of `member` has a row for `member_id`. Also returns
-    /// `true` if no heartbeat has arrived since `member` came up. A heartbeat has no rows for
-    /// incarnations that its sender has retired.
+    /// `true` if no heartbeat has arrived since `member` came up. After `member` has retired an
+    /// incarnation, its heartbeats have no row for that incarnation.
     pub(crate) fn may_mention(&self, member: &MemberId, member_id: &MemberId) -> bool {
         let link_reports = self.record(member).and_then(|record| record.link_reports.as_ref());
         link_reports.is_none_or(|link_reports| link_reports.heard.contains_key(&member_id.key()))
@@ -104,8 +104,8 @@ impl Membership {
             let silence = Duration::from_millis(u64::from(report.silent_ms));
             (report.link, silence, self.now.since(link_reports.at))
         };
-        // No heartbeats of a suspect member arrive on any path. The cause is then the member
-        // itself, so the link does not count as broken.
+        // A member is suspect if its heartbeats arrive neither directly nor through other members.
+        // The fault then lies with that member, so the link is not reported as broken.
         let is_silent = !self.is_own(of) && of.state == Liveness::Suspect;
         let broken = self.suspect_after() <= silence && !is_silent;
         let (observer, subject) = (by.member_id.node().clone(), of.member_id.node().clone());

@@ -1,17 +1,18 @@
 //! Membership: sessions, joining, heartbeats and failure detection.
 //!
-//! Each node counts the heartbeats that it sends, and includes the counter in each envelope.
-//! Members relay the counters of other members, so heartbeats also travel around a broken link. A
-//! node considers a member down when it has not learned of a higher counter for the failure
-//! timeout. Only the member itself raises its counter, so relayed reports cannot keep a dead member
-//! up. Each node decides for itself which members are down, and does not replicate the decision. A
-//! node *retires* an incarnation that has left, was evicted, or was replaced by a later one. Unlike
-//! a member that is down, a retired incarnation never returns.
+//! Each node counts the heartbeats that it sends, and sends this counter with each message. Members
+//! relay the counters of other members, so heartbeats also travel around a broken link. A node
+//! considers a member down when the known counter of that member has not risen within the failure
+//! timeout. Only the member itself raises its counter, so relayed counters cannot make a dead
+//! member look alive. Each node decides for itself which members are down, and does not replicate
+//! the decision. An incarnation is one run of a node. A node *retires* an incarnation that has
+//! left, was evicted, or was replaced by a later incarnation. Unlike a member that is down, a
+//! retired incarnation never returns.
 //!
 //! Sources: the heartbeats follow van Renesse et al., "A Gossip-Style Failure Detection Service",
-//! Middleware '98, with an age added to each counter. The longer timeouts of a slow node follow
-//! Dadgar et al., "Lifeguard: Local Health Awareness for More Accurate Failure Detection", DSN-W
-//! 2018.
+//! Middleware '98, but each counter also carries the time since it last rose. The longer timeouts
+//! of a slow node follow Dadgar et al., "Lifeguard: Local Health Awareness for More Accurate
+//! Failure Detection", DSN-W 2018.
 
 pub(crate) mod bootstrap;
 mod failures;
@@ -56,14 +57,14 @@ pub(crate) enum MembershipOutput {
     Leave(ExitReason),
     /// This node must not be a member. Stop all processes at once, and exit with this reason.
     Exit(ExitReason),
-    /// Make the journal of `member_id` visible.
+    /// `member_id` is up. Include the entries of its journal in this node's view of the cluster.
     Up { member_id: MemberId },
-    /// Hide the journal of `member_id`.
+    /// `member_id` is down. Hide the entries of its journal from this node's view of the cluster.
     Down { member_id: MemberId },
     /// Hide the journal of `member_id` permanently. The incarnation is retired or forgotten.
     Retired { member_id: MemberId },
-    /// The result of [`Membership::member`] has changed for at least one node. Treat each output
-    /// that has a `member_id` field as if `Changed` followed it.
+    /// The result of [`Membership::member`] has changed for at least one node. Each output with a
+    /// `member_id` field also implies `Changed`.
     Changed,
     /// Return this output to the caller of the node.
     Emit(Output),
@@ -76,10 +77,11 @@ pub(crate) enum SenderStatus {
     /// The peer has not answered this node's [`Message::Hello`] yet. Only [`Message::Hello`] is
     /// accepted.
     Unverified,
-    /// The sender's incarnation is retired or refused. Only [`Message::Hello`] and reports about
-    /// incarnations of this node are accepted.
+    /// The sender's incarnation is retired or refused. This node accepts only [`Message::Hello`],
+    /// and messages that report on its own incarnations.
     Stale,
-    /// The sender has left. Only messages about the journals of other members are accepted.
+    /// The sender has left. Updates of its own journal are ignored, but its copies of other
+    /// journals are accepted.
     Left(MemberId),
     /// The sender has not joined yet. Only [`Message::Hello`], [`Message::Join`] and
     /// [`Message::Welcome`] are accepted.
@@ -90,8 +92,8 @@ pub(crate) enum SenderStatus {
 
 /// The largest accepted increase of an incarnation counter or heartbeat counter in one message.
 ///
-/// Without this limit, a faulty peer could report `u64::MAX` as the counter of another node. That
-/// node could never send a higher counter, so its peers would ignore all its later heartbeats.
+/// Without this limit, a faulty peer could report `u64::MAX` as the counter of another node. The
+/// affected node could never send a higher counter, so all peers would ignore its later heartbeats.
 /// Because of `JUMP_MAX`, a faulty peer needs 2³² messages to raise a counter to the maximum.
 const JUMP_MAX: u64 = 1 << 32;
 
@@ -108,9 +110,9 @@ const GREETING_INTERVAL: u32 = 20;
 /// Handling an envelope takes O(log n) time for n members, and handling a heartbeat O(n log n)
 /// time.
 ///
-/// Invariants: `incarnations` contains exactly the current incarnation of each node in `nodes`. If
-/// this node has joined, `incarnations` contains the incarnation `own`, and that incarnation is
-/// alive.
+/// Invariants: `incarnations` contains the current incarnation of each node in `nodes`, and no
+/// other incarnations. If this node has joined, `incarnations` contains the incarnation `own`, and
+/// that incarnation is alive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Membership {
     settings: MembershipSettings,
@@ -131,12 +133,12 @@ pub(crate) struct Membership {
     /// The latest known incarnation of each node.
     incarnations: Map<MemberKey, IncarnationRecord>,
     rival: Option<Rival>,
-    /// The minimum time for which this node keeps an incarnation, even if a higher incarnation of
-    /// this node (a rival) is reported. The minimum doubles with each rival, from the failure
-    /// timeout to `forget_after`.
+    /// The minimum time for which this node keeps its own incarnation. Until then, a report of a
+    /// higher incarnation of this node (a rival) does not make the node take a new incarnation. The
+    /// time doubles with each rival, from the failure timeout up to `forget_after`.
     rival_pause: Duration,
-    /// The last incarnation counter of each forgotten node. Incarnations with a higher counter are
-    /// accepted.
+    /// The last incarnation counter of each forgotten node. A forgotten node must use a higher
+    /// counter to connect as a member again.
     forgotten: Map<NodeId, u64>,
     /// The time of the next check for silent members.
     next_check: Time,
@@ -144,8 +146,8 @@ pub(crate) struct Membership {
     grace_until: Time,
     /// The earliest time at which this node takes over children of failed members.
     takeover_after: Time,
-    /// The earliest time at which this node places children. The delay gives an older node with the
-    /// same id time to stop its children.
+    /// The earliest time at which this node assigns children to members. If this node replaces a
+    /// running node with the same id, the replaced node can stop its children before this time.
     pub(crate) place_after: Time,
     /// Whether this node started a cluster because no seed answered, and has had no session since.
     pub(crate) is_alone: bool,
@@ -185,8 +187,8 @@ enum JoinPhase {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Joining {
-    /// The time at which the node started to wait for answers to [`Message::Join`]: at its start,
-    /// or at its first session.
+    /// The time at which the node started to wait for answers to [`Message::Join`]. The wait begins
+    /// when the node starts, and begins again when its first session is established.
     since: Time,
     had_session: bool,
     first_welcome: Option<Time>,
@@ -207,7 +209,7 @@ struct Rival {
     /// The time at which the rival is considered stopped. New heartbeats of the rival postpone this
     /// time.
     until: Time,
-    /// The first and the highest heartbeat counter that the rival sent after `since`.
+    /// The counters of the first and the latest heartbeat that the rival sent after `since`.
     heartbeats: Option<(u64, u64)>,
     /// How many times a higher heartbeat counter of the rival was reported.
     heard: u32,
@@ -219,19 +221,18 @@ struct NodeRecord {
     address: Option<Address>,
     session: Option<PeerSession>,
     redial_at: Option<Time>,
-    /// How long this node waits before it dials the node again after a session has ended.
+    /// The delay between the end of a session and the next attempt to dial the peer.
     pause: Duration,
     round_trip: Option<Duration>,
     /// The time at which the last frame from the node arrived on a direct session.
     heard: Option<Time>,
     current: Option<MemberKey>,
-    /// The time at which the node last connected, or was last reported by another member.
+    /// The last time at which the peer connected, or another member reported the peer.
     since: Time,
-    /// The time at which this node last took a new incarnation because the peer refused the
-    /// previous one.
+    /// The last time at which a refusal by this peer made this node take a new incarnation.
     denied: Option<Time>,
-    /// The last incarnation of the node that was still up when a later incarnation joined. The
-    /// second value is a time at which the older incarnation had already started.
+    /// Set when a new incarnation of the peer joins while the old incarnation is still up. Holds
+    /// the old incarnation, and a time by which the old incarnation had started.
     superseded: Option<(Incarnation, Time)>,
 }
 
@@ -267,40 +268,41 @@ struct IncarnationRecord {
     /// The time at which the heartbeat counter last rose. For a relayed counter, this is the
     /// arrival time minus the reported age.
     heard: Time,
-    /// The start of the last direct session on which the incarnation has sent a frame, if any.
+    /// The start time of the session that delivered the incarnation's last frame to this node.
+    /// `None` if no frame has arrived directly.
     session_since: Option<Time>,
-    /// The time at which this node learned of the incarnation, marked it as down, or saw it return,
-    /// whichever was last. If the incarnation was already down when this node learned of it, this
-    /// is the time of its last heartbeat.
+    /// The time of the latest of these events: this node learned of the incarnation, marked it as
+    /// down, or saw it return. For an incarnation that was already down when first reported, the
+    /// field starts at the time of the last heartbeat.
     since: Time,
-    /// The time from which failure detection measures the incarnation's silence. This is `heard`,
-    /// moved forward by the length of each later pause of this node.
+    /// The time from which failure detection measures the incarnation's silence. The value is
+    /// `heard`, plus the time for which this node itself has been paused since then.
     silent_since: Time,
-    /// The version up to which this node's copy of the incarnation's journal is complete.
+    /// This node has copied the incarnation's journal without gaps up to this version.
     closed: Version,
     state: Liveness,
     /// The published role of the incarnation, or the default role if it has not published one.
     role: Role,
     /// The last member entry of the incarnation that this node could decode.
     entry: Option<MemberEntry>,
-    /// Whether a member entry has arrived, including entries that this node cannot decode.
+    /// Whether a member entry has arrived, even if this node could not decode the entry.
     has_published: bool,
     /// The direct links of the incarnation, from its last heartbeat. `None` if the incarnation is
     /// not up, or has sent no heartbeat yet.
     link_reports: Option<LinkReports>,
     /// Whether the incarnation is up, but refused the last connection attempt of this node.
     is_unreachable: bool,
-    /// The time at which the incarnation became isolated: it refuses connections from this node,
-    /// and no other member has a session with it. An incarnation that is down and isolated has
-    /// stopped.
+    /// The time at which the incarnation became isolated. An isolated incarnation refuses
+    /// connections from this node, and has no session with any other member. If an isolated
+    /// incarnation is also down, this node concludes that the incarnation has stopped.
     isolated: Option<Time>,
 }
 
 /// The state of an incarnation, as seen by this node.
 ///
-/// A `Returning` incarnation was down and sends heartbeats again. The journal of a returning
-/// incarnation stays hidden until this node's copy has reached the version `head`. `head` is `None`
-/// until a heartbeat reports the latest version of the journal.
+/// A `Returning` incarnation was down and sends heartbeats again. This node ignores the entries of
+/// a returning incarnation until it has copied the incarnation's journal up to the version `head`.
+/// `head` is `None` until a heartbeat reports the latest version of the journal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 enum Liveness {
     Alive,
@@ -311,15 +313,16 @@ enum Liveness {
 }
 
 impl Liveness {
-    /// Returns whether the journal of the incarnation is visible.
+    /// Returns whether the incarnation is up. This node uses journal entries of an incarnation
+    /// while that incarnation is up.
     fn is_up(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
 }
 
 impl Membership {
-    /// Creates the state machine of a node, dials its seeds and starts to join. A node that has no
-    /// seeds and expects none can start a cluster at once.
+    /// Creates the state machine of a node, dials its seeds and starts to join. A node without
+    /// seeds can start a cluster at once, if `awaits_seeds` is false.
     pub(crate) fn new(config: &Config, rule: &str, mut random: Random, now: Time) -> Self {
         let settings = MembershipSettings {
             id: config.id.clone(),
@@ -391,7 +394,8 @@ impl Membership {
         if matches!(self.phase, JoinPhase::Stopped) {
             return;
         }
-        // The rival has stopped, so this node takes an incarnation above that of the rival.
+        // A rival is a higher incarnation of this node. At `rival.until`, the rival is considered
+        // stopped, and this node takes an even higher incarnation.
         if let Some(Rival { member_id, .. }) = self.rival.take_if(|rival| rival.until <= now) {
             let pause = self.rival_pause.saturating_mul(2).max(self.settings.failure_timeout);
             self.rival_pause = pause.min(self.settings.forget_after);
@@ -440,8 +444,8 @@ impl Membership {
         self.wall = Some((self.now, wall));
     }
 
-    /// Advances the time to `now`. If this node was paused, the pause does not count as silence of
-    /// other members.
+    /// Advances the time to `now`. If this node was paused, failure detection does not add the
+    /// pause to the time for which other members have been silent.
     pub(crate) fn advance(&mut self, now: Time) {
         assert!(self.now <= now, "time went backwards: {} is before {}", now, self.now);
         let asked = self.poll_timeout().map_or(now, |at| at.max(self.now));

@@ -1,9 +1,10 @@
 //! Decisions of operators about the membership: the list of permitted members, and evictions.
 //!
-//! The member list and the evictions are shared entries. Each member applies them independently. An
-//! evicted or unlisted node leaves in the normal way, and the other members wait until it has left.
-//! If the node is down, or if the eviction is marked as immediate, the other members remove the
-//! node without waiting. An unlisted node cannot join.
+//! The member list and the evictions are replicated to all members. Each member applies them
+//! independently. A node that is evicted or missing from the list leaves gracefully, and the other
+//! members wait until it has left. If the node is down, or if the eviction is marked as immediate,
+//! the other members remove the node without waiting. A node that is missing from the list cannot
+//! join.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -67,8 +68,8 @@ impl Membership {
 
     /// Handles a message in which the peer `from` refuses this node as a member.
     ///
-    /// A joining node still waits for answers of other peers, because the member list of the sender
-    /// may be outdated.
+    /// If this node is joining, it keeps waiting for the answers of the other peers, because `from`
+    /// may have an outdated member list.
     pub(crate) fn handle_excluded(&mut self, from: &NodeId, excluded: &Excluded) {
         let reason = exit_reason(excluded);
         match excluded {
@@ -81,8 +82,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether `incarnation` of `node` may still return. This is the case if the
-    /// incarnation is known, or was replaced less than `forget_after` ago.
+    /// Returns whether `incarnation` of `node` may still return. The result is `false` if `node` is
+    /// unknown, or if a later incarnation replaced `incarnation` at least `forget_after` ago.
     pub(crate) fn remembers(&self, node: &NodeId, incarnation: Incarnation) -> bool {
         self.present(node).is_some_and(|record| {
             record.member_id.incarnation() <= incarnation
@@ -90,10 +91,11 @@ impl Membership {
         })
     }
 
-    /// Refuses a message of the excluded `incarnation` of `peer`, and tells `peer` the reason.
+    /// Refuses a message from an `incarnation` of `peer` that was removed from the cluster, and
+    /// tells `peer` the reason.
     ///
-    /// If operators have permitted the node again, the node must take a new incarnation, because
-    /// this node has already retired the old one.
+    /// Operators may have permitted `peer` again since the removal. `peer` must then take a new
+    /// incarnation, because this node has already retired `incarnation`.
     pub(super) fn refuse_excluded(&mut self, peer: &NodeId, incarnation: Incarnation) {
         match self.policy.exclusion(peer, incarnation) {
             Some(excluded) => self.send_refusal(peer, Message::Excluded(excluded)),

@@ -1,5 +1,5 @@
-//! Sessions: dials peers, and exchanges greetings ([`Message::Hello`]) with them. A session counts
-//! as open once the peer has answered this node's greeting.
+//! Sessions: dials peers, and exchanges greetings ([`Message::Hello`]) with them. A session is
+//! *open* once the peer has answered this node's greeting.
 
 use alloc::format;
 use alloc::string::String;
@@ -103,8 +103,8 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a greeting. If the greeting answers a greeting of this node, opens the session.
-    /// Otherwise, sends an answer.
+    /// Handles a `Hello` message from `peer`. If the message answers this node's own greeting,
+    /// opens the session. If the message is a new greeting, sends an answer.
     pub(crate) fn handle_hello(&mut self, peer: &NodeId, hello: &Hello) {
         let (now, own) = (self.now, self.incarnation());
         let Some(session) = self.session_mut(peer) else { return };
@@ -221,7 +221,7 @@ impl Membership {
         }
     }
 
-    /// Stops dialling `address`, unless it is the address of a seed or a known node.
+    /// Stops dialling `address`. Does nothing if the address belongs to a seed or to a known node.
     pub(super) fn hang_up(&mut self, address: Address) {
         let listens = |known: &NodeRecord| known.address.as_ref() == Some(&address);
         if !self.seeds.contains_key(&address) && !self.nodes.values().any(listens) {
@@ -232,8 +232,8 @@ impl Membership {
     /// Replaces the seeds with `addresses`. Dials each seed that is not the address of a connected
     /// peer, and stops dialling removed seeds.
     ///
-    /// For a seed that was already configured, the node remembers whether the seed has refused it.
-    /// Takes O(n log m) time for n addresses and m members.
+    /// If a seed is in both the old and the new list, this node keeps the flag that records a
+    /// refusal by that seed. Takes O(n log m) time for n addresses and m members.
     pub(crate) fn handle_seeds(&mut self, addresses: &[Address]) {
         if matches!(self.phase, JoinPhase::Stopped) {
             return;
@@ -305,12 +305,12 @@ impl Membership {
         self.send(to, Message::Hello(hello));
     }
 
-    /// If an incarnation of `node` was still up when a later one joined, returns the earlier and
-    /// the later incarnation.
+    /// Returns an earlier and the latest incarnation of `node`, if the earlier incarnation was
+    /// still up when it was replaced. A greeting with this pair makes the earlier incarnation stop.
     ///
-    /// Returns `None` unless the later incarnation has opened a session with this node after the
-    /// earlier one had started. Reports of other members, and delayed frames of an older session,
-    /// do not prove that the later incarnation still runs.
+    /// Returns the pair only with proof that the latest incarnation was running after the earlier
+    /// incarnation had started. The proof is a new session with this node. Reports of other members
+    /// and delayed frames of an older session are no proof.
     fn succession(&self, node: &NodeId) -> Option<(Incarnation, Incarnation)> {
         let known = self.nodes.get(node)?;
         let later = &self.incarnations[&known.current?];
@@ -329,8 +329,8 @@ impl Membership {
     /// Compares this node's wall clock with the peer's. `theirs` is the peer's reading, taken
     /// between the time `sent` and now.
     ///
-    /// Reports a clock difference only if the round-trip time cannot explain it. The report is not
-    /// repeated until the clocks have matched again.
+    /// Reports a clock difference only if the round-trip time cannot explain it. A second report
+    /// follows only if the clocks first agree and then differ again.
     fn compare_clocks(&mut self, peer: &NodeId, sent: Time, theirs: WallTime) {
         let (Some(early), Some(late)) = (self.wall_at(sent), self.wall_at(self.now)) else {
             return;

@@ -17,7 +17,7 @@ impl Membership {
     }
 
     /// Returns the current incarnation of this node, or [`Incarnation::NONE`] before it has joined.
-    /// Each envelope carries this value.
+    /// The envelope of each outgoing message carries this value.
     pub(crate) fn incarnation(&self) -> Incarnation {
         self.own().map_or(Incarnation::NONE, MemberId::incarnation)
     }
@@ -52,8 +52,8 @@ impl Membership {
     }
 
     /// Returns the members from which quorums are computed, in the order of their ids. If operators
-    /// have set a member list, only listed nodes count toward a quorum. A listed node counts even
-    /// if this node has never seen it.
+    /// have set a member list, only listed nodes count toward a quorum. The result includes listed
+    /// nodes that this node has never seen.
     pub(crate) fn seen(&self) -> Vec<ObservedMember<'_>> {
         let listed = self.listed();
         let nodes = self.nodes.keys().chain(listed.into_iter().flatten());
@@ -125,16 +125,17 @@ impl Membership {
         self.incarnations.values().filter(lasts).map(|record| &record.member_id)
     }
 
-    /// Iterates over the incarnations that are not retired and count in a majority, including this
-    /// node and down members. An incarnation also counts if it has not published its role.
+    /// Iterates over the incarnations from which a majority is computed, including this node and
+    /// down members. Omits retired incarnations and clients. Includes incarnations with an unknown
+    /// role.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &MemberId> {
         let counts =
             |record: &&IncarnationRecord| record.state != Liveness::Retired && record.role.counts();
         self.incarnations.values().filter(counts).map(|record| &record.member_id)
     }
 
-    /// Returns whether `member_id` counts in a majority. Also returns `true` if `member_id` is not
-    /// the current incarnation of its node.
+    /// Returns whether `member_id` counts toward a majority, which a client does not. Also returns
+    /// `true` if `member_id` is not the current incarnation of its node.
     pub(crate) fn counts(&self, member_id: &MemberId) -> bool {
         self.record(member_id).is_none_or(|record| record.role.counts())
     }
@@ -148,7 +149,7 @@ impl Membership {
 
     /// Returns whether this node knows enough about the members to place children at `now`.
     ///
-    /// If this node lacks the journal of a member, it cannot tell which children already run there.
+    /// Without the journal of a member, this node cannot tell which children run on that member.
     /// Placement therefore waits up to the failure timeout for each missing journal. A journal is
     /// missing in these cases:
     ///
@@ -171,7 +172,7 @@ impl Membership {
             })
     }
 
-    /// Returns whether a peer has answered this node's join request, but has not itself joined yet.
+    /// Returns whether a peer that has not joined a cluster has answered this node's join request.
     pub(crate) fn awaits_founder(&self) -> bool {
         self.nodes.values().any(|known| {
             let session = known.session.as_ref().filter(|session| !session.ending);
@@ -180,7 +181,8 @@ impl Membership {
     }
 
     /// Returns `true` if no known member can be running on the other side of a network partition.
-    /// This holds if each known incarnation is up, is retired, or is down and refuses connections.
+    /// For that, each known incarnation must be up, retired, or down with an address that refuses
+    /// connections.
     pub(crate) fn is_complete(&self) -> bool {
         self.incarnations.values().all(|record| match record.state {
             Liveness::Alive | Liveness::Suspect | Liveness::Retired => true,
@@ -191,8 +193,8 @@ impl Membership {
 
     /// Returns whether this node may take over the children of down members at `now`.
     ///
-    /// Takeovers are delayed after more than half of the members went silent at once, after a pause
-    /// of this node, and after a node was replaced by another one with the same id.
+    /// Three events delay takeovers: more than half of the members go silent at once, this node
+    /// resumes after a pause, or a new node replaces a node with the same id.
     pub(crate) fn may_take_over(&self, now: Time) -> bool {
         self.is_joined() && self.takeover_after <= now
     }

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 use crate::messages::slab::Slab;
 use crate::types::Time;
 
-/// The deadlines of many calls. `T` is what the caller receives when a deadline passes.
+/// The deadlines of many calls. Each deadline has a tag of type `T`, which the caller receives when
+/// the deadline passes.
 ///
 /// Most calls end long before their deadline. Insertion and removal are therefore optimized to take
 /// constant time, at the cost of a slower [`Deadlines::pop_expired`].
@@ -49,8 +50,8 @@ impl<T> Deadlines<T> {
     /// Removes a deadline. Returns `None` if this method or [`Deadlines::pop_expired`] has already
     /// removed the deadline.
     ///
-    /// Does not change [`Deadlines::next`], so a caller that makes one call after another need not
-    /// reset its timer for each call.
+    /// Does not change [`Deadlines::next`]. The caller therefore need not reset its timer each time
+    /// a call ends.
     pub fn remove(&mut self, key: u64) -> Option<T> {
         self.entries.remove(key).map(|(_, tag)| tag)
     }
@@ -120,7 +121,7 @@ mod tests {
                         let expired: Vec<usize> = map.into_values().collect();
                         prop_assert_eq!(deadlines.pop_expired(Time::from_micros(now)), expired);
                         map = later;
-                        // A caller that sleeps until `next` must not wake up at once.
+                        // `next` must be in the future, or the caller's timer would fire at once.
                         let next = deadlines.next();
                         prop_assert!(next.is_none_or(|next| Time::from_micros(now) < next));
                     }

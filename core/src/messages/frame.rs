@@ -2,7 +2,7 @@
 //!
 //! A frame consists of a type byte, a flags byte, a sequence number, the fields of its [`Header`],
 //! and a payload. The payload has no length prefix: it fills the rest of the frame. The receiver
-//! uses that part of the frame without copying it.
+//! reads the payload in place, without a copy.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -23,7 +23,8 @@ const HEADER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAYLOAD_BYTES_MAX;
 /// Maximum bytes of a string in a frame, such as the reason for a failure. The sender truncates
 /// longer strings.
 const TEXT_BYTES_MAX: usize = 1_024;
-/// Maximum processes in the path of a call ([`CallInfo::path`](crate::messages::CallInfo::path)).
+/// Maximum length of a chain of waiting callers
+/// ([`CallInfo::path`](crate::messages::CallInfo::path)).
 pub(super) const PATH_MAX: usize = 16;
 
 /// The id of a call or monitor. The caller's node assigns the id.
@@ -57,13 +58,14 @@ pub enum EndReason {
     /// The node of the process is down, has left, or runs as another incarnation. After a network
     /// partition, the process may still be running.
     NodeDown,
-    /// The process had ended before the monitor reached its node. A peer also refuses a monitor
-    /// with this reason if this node already has 65,536 calls and monitors open on that peer.
+    /// The process had ended before the monitor reached its node. This reason also means that a
+    /// peer has refused the monitor, because this node already has 65,536 calls and monitors open
+    /// on that peer.
     Unknown,
 }
 
 impl ProcessEvent {
-    /// Returns why the process has ended, or `None` if it has started.
+    /// Returns why the process has ended, or `None` if the event reports a start.
     pub fn end_reason(&self) -> Option<EndReason> {
         Some(match self {
             Self::Started => return None,
@@ -127,7 +129,7 @@ impl fmt::Debug for Payload {
     }
 }
 
-/// Defines the headers, each with its type byte and its fields in the order of their encoding.
+/// Defines each header by its type byte and its fields. The fields are encoded in the listed order.
 macro_rules! headers {
     ($($(#[$about:meta])* $kind:literal $name:ident { $($field:ident: $type:ty,)* })*) => {
         /// The fields of a frame between the sequence number and the payload.
@@ -182,7 +184,7 @@ headers! {
     65 Reply { key: CallKey, result: Result<(), CallFailure>, }
     /// A message that needs no answer. The payload is the message.
     66 Send { to: MemberKey, number: u64, }
-    /// A message to the members of a group that run on the receiver. The payload is the message.
+    /// A message to a group's processes on the receiving node. The payload is the message.
     67 Publish { to: MemberKey, scope: Scope, group: Name, }
     /// A request to report when a process ends. The fields `to` and `number` identify the process.
     68 Monitor { to: MemberKey, key: CallKey, number: u64, }
@@ -207,7 +209,7 @@ pub(super) struct Frame {
     pub(super) payload: Payload,
 }
 
-/// Decodes `frame`. Returns `None` if its type is unknown and the frame may be skipped.
+/// Decodes `frame`. Returns `None` if the type is unknown and the flags mark the frame as optional.
 pub(super) fn decode(frame: &Blob) -> Result<Option<Frame>, WireError> {
     let Some(body) = decode_frame_with(frame, decode_body)? else { return Ok(None) };
     let Body { sequence, header, payload_bytes } = body;
@@ -243,7 +245,8 @@ mod tests {
         Header::Call { to, key, number: u64::MAX, remaining_ms: u64::MAX, when, path, trace }
     }
 
-    /// The limits of messages, names and texts leave enough room for the longest headers.
+    /// A frame with the longest header fits, even if its message, names and texts have maximum
+    /// size.
     #[test]
     fn longest_headers_fit_into_a_frame() {
         let mut text = "ä".repeat(PAYLOAD_BYTES_MAX);

@@ -32,7 +32,7 @@ pub enum RouterInput<T> {
         frame: Blob,
     },
     /// A user calls a process. [`RouterOutput::Reply`] answers the call, at the latest when the
-    /// remaining time has passed.
+    /// call times out.
     Call {
         /// The tag of the call.
         tag: T,
@@ -78,7 +78,7 @@ pub enum RouterInput<T> {
         /// The tag of the call or monitor.
         tag: T,
     },
-    /// A process of this node runs, and can receive messages.
+    /// A process of this node has started, and can receive messages.
     Started {
         /// Local id of the process.
         number: u64,

@@ -8,7 +8,8 @@
 //! * [`Peer`] contains the calls and monitors between this node and one peer. Peers share no state,
 //!   so several threads can use different peers at the same time.
 //! * [`Deadlines`] finds the calls that have timed out.
-//! * [`Router`] is the data plane of a whole node, for embedders and for simulations.
+//! * [`Router`] is the data plane of a whole node. It is intended for simulations, and for programs
+//!   that use this crate with their own I/O.
 
 mod deadlines;
 mod frame;

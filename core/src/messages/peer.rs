@@ -29,7 +29,7 @@ pub struct CallInfo {
     pub trace: Option<TraceContext>,
 }
 
-/// A call or monitor of a peer, which this node must answer.
+/// A call or monitor that a peer has sent, and that this node must answer.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct RemoteCall {
     key: CallKey,
@@ -49,8 +49,9 @@ pub struct RemoteCall {
 /// # Sessions
 ///
 /// Calls fail when the session with the peer ends. Monitors continue in the next session. The
-/// transport can open a new session before the caller has called [`Peer::handle_connected`]. A call
-/// that is sent in that interval fails too, although the peer may handle it.
+/// transport can already use a new session before [`Peer::handle_connected`] reports that session.
+/// A call that is sent before the report belongs to the old session. The call therefore fails,
+/// although the peer may receive and handle it.
 #[derive(Debug)]
 pub struct Peer<T> {
     is_connected: bool,
@@ -89,7 +90,7 @@ pub enum Arrival<T> {
         /// The call to answer with [`Peer::reply`]; `None` if the sender expects no answer.
         call: Option<(RemoteCall, CallInfo, AnswerWhen)>,
     },
-    /// A message for the members of a group that run on this node.
+    /// A message for a group's processes on this node.
     Group {
         /// The namespace of the group.
         scope: Scope,
@@ -127,8 +128,8 @@ pub enum Arrival<T> {
         /// Why the process ended.
         reason: EndReason,
     },
-    /// This node refuses a call or monitor, because it is addressed to another incarnation, or
-    /// because too many are open. Send this frame to the peer.
+    /// This node refuses a call or monitor. Either the request is addressed to another incarnation,
+    /// or the peer has too many open requests. Send the contained frame to the peer.
     Refuse(Blob),
     /// The frame is late, repeated, of an unknown type, or addressed to another incarnation.
     Nothing,
@@ -153,13 +154,14 @@ impl<T> Peer<T> {
         self.is_connected
     }
 
-    /// Returns whether no session, call or monitor is open. Once an idle peer is no longer a
-    /// member, its state can be dropped.
+    /// Returns `true` if no session, call or monitor is open. The caller can drop the state of a
+    /// peer that is idle and no longer a member.
     pub fn is_idle(&self) -> bool {
         !self.is_connected && self.open.is_empty()
     }
 
-    /// Starts a session. Returns the frames that send all open monitors to the peer again.
+    /// Starts a session. Returns one frame for each open monitor, to register the monitor with the
+    /// peer again.
     ///
     /// If the previous session has not ended, call [`Peer::handle_disconnected`] first.
     pub fn handle_connected(&mut self) -> Vec<Blob> {
@@ -186,7 +188,7 @@ impl<T> Peer<T> {
     /// Handles a change of the peer's incarnation. `up` is the current incarnation, or `None` if
     /// the peer is down or no longer a member.
     ///
-    /// Returns the calls and monitors that target any other incarnation, each with
+    /// Removes and returns the calls and monitors that do not target `up`, each with
     /// [`EndReason::NodeDown`]. The calls fail with [`CallFailure::Ended`].
     pub fn handle_member(&mut self, up: Option<MemberKey>) -> Vec<(T, EndReason)> {
         let lost = self.open.extract(|open| Some(open.to) != up);
@@ -220,19 +222,19 @@ impl<T> Peer<T> {
         self.encode(&Header::Send { to: to.member_id.key(), number: to.number }, payload)
     }
 
-    /// Sends a message to the members of `group` that run on the given incarnation of the peer.
-    /// Returns the frame to send. `payload` has the same limit as in [`Peer::call`].
+    /// Sends a message to the processes of `group` on the peer's incarnation `to`. Returns the
+    /// frame to send. `payload` has the same limit as in [`Peer::call`].
     pub fn publish(&mut self, to: MemberKey, group: &(Scope, Name), payload: &[u8]) -> Blob {
         let (scope, group) = group.clone();
         self.encode(&Header::Publish { to, scope, group }, payload)
     }
 
-    /// Monitors a process. Returns the id of the monitor, and the frame to send if a session is
-    /// open.
+    /// Monitors a process. Returns the id of the monitor, and a frame. Send the frame only if a
+    /// session is open.
     ///
-    /// If the peer is already down, or the process belongs to another incarnation of the peer, no
-    /// later event ends the monitor. The caller must check for both cases after this method
-    /// returns, and [cancel](Peer::cancel) the monitor if one applies.
+    /// After this method returns, the caller must check that the peer is up, and that the process
+    /// belongs to the peer's current incarnation. If either check fails, the caller must
+    /// [cancel](Peer::cancel) the monitor, because no later event would end the monitor.
     pub fn monitor(&mut self, process: &ProcessId, tag: T) -> (CallKey, Blob) {
         let (to, number) = (process.member_id.key(), process.number);
         let key = CallKey(self.open.insert(Open { tag, to, monitored: Some(number) }));
@@ -296,8 +298,8 @@ impl<T> Peer<T> {
                     Err(failure) => Arrival::Refuse(self.encode_reply(key, Err(failure))),
                 }
             }
-            // Ignore a duplicate. A peer resends all its open monitors when it learns of a new
-            // session, and may already have sent this monitor in that session.
+            // Ignore a duplicate. The peer can send a monitor in a new session before its transport
+            // reports the session. After the report, the peer resends all its open monitors.
             Header::Monitor { key, number, .. } if self.served.get(&key) == Some(&number) => {
                 Arrival::Nothing
             }
@@ -326,8 +328,8 @@ impl<T> Peer<T> {
 
     /// Records a call or monitor of the peer, or returns why this node refuses it.
     ///
-    /// The outer error means that the peer uses an id twice. Without this check, a peer could
-    /// bypass `SERVED_MAX` by opening many monitors with one id.
+    /// The outer error means that `key` already identifies an open call or monitor. If duplicate
+    /// ids were allowed, a peer could bypass `SERVED_MAX` by opening many monitors with one id.
     fn serve(
         &mut self,
         is_to_me: bool,

@@ -7,8 +7,8 @@ use crate::api::{ChildView, Holder, MemberStatus, MemberView, Target, ViewChange
 use crate::types::{Blob, ChildId, MemberId, MemberKey, Name, NodeId, ProcessId, Scope};
 use crate::wire::entry::DeletionReason;
 
-/// The members, names, children and groups that one node sees: the result of all its
-/// [view changes](crate::Output::View).
+/// The members, names, children and groups that one node sees. The view is built by applying all
+/// [view changes](crate::Output::View) of the node.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ReadView {
     /// The members.

@@ -16,10 +16,10 @@ use crate::wire::message::CallFailure;
 /// Routes the messages that the users and processes of a node send and receive.
 ///
 /// A router is used like a [`Node`](crate::Node): pass each input to [`Router::handle`], and then
-/// carry out the outputs of [`Router::poll_output`]. The router needs the
-/// [view changes](crate::Output::View) of the node, and all starts and ends of processes.
+/// carry out the outputs of [`Router::poll_output`]. The inputs must include the node's
+/// [view changes](crate::Output::View), and each start and end of a local process.
 ///
-/// A message reaches a process at most once. A process receives the messages of one node in the
+/// A message reaches a process at most once. Messages from the same node reach a process in the
 /// order in which they were sent.
 ///
 /// A node treats itself as a peer, so local messages have the same limits as messages between
@@ -110,8 +110,8 @@ impl<T: Clone + Ord> Router<T> {
         self.outputs.pop_front()
     }
 
-    /// Returns the time at which to pass [`RouterInput::Tick`], unless another input arrives first.
-    /// The time can be earlier than the first deadline.
+    /// Returns the time at which to pass [`RouterInput::Tick`]. Any other input can change this
+    /// time. The time can be earlier than the first deadline.
     pub fn poll_timeout(&self) -> Option<Time> {
         self.deadlines.next()
     }
@@ -266,7 +266,7 @@ impl<T: Clone + Ord> Router<T> {
         });
     }
 
-    /// Sends frames to a peer. This node handles frames to itself at once.
+    /// Sends frames to a peer. If `to` is this node, handles the frames at once instead.
     fn send_frames(&mut self, to: &NodeId, frames: impl IntoIterator<Item = Blob>) {
         let is_own = self.is_own_node(to);
         for frame in frames {
@@ -328,9 +328,9 @@ impl<T: Clone + Ord> Router<T> {
 
     /// Removes the state of a peer that is not a member and has no open session, call or monitor.
     ///
-    /// The router keeps the state of a peer that is a member, because the peer may still be reading
-    /// frames of the last session. A fresh state would reuse the sequence numbers and call ids of
-    /// those frames.
+    /// The router keeps the state of a member even without a session, because the member may still
+    /// be reading frames of the last session. A fresh state would reuse the sequence numbers and
+    /// call ids of those frames.
     fn prune(&mut self, peer: &NodeId) {
         let is_member = self.view.members.contains_key(peer);
         if !is_member && self.peers.get(peer).is_some_and(Peer::is_idle) {
@@ -345,8 +345,8 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     fn handle_frame(&mut self, from: &NodeId, frame: &Blob) {
-        // Before this node has joined, no peer can address its processes, so a placeholder key is
-        // enough.
+        // Before this node has joined, it has no member key. A placeholder is enough, because no
+        // peer can address a process on this node yet.
         let me = self.me.as_ref().map_or(MemberKey(0), MemberId::key);
         let Some(peer) = self.peers.get_mut(from) else { return };
         let Ok(arrival) = peer.handle_frame(me, frame) else {
@@ -462,7 +462,7 @@ impl<T: Clone + Ord> Router<T> {
         Some(wait)
     }
 
-    /// Removes a call or monitor that has no result yet.
+    /// Cancels an open call or monitor, and notifies the peer if a session is open.
     fn abandon(&mut self, tag: &T) -> Option<OpenCall> {
         let wait = self.remove_wait(tag)?;
         let node = wait.process.node();

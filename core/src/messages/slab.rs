@@ -1,4 +1,4 @@
-//! A table in which each key contains the position of its value.
+//! A table that stores values in slots. Each key contains the index of a slot.
 
 use alloc::vec::Vec;
 
@@ -16,7 +16,8 @@ pub(super) struct Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// When the table becomes empty, it frees its memory if it has more slots than this.
+    /// The maximum number of slots that an empty table keeps. A larger table frees its memory when
+    /// its last value is removed.
     const SPARE_MAX: usize = 64;
 
     pub(super) const fn new() -> Self {

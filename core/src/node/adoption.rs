@@ -1,8 +1,10 @@
-//! Adoption: a live member copies the shared entries of a writer that has stopped.
+//! Adoption: live members copy the shared entries from the journal of a stopped member. A shared
+//! entry, such as a child's specification, must outlive the member that wrote it.
 //!
-//! For each entry, the first live member on the ring writes an unchanged copy to its own journal.
-//! If no copy appears, the next member on the ring copies the entry after a delay. Once every
-//! member has the copies, the members delete the journal of the stopped writer.
+//! The hash ring orders the live members for each entry. The first member writes an unchanged copy
+//! of the entry to its own journal. If no copy appears, the next member on the ring copies the
+//! entry after a delay. Once every member has the copies, the members delete the journal of the
+//! stopped writer.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -17,7 +19,7 @@ use crate::node::Node;
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::Key;
 
-/// How long a member waits for the previous member on the ring to copy an entry.
+/// How long a member has to copy an entry, before the next member on the ring copies the entry.
 const ADOPTION_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -35,8 +37,8 @@ struct InactiveWriter {
     had_entries: bool,
     /// Keys of the writer's shared entries that no live member has copied to its own journal.
     orphans: Set<Blob>,
-    /// The latest version of each live member's journal at the time `orphans` became empty; empty
-    /// while `orphans` has entries.
+    /// The version that each live member's journal had when `orphans` became empty. These versions
+    /// include all adopted entries. The list is empty while `orphans` has entries.
     adopted_at: Vec<(MemberId, Version)>,
 }
 
@@ -79,15 +81,16 @@ impl Adoption {
         self.writers.remove(member_id);
     }
 
-    /// Returns whether entries of `member_id` wait for adoption; `None` if `member_id` is active.
+    /// Returns whether entries of `member_id` wait for adoption. Returns `None` if `member_id` is
+    /// not marked as stopped or silent.
     pub(super) fn is_open(&self, member_id: &MemberId) -> Option<bool> {
         self.writers.get(member_id).map(|writer| !writer.orphans.is_empty())
     }
 }
 
 impl Node {
-    /// Copies the shared entries that this node must adopt, and deletes journals of stopped members
-    /// that are no longer needed. Runs at every heartbeat.
+    /// Copies the shared entries that this node must adopt. Deletes the journal of a stopped member
+    /// once the journal is no longer needed. Runs at every heartbeat.
     pub(super) fn adopt(&mut self) {
         let Some(me) = self.me.clone() else { return };
         self.adopt_from_silent();
@@ -110,18 +113,17 @@ impl Node {
                 // Keep the journal until the other members know that the writer has stopped.
                 && self.is_known_stopped(member_id);
             // Delete a journal without shared entries at once, because a node that restarts often
-            // leaves many journals behind. Keep the latest journal of each node, because that
-            // journal tells all members that the node has left.
+            // leaves many journals behind. Keep the latest journal of each node, because the other
+            // members learn from that journal that the node has left.
             let is_unused = writer.has_stopped
                 && !writer.had_entries
                 && self.membership.is_superseded(member_id)
                 && self.replication.is_complete(member_id);
-            // Keep the journal until the node has removed the journal's entries from `self.view`.
-            // Otherwise, the node could not report the loss of the writer as the reason for the
-            // removal.
+            // Keep the journal until this node has removed its entries from `self.view`. Deleting
+            // the journal would remove them too, but would not report `NodeLost` as the reason.
             let is_outdated = self.view.outdated.contains_key(member_id);
-            // Keep the journal during the bootstrap, because this node still has to read from it
-            // which children ran on the stopped member.
+            // Keep the journal while this node is joining. This node still needs the journal to
+            // learn which children ran on the stopped member.
             let is_joining = self.own.bootstrap.is_some();
             if (is_adopted || is_unused) && !is_outdated && !is_joining {
                 let member_id = member_id.clone();
@@ -146,7 +148,7 @@ impl Node {
         }
     }
 
-    /// Returns whether all members have the journals that contain the adopted entries of `writer`.
+    /// Returns whether the adopted copies of the entries of `writer` have reached all members.
     fn is_adopted_everywhere(&self, writer: &mut InactiveWriter) -> bool {
         // If a member that adopted entries goes down, its journal may not reach all members. In
         // that case, check the current journals of the live members instead.
@@ -161,8 +163,8 @@ impl Node {
         writer.adopted_at.iter().all(|(journal, head)| self.is_everywhere(journal, *head))
     }
 
-    /// Returns whether the shared entry `key` needs no adoption, because it is obsolete or in a
-    /// live member's journal.
+    /// Returns `true` if the shared entry `key` is obsolete, or is in the journal of a live member.
+    /// Such an entry needs no adoption.
     fn is_held(&self, key: &Blob) -> bool {
         let is_up = |journal: &MemberId| self.membership.is_visible(journal);
         let Some(key) = Key::decode(key) else { return true };

@@ -39,7 +39,7 @@ impl Node {
         }
     }
 
-    /// Returns the reply to a request that is incomplete at its deadline, or when the node stops.
+    /// Returns the reply to a request that is still waiting when it times out or the node stops.
     pub(super) fn late_reply(&mut self, request_id: u64, wait: &Wait) -> Reply {
         match wait {
             Wait::Start { key, .. } | Wait::Found { key, .. } => {
@@ -78,7 +78,7 @@ impl Node {
         }
     }
 
-    /// Answers the completed requests in `request_ids`.
+    /// Checks each request in `request_ids`, and answers the request if its result is ready.
     pub(super) fn check_requests(&mut self, request_ids: impl IntoIterator<Item = u64>) {
         for request_id in request_ids {
             self.end_child_that_failed_to_start(request_id);
@@ -88,27 +88,28 @@ impl Node {
         }
     }
 
-    /// Answers the completed requests that concern the child `key`.
+    /// Checks the requests that concern the child `key`, and answers those with a result.
     pub(super) fn check_child_requests(&mut self, key: ChildKey) {
         self.check_requests(self.requests.open.of_child(key));
     }
 
-    /// Answers the completed requests that waited for an entry of `journal`.
+    /// Checks the requests that wait for an entry of `journal`, and answers those with a result.
     pub(super) fn check_journal_requests(&mut self, journal: &MemberId) {
         let held = |of: &MemberId| if of == journal { Version::MAX } else { 0 };
         self.check_requests(self.requests.open.of_journals(held));
     }
 
-    /// Answers the completed requests that waited for the given member to acknowledge an entry.
+    /// Checks the requests that wait for an entry that the member `from` has acknowledged, and
+    /// answers those with a result.
     pub(super) fn check_replicated_requests(&mut self, from: &MemberId) {
         let held = |journal: &MemberId| self.replication.acked(journal, from);
         self.check_requests(self.requests.open.of_journals(held));
     }
 
-    /// Returns the reply to a request if the request is complete.
+    /// Returns the reply to a request, or `None` if the request must keep waiting.
     ///
-    /// If the request has found a child by name, and the child no longer holds the name, schedules
-    /// a new lookup.
+    /// A request can wait for a child that it has looked up by name. If that child loses the name,
+    /// this method schedules a new lookup.
     fn completed(&mut self, request_id: u64) -> Option<Reply> {
         match self.requests.open.wait(request_id)? {
             Wait::Start { key, entry, retry_spec } => {
@@ -140,8 +141,9 @@ impl Node {
             Wait::Terminate { key, entry } => {
                 let is_over = self.is_permanently_ended(*key, entry.as_ref());
                 is_over.then(|| {
-                    // The token covers the deletion of the child's claim. A node that has caught up
-                    // with the token therefore sees the child's name as free.
+                    // The causal token includes the write that deleted the child's claim. A node
+                    // that has received all writes in the token therefore sees the child's name as
+                    // free.
                     let journals = self.view.visible.iter();
                     Reply::Terminate(Ok(self.token_of(*key, Key::Ended, journals)))
                 })
@@ -178,12 +180,13 @@ impl Node {
         }
     }
 
-    /// Returns whether the child `key` has lost the name in `spec`, or cannot start because another
-    /// child of the same supervisor runs under this name. `reply` is the reply to the start request
-    /// for `key`, or `None` if that request is incomplete.
+    /// Returns `true` in two cases. Either the child `key` has lost the name in `spec`, or the
+    /// child cannot start because another child of the same supervisor runs under that name.
+    /// `reply` is the reply to the start request for `key`, or `None` if that request is still
+    /// waiting.
     ///
-    /// A child that cannot start may end only after the failure timeout. The second condition lets
-    /// the request continue without waiting for that timeout.
+    /// In the second case, it can take until the failure timeout for the child to end. Detecting
+    /// this case lets the request continue earlier.
     fn has_lost(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
         if let Some(result) = reply {
             return result.as_ref().is_err_and(is_name_conflict);
@@ -211,8 +214,8 @@ impl Node {
     /// Ends the child of the start request `request_id` if the first start of the child has failed.
     ///
     /// Only the node that received the start request may end the child. During a network partition,
-    /// the child can start on the side of that node and fail on the other side. A failure on the
-    /// other side must not end the child.
+    /// the child can start successfully on that node's side, and fail to start on the other side.
+    /// The failure on the other side must not end the running child.
     fn end_child_that_failed_to_start(&mut self, request_id: u64) {
         let Some(&Wait::Start { key, .. }) = self.requests.open.wait(request_id) else { return };
         let failure = self.supervisor.child(&key).and_then(Child::start_failure);
@@ -273,9 +276,9 @@ impl Node {
         is_unknown.then(|| self.not_started_error(key))
     }
 
-    /// Returns the reply to a request that has found the existing child `key`, or `None` until the
-    /// child runs. The request fails if no node can start the child, or if the child's kind differs
-    /// from the `expected` kind.
+    /// Returns the reply to a request that has looked up the existing child `key` by name. Returns
+    /// `None` while the request waits for the child to run. The request fails if no node can start
+    /// the child, or if the child's kind differs from the `expected` kind.
     fn found_reply(&self, key: ChildKey, expected: &str) -> Option<StartResult> {
         let child = self.supervisor.child(&key)?;
         let kind = child.spec.as_ref().map(|entry| &entry.spec.kind);
@@ -315,7 +318,7 @@ impl Node {
         self.replication.journal(member_id)?.version(&key.encode())
     }
 
-    /// Returns a causal token for the start of the child `key`, which `process` runs.
+    /// Returns a causal token for the start of the child `key`. `process` is the child's process.
     fn start_token(&self, key: ChildKey, process: &ProcessId) -> CausalToken {
         let other = Some(&process.member_id).filter(|_| !self.is_own(process));
         self.token_of(key, Key::Spec, self.me.iter().chain(other))
@@ -361,8 +364,9 @@ impl Node {
         Wait::Written { journal, version, replicas }
     }
 
-    /// Returns a journal and a version from `token` that this node has not received yet. Skips
-    /// stopped and forgotten members, because their missing entries may never arrive.
+    /// Finds a write in `token` that this node has not received yet, and returns its journal and
+    /// version. Skips stopped and forgotten members, because their missing entries may never
+    /// arrive.
     pub(super) fn missing_version(&self, token: &CausalToken) -> Option<(MemberId, Version)> {
         let is_missing = |&(journal, version): &(&MemberId, Version)| {
             self.replication.closed_head(journal) < version
@@ -390,9 +394,9 @@ impl Node {
         }
         let holds = |by: &&MemberId| self.holds(by, journal, version);
         let holders = self.membership.counting().filter(holds).count();
-        // If the writer is a client, count it too, because `Membership::counting` omits clients.
-        // The client and one member are enough, because the member still has the entry if the
-        // client fails.
+        // `holders` omits clients. For `Replicas::Two`, a client that wrote the entry also counts
+        // as a holder. One member is then enough, because that member keeps the entry if the client
+        // fails.
         let client = replicas == Replicas::Two && !self.membership.counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
     }
@@ -416,7 +420,7 @@ impl Node {
     }
 }
 
-/// Returns whether a child has ended because another process or child holds its name.
+/// Returns whether `error` means that the child has lost its name to another process or child.
 fn is_name_conflict(error: &StartChildError) -> bool {
     let StartChildError::Ended { outcome } = error else { return false };
     matches!(outcome, Outcome::MergedInto { .. } | Outcome::NameLost)

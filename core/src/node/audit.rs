@@ -16,8 +16,8 @@ use crate::wire::entry::{
 
 impl Node {
     /// Checks that the derived state of this node matches its journals. Intended for tests, because
-    /// the check reads the whole state. Can fail while
-    /// [`TimerKind::Backlog`](crate::TimerKind::Backlog) is due.
+    /// the check reads the whole state. The check can fail on a correct node that still has
+    /// unfinished work ([`TimerKind::Backlog`](crate::TimerKind::Backlog)).
     ///
     /// # Errors
     ///
@@ -76,7 +76,8 @@ impl Node {
 
     /// Checks the children against all journals on this node.
     ///
-    /// A node that has not joined ignores specifications, and must know no children.
+    /// Before a node has joined, it ignores child specifications, so its set of children must be
+    /// empty.
     fn audit_children(&self) -> Result<(), String> {
         if self.me.is_none() {
             let known = self.supervisor.children.iter().next();

@@ -70,11 +70,11 @@ impl Node {
     }
 
     /// Applies a change to an entry that is valid only while its writer is up, for instance a
-    /// claim. `before` is the old value of the entry, and `after` is the new value. The values are
-    /// equal if only the writer's status (up or down) has changed. Has no effect if the change was
-    /// already applied.
+    /// claim. `before` is the old value of the entry, and `after` is the new value. If only the
+    /// writer's status (up or down) has changed, `before` equals `after`. Applying the same change
+    /// twice has no further effect.
     ///
-    /// `reason` tells why the entry was deleted or hidden.
+    /// `reason` tells why the entry was deleted, or why it is no longer valid.
     fn handle_owned(
         &mut self,
         member_id: &MemberId,
@@ -109,8 +109,8 @@ impl Node {
             Key::Assigned(scope, child) => {
                 let entry: Option<AssignedEntry> = decode(after);
                 if let Some(entry) = &entry {
-                    // Advance the clock, so that a later assignment by this node gets a greater
-                    // timestamp.
+                    // Advance the clock, so that this node's next assignment of the child gets a
+                    // greater timestamp than `entry`.
                     self.clock.handle_stamp(entry.stamp);
                 }
                 self.update_child((scope, child), |child| {
@@ -120,8 +120,8 @@ impl Node {
             Key::Handover(scope, child, number) => {
                 let entry: Option<HandoverEntry> = decode(after);
                 if let Some(entry) = &entry {
-                    // Advance the clock, so that a later handover by this node gets a greater
-                    // timestamp.
+                    // Advance the clock, so that this node's next handover entry gets a greater
+                    // timestamp than `entry`.
                     self.clock.handle_stamp(entry.stamp);
                 }
                 self.update_child((scope, child), |child| {
@@ -173,8 +173,8 @@ impl Node {
         }
     }
 
-    /// Adds the claims, names and groups of `member_id` to the view, or removes them from it.
-    /// Shared entries always stay visible.
+    /// Adds the claims, names and groups of `member_id` to the view, or removes them. The member's
+    /// shared entries stay in the view in both cases.
     pub(super) fn set_visible(&mut self, member_id: &MemberId, is_visible: bool) {
         self.view.members_changed = true;
         let changes = if is_visible {
@@ -191,8 +191,9 @@ impl Node {
         self.view.outdated.insert(member_id.clone(), 0);
     }
 
-    /// Adds one journal entry to `self.view`, or removes one entry from it. The entry belongs to a
-    /// member that came up, went down or stopped. Returns `false` if the view is up to date.
+    /// Updates `self.view` by one journal entry. Adds the entry if its writer has come up, and
+    /// removes the entry if its writer is down or has stopped. Returns `false` if the view is up to
+    /// date.
     pub(super) fn update_next_entry(&mut self) -> bool {
         let Some((member_id, done)) = self.view.outdated.pop_first() else { return false };
         let journal = self.replication.journal(&member_id);
@@ -241,9 +242,9 @@ impl Node {
         entries.filter_map(|(key, _, value)| Some((Key::decode(key)?, value)))
     }
 
-    /// Updates the claim index after the claims in a visible entry have changed. `before` contains
-    /// the old claims, and `after` contains the new claims. If a process loses a name, the read
-    /// view reports `loss` as the reason.
+    /// Updates the claim index after the claims in a journal entry of `member_id` have changed.
+    /// `before` contains the old claims, and `after` contains the new claims. If a process loses a
+    /// name, the read view reports `loss` as the reason.
     fn update_claims(
         &mut self,
         member_id: &MemberId,
@@ -290,8 +291,8 @@ impl Node {
             let name = (scope, name);
             for other in self.supervisor.handle_name(&name) {
                 if child != Some(other) {
-                    // The child `other` needs the same name. A request that waits for `other` may
-                    // now return the holder of the name instead.
+                    // The child `other` needs this name too. A request that waits for `other` to
+                    // start may now be answered with the child that holds the name.
                     self.check_child_requests(other);
                 }
             }
@@ -339,8 +340,8 @@ fn claims_of_child(
     core::iter::once(on_child).chain(on_name).collect()
 }
 
-/// Returns the claimant for a registered name. The process holds the name, or waits for a lease on
-/// the name.
+/// Returns the claimant for a registered name. The claiming process either holds the name, or still
+/// waits for a lease on the name.
 fn name_claimant(member_id: &MemberId, entry: NameEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
     let token = entry.granted.and(entry.rank_inputs.ballot).map(FencingToken::from_u64);

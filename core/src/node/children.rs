@@ -64,9 +64,9 @@ impl Node {
         (is_elsewhere || is_new()).then_some(Ok(process))
     }
 
-    /// Returns the moves that would bring each child of a supervisor to the node where it belongs.
-    /// Does not move any child. If `without` names a node, the plan assumes that the named node has
-    /// left.
+    /// Returns the moves that would bring each child of the supervisor `scope` to its preferred
+    /// node. Does not move any child. The plan assumes that the node `without`, if given, has left
+    /// the cluster.
     pub fn moves(&self, scope: Scope, without: Option<&NodeId>) -> MovePlan {
         let moves = self.supervisor.plan(scope, &self.view.candidates, &self.config, without);
         let paused = self.view.shared_entries.has_value(&SharedKey::MovesPaused(scope));
@@ -76,8 +76,8 @@ impl Node {
     /// Stops restarting a child on this node. `number` identifies the child's process. `reason`
     /// describes the last failure.
     ///
-    /// The node first records that it no longer restarts the child, and then deletes the claim.
-    /// This order prevents the child from being assigned to this node again.
+    /// The node first records that it no longer restarts the child, and then deletes its claim on
+    /// the child. In the opposite order, the unclaimed child could be assigned to this node again.
     pub(super) fn give_up(&mut self, number: u64, failures: u32, mut reason: String) {
         let Some(key) = self.supervisor.child_of(number) else { return };
         let node = self.config.id.clone();
@@ -97,8 +97,8 @@ impl Node {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Leaves the cluster if too many children have failed on this node, but run on other nodes.
-    /// `Config::unfit_after` sets the limit. Runs at every heartbeat.
+    /// Leaves the cluster if too many children have failed on this node and then recovered on other
+    /// nodes. `Config::unfit_after` sets the limit. Runs at every heartbeat.
     pub(super) fn check_fitness(&mut self) {
         // Count the children even if no limit is set, because `count_recovered_elsewhere` also
         // stops tracking children that have ended.
@@ -109,7 +109,8 @@ impl Node {
         }
     }
 
-    /// Deletes the records that exclude nodes from running the child `key` after repeated failures.
+    /// Deletes the records of repeated failures of the child `key`. The nodes on which the child
+    /// has failed may then run it again.
     pub(super) fn clear_given_up(&mut self, key: ChildKey) {
         for node in self.given_up_by(key.0, key.1).cloned().collect::<Vec<NodeId>>() {
             self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), None);
@@ -145,9 +146,9 @@ impl Node {
         StartChildError::NoEligibleMember { child, members }
     }
 
-    /// Returns the child that `target` refers to, if the child runs or can start again. If a
-    /// message to the returned child was not delivered, a retry can succeed. Returns `None` for a
-    /// process id.
+    /// Returns the child that `target` refers to, if the child runs or can start again. A sender
+    /// can use the result to decide whether to retry an undelivered message. Returns `None` if
+    /// `target` is a process id.
     pub fn expected_child(&self, target: &Target) -> Option<ChildId> {
         let is_expected = |key: &ChildKey| {
             let has_owner = |child: &Child| child.owner(key.1, &self.view.candidates).is_some();
@@ -164,13 +165,14 @@ impl Node {
         key.map(|(_, child)| child)
     }
 
-    /// Returns the children of the supervisor `scope` that no member can run, sorted by id.
+    /// Returns the children that no member can run, for the supervisor `scope`, sorted by id.
     /// Children in quarantine are not included.
     pub fn stranded(&self, scope: Scope) -> Vec<ChildId> {
         self.supervisor.stranded(scope, &self.view.candidates)
     }
 
-    /// Returns the children of the supervisor `scope` that are in quarantine, sorted by id.
+    /// Returns the quarantined children of the supervisor `scope`, sorted by id. A child is in
+    /// quarantine after it has failed repeatedly on too many nodes.
     pub fn quarantined(&self, scope: Scope) -> Vec<Quarantined> {
         self.supervisor.quarantined(scope, &self.view.candidates)
     }
@@ -226,7 +228,7 @@ impl Node {
         candidates.collect()
     }
 
-    /// Returns why the node that should run `child` has not started the child yet.
+    /// Returns why the start of `child` is delayed, although a node can run the child.
     fn delay(&self, key: ChildKey, child: &Child) -> Option<Delay> {
         if child.is_claimed() {
             let runs = child.running(&self.config.rule).is_some();

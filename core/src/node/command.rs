@@ -1,6 +1,5 @@
-//! Handles user requests. Only the node that hosts a process can change the names and groups of the
-//! process, or restart the child that the process runs. Other nodes forward these operations to the
-//! hosting node.
+//! Handles user requests. Only the node that hosts a process can restart the process, or change its
+//! names and groups. Other nodes forward these operations to the hosting node.
 
 use core::time::Duration;
 
@@ -16,8 +15,8 @@ use crate::types::{Blob, ChildKey, MemberId, Name, NameHolder, ProcessId, Scope}
 use crate::wire::entry::{Key, Presence, RankInputs, SharedKey};
 use crate::wire::message::{ClaimKey, Forward, Forwarded, Message, Operation, Refusal};
 
-/// Returns `Ok` with the reply if the request has failed, or `Err` with the condition that the
-/// request waits for.
+/// Converts an error in `wait` into a reply, and returns the reply as `Ok`. If `wait` contains a
+/// condition to wait for, returns the condition as `Err`. `Ok` thus means that a reply is ready.
 fn begun<T, E>(wait: Result<Wait, E>, reply: fn(Result<T, E>) -> Reply) -> Result<Reply, Wait> {
     wait.map_or_else(|error| Ok(reply(Err(error))), Err)
 }
@@ -52,7 +51,7 @@ impl Node {
         }
     }
 
-    /// Returns `Ok` with the reply to a request, or `Err` with the condition that the request waits
+    /// Begins a request. Returns `Ok` if the reply is ready, or `Err` with the condition to wait
     /// for.
     fn begin_request(&mut self, request_id: u64, command: Command) -> Result<Reply, Wait> {
         match command {
@@ -375,13 +374,14 @@ impl Node {
         self.send_to_incarnation(to, message);
     }
 
-    /// Applies an operation that a peer has forwarded. Ignores duplicates, because a repeated
-    /// operation could undo a later one.
+    /// Applies an operation that a peer has forwarded. Ignores duplicates, because a late duplicate
+    /// could undo a newer operation.
     pub(super) fn handle_forward(&mut self, from: &MemberId, forward: Forward) {
         if !self.requests.forwards_seen.is_new(from, forward.id) {
             return;
         }
-        // A registry that excludes supervised processes also refuses all forwarded registrations.
+        // If supervised processes may not hold names in a registry, that registry also refuses all
+        // registrations from other nodes.
         let is_excluded = matches!(
             forward.operation,
             Operation::Register { scope, .. } if self.config.excludes_children(scope)

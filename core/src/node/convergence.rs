@@ -24,8 +24,8 @@ const ROUND: Duration = Duration::from_secs(1);
 /// The delay before the next round of probes if the cluster has not converged.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The state of the check whether the cluster has converged. All waiting requests share one check.
-/// The node answers a request after two successful rounds that started after the request.
+/// The state of the convergence check. All waiting requests share one check. A request succeeds
+/// after two successful rounds of probes. Both rounds must have started after the request arrived.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ConvergenceCheck {
     /// The number of the last round of probes.
@@ -43,8 +43,8 @@ pub(super) struct ConvergenceCheck {
 }
 
 impl ConvergenceCheck {
-    /// Cancels the current round of probes. The next round starts at `next`. Earlier successful
-    /// rounds no longer count.
+    /// Cancels the current round of probes. The next round starts at `next`. The count of
+    /// successful rounds restarts at zero.
     pub(super) fn start_again(&mut self, next: Time, reason: String) {
         self.missing.clear();
         (self.before, self.next, self.reason) = (None, Some(next), reason);
@@ -53,8 +53,8 @@ impl ConvergenceCheck {
 
 /// The state of this node, and the members to probe.
 struct ProbeState {
-    /// A hash of the members that are not down, with the latest version and the fingerprint of each
-    /// member's journal.
+    /// A hash that covers each member that is not down: its id, and the latest version and
+    /// fingerprint of its journal.
     view: u64,
     /// The number of operations in progress on this node.
     pending: u64,
@@ -132,8 +132,8 @@ impl Node {
         }
     }
 
-    /// Returns the requests that wait for convergence, filtered by `is_wanted`. The argument of
-    /// `is_wanted` is the last round that started before the request.
+    /// Returns the requests that wait for convergence, filtered by `is_wanted`. For each request,
+    /// `is_wanted` receives the number of the last round that started before the request arrived.
     pub(super) fn converging(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<u64> {
         self.requests
             .open
@@ -147,8 +147,8 @@ impl Node {
     }
 
     /// Returns how much work is in progress on this node, and a hash of its view of the cluster.
-    /// Returns `None` if this node has not joined. Takes O(m + c) time for m members and c children
-    /// that have no process.
+    /// Returns `None` if this node has not joined. Takes O(m + c) time, where m is the number of
+    /// members, and c is the number of children without a process.
     fn local_state(&self) -> Option<ProbeState> {
         let me = self.me.as_ref()?;
         let mut rows = Vec::new();

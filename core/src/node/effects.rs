@@ -20,8 +20,8 @@ use crate::wire::entry::{DeletionReason, Key, Presence};
 const ROUNDS_MAX: u64 = 10_000_000;
 
 impl Node {
-    /// Carries out all effects of an input. Then continues a bootstrap, handles membership changes,
-    /// and continues to leave the cluster, as needed.
+    /// Carries out all effects of an input. Then handles membership changes. If the node is joining
+    /// or leaving the cluster, also advances that procedure.
     pub(super) fn complete_input(&mut self) {
         self.carry_out_effects();
         if self.supervisor.is_full() {
@@ -32,8 +32,8 @@ impl Node {
             self.check_bootstrap();
             self.carry_out_effects();
         }
-        // Check these conditions even without a membership change. For instance, the delay before
-        // this node may take over children ends by time alone.
+        // Check these conditions even without a membership change. For instance, `may_take_over`
+        // becomes true when a delay expires, and no event reports that.
         let may_take_over = self.membership.may_take_over(self.now);
         let cluster_health = self.view.candidates.cluster_health();
         if self.view.members_changed
@@ -57,8 +57,8 @@ impl Node {
     pub(super) fn carry_out_effects(&mut self) {
         for _ in 0..ROUNDS_MAX {
             if self.carry_out_next() || self.handle_shared_change() {
-                // Shared entries record the nodes on which a child has exceeded its restart budget.
-                // Placement skips those nodes, so apply these entries first.
+                // Apply shared entries before placing children. The entries record on which nodes a
+                // child has failed too often, and placement must skip those nodes.
             } else if self.own.steps == STEPS_MAX {
                 return;
             } else if self.update_next_entry() {
@@ -66,7 +66,7 @@ impl Node {
                 // of other members.
                 self.own.steps += 1;
             } else if self.own.bootstrap.is_none()
-                // Do not place children while the set of candidates is outdated.
+                // Do not place children while the list of eligible members is outdated.
                 && !self.view.members_changed
                 && self.supervisor.may_place(&self.view.candidates)
             {
@@ -130,8 +130,8 @@ impl Node {
             }
             Effect::Running { number } => {
                 self.registry.handle_running(number);
-                // Release the quarantined nested children that make their parent fail. Otherwise,
-                // they would make the newly started parent fail again.
+                // A nested child in quarantine can make its parent fail. The parent has just
+                // started, so end the quarantine of such children, or the parent would fail again.
                 for key in self.supervisor.escalating(number, &self.view.candidates) {
                     self.clear_given_up(key);
                 }
@@ -147,8 +147,8 @@ impl Node {
                 } else if self.supervisor.is_present(number) {
                     self.supervisor.freeze(number, conflict);
                 } else {
-                    // The child has restarted in the same input, so the process `number` no longer
-                    // exists.
+                    // The child has restarted while the node handled the current input, so the
+                    // process `number` no longer exists.
                     self.conflicts.frozen.remove(&number);
                 }
             }
@@ -240,8 +240,9 @@ impl Node {
             MembershipOutput::Send { to, message } => self.send(&to, message),
             MembershipOutput::Joined { member_id, stamp_floor } => {
                 self.clock.handle_stamp(stamp_floor);
-                // Apply the queued journal changes first. `Self::begin` reads the current journals,
-                // so a change that is applied afterwards could be outdated.
+                // Apply the queued journal changes first. `Self::begin` applies the current content
+                // of the journals. A queued change could later overwrite that content with an older
+                // value.
                 while let Some(output) = self.replication.outputs.pop_front() {
                     self.carry_out_replication(output);
                 }
@@ -250,13 +251,14 @@ impl Node {
             MembershipOutput::Leave(reason) => self.leave_with_reason(reason),
             MembershipOutput::Exit(reason) => self.exit(reason),
             MembershipOutput::Up { member_id } => {
-                // Create a copy of the member's journal now, because digests list only journals.
-                // The member can fail before its first entry arrives. Without the copy, other
-                // members would then never learn of this member, and would count too few members.
+                // Create an empty copy of the member's journal now, because the member can fail
+                // before its first entry arrives. Peers learn of members from the list of journals
+                // in this node's digests. Without the copy, the peers could miss the member, and
+                // would underestimate the size of the cluster.
                 self.replication.admit(self.now, &member_id, Duration::ZERO);
                 self.retention.adoption.handle_recovered(&member_id);
                 self.set_visible(&member_id, true);
-                // Add the member to the read view before the member's names.
+                // The read view must show the member before it shows the member's names.
                 self.show_members();
             }
             MembershipOutput::Down { member_id } => {
@@ -278,7 +280,7 @@ impl Node {
     /// Ends the previous incarnation of this node, and starts a new incarnation with an empty
     /// journal. If the node was leaving, the new incarnation leaves too.
     fn begin(&mut self, member_id: MemberId) {
-        // Do not place children until the node has updated the candidates.
+        // Do not place children until the node has updated its list of eligible members.
         self.view.members_changed = true;
         let before = self.me.clone();
         if let Some(before) = &before {

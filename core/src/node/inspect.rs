@@ -12,7 +12,8 @@ use crate::wire::message::ClaimKey;
 
 /// How much work is in progress on a node, by kind.
 ///
-/// All fields are 0 once the cluster has converged, unless children cannot run or keep failing.
+/// All fields are normally 0 once the cluster has converged. Children that cannot run or that keep
+/// failing can keep a field above 0.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Tables {
     /// Unanswered requests of users.
@@ -20,30 +21,33 @@ pub struct Tables {
     /// Processes on this node that have lost a conflict and wait for the winner to merge their
     /// state.
     pub unmerged_losers: usize,
-    /// Messages that report a lost conflict, and that arrived before the winner's claim.
+    /// Messages that tell this node that one of its processes has lost a conflict. Each message
+    /// waits until the winner's claim arrives.
     pub notices: usize,
-    /// Processes that have lost a conflict and still have a claim, although a winner on this node
-    /// has merged their state.
+    /// Processes that have lost a conflict to a process on this node. The winner has merged their
+    /// state, but their claims still exist.
     pub merged_losers: usize,
     /// Names and children with conflicting claims.
     pub contested: usize,
-    /// Shared entries of other incarnations that a live member must still copy to its own journal.
+    /// Shared entries of stopped or silent members. A live member must still copy each entry to its
+    /// own journal.
     pub orphans: usize,
     /// Processes of children that are starting, stopping or waiting for a restart.
     pub not_running: usize,
-    /// States of moving children that this node is fetching, plus states that this node still keeps
-    /// although their child already runs again.
+    /// States of children that move between nodes. Includes the states that this node is fetching.
+    /// Also includes each state that this node still keeps although the child is running again.
     pub handovers: usize,
-    /// Journal copies with an update that has arrived only in part.
+    /// Journals for which this node has received only part of an update.
     pub staged: usize,
-    /// Unanswered requests to peers for journals.
+    /// Journal requests that this node has sent to peers, and that are not answered yet.
     pub journal_requests: usize,
     /// Pending effects and outputs. The number is 0 once the caller has taken all outputs.
     pub queued: usize,
 }
 
 impl Node {
-    /// Returns this node's copy of the journal of `member_id`, without incomplete updates.
+    /// Returns this node's copy of the journal of `member_id`. The copy omits updates that have
+    /// arrived only in part.
     pub fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
         self.replication.journal(member_id)
     }
@@ -71,8 +75,8 @@ impl Node {
         self.view.visible.iter()
     }
 
-    /// Iterates over the names and children with conflicting claims, each with the claiming
-    /// processes, highest rank first.
+    /// Iterates over the names and children with conflicting claims. Each item lists the claiming
+    /// processes, with the highest rank first.
     pub fn contested(&self) -> impl Iterator<Item = (&ClaimKey, Vec<&ProcessId>)> {
         let claims = &self.view.claims;
         let contested = claims.contested.iter();
@@ -137,7 +141,8 @@ impl Node {
         self.supervisor.views(&self.config.rule)
     }
 
-    /// Iterates over the moving children for which this node keeps the last state.
+    /// Iterates over the children that have stopped here to move to another node, and for which
+    /// this node still keeps the state.
     pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.kept_states().map(|(key, _)| key)
     }
@@ -152,9 +157,9 @@ impl Node {
         self.supervisor.child(&(scope, child)).is_some_and(|known| known.end.is_some())
     }
 
-    /// Returns the winner that `child` was merged into after a name conflict. If the winner was
-    /// later merged too, returns the final winner. Returns `None` if `child` was not merged, or if
-    /// this node no longer has the record of how `child` ended.
+    /// If `child` has lost a name conflict and was merged into the winning child, returns the
+    /// winner. If the winner was later merged too, returns the final winner. Returns `None` if
+    /// `child` was not merged, or if this node no longer has the record of how `child` ended.
     pub fn merged_into(&self, scope: Scope, child: ChildId) -> Option<ChildId> {
         self.supervisor.children.merged_into((scope, child))
     }

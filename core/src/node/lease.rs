@@ -1,4 +1,5 @@
-//! Connects the voter and the lease holder of this node to the other state machines.
+//! Connects the two lease state machines to the rest of the node. The voter grants leases, and the
+//! lease holder requests them.
 
 use crate::api::{Event, Output, StopReason};
 use crate::claims::is_leased;
@@ -25,8 +26,8 @@ impl Node {
         self.count_voters(|node| visible.iter().any(|member_id| member_id.node() == node))
     }
 
-    /// Returns how many voters this node can reach, and how many voters there are. An unreachable
-    /// voter can still count as up, because other members relay its heartbeats.
+    /// Returns how many voters this node can reach, and how many voters there are. A voter can be
+    /// up although this node cannot reach it, because other members relay the voter's heartbeats.
     pub(super) fn voters_reached(&self) -> (usize, usize) {
         self.count_voters(|node| *node == self.config.id || self.membership.is_open(node))
     }
@@ -46,8 +47,9 @@ impl Node {
 
     /// Returns whether this node can get leases, and can therefore run children that need a lease.
     ///
-    /// The node reports the loss of the majority only after the failure timeout, so that an
-    /// unstable connection does not move children back and forth. Runs at every heartbeat.
+    /// The result becomes `false` only after the node has been without a majority of the voters for
+    /// the failure timeout. An unstable connection therefore does not move children back and forth.
+    /// Runs at every heartbeat.
     pub(super) fn can_lease(&mut self) -> bool {
         if self.reaches_majority() {
             self.leasing.majority_reached_at = self.now;
@@ -62,7 +64,8 @@ impl Node {
         ClaimKey::of(key.clone()).filter(|key| is_leased(&self.config, key))
     }
 
-    /// Passes all leased claims in the journals on this node to the new `voter`.
+    /// Passes each claim that needs a lease to the new `voter`. Reads the claims from the journals
+    /// on this node.
     pub(super) fn add_claims_to_voter(&self, voter: &mut Voter) {
         let journals = self.replication.writers();
         for member_id in journals.filter(|of| !self.retention.adoption.has_stopped(of)) {
@@ -183,8 +186,8 @@ impl Node {
     /// Deletes lease state that is no longer needed. Runs at every heartbeat.
     pub(super) fn tidy_leases(&mut self) {
         let has_ended = |key: &ClaimKey| {
-            // No journal entry records that a name has ended. The voter therefore forgets a name a
-            // fixed time after its last claim was removed.
+            // The journals record the end of a child, but have no such record for a name. The voter
+            // therefore forgets a name once the name has had no claim for a fixed time.
             let ClaimKey::Child(scope, child) = *key else { return None };
             self.supervisor.child(&(scope, child)).map(|child| child.end.is_some())
         };
@@ -209,8 +212,8 @@ mod tests {
         MemberId::new(NodeId::new(node).unwrap(), Incarnation { counter, nonce: counter })
     }
 
-    /// Every incarnation numbers its lease requests from 1. A reply to an earlier incarnation
-    /// therefore looks valid, but must not grant a lease.
+    /// Every incarnation numbers its lease requests from 1. A reply to an earlier incarnation can
+    /// therefore match a request of the current incarnation. Such a reply must not grant a lease.
     #[test]
     fn replies_to_previous_incarnation_grant_nothing() {
         let voters = ["n1", "n2", "n3"];

@@ -18,8 +18,8 @@ impl Node {
         request: NameRequest,
     ) -> Result<Wait, WriteError> {
         if let Some(earlier) = self.leasing.name_requests.get(&claim_key) {
-            // Check the pending requests here. `Self::obstacle` sees only claims, and a request has
-            // no claim while it waits for a retry.
+            // Check the pending requests here. `Self::obstacle` would miss a request that waits for
+            // a retry, because that request has no claim on the name in the journal.
             let holder = NameHolder::Process(self.own_process(earlier.number));
             return Err(WriteError::NameTaken { name: claim_key.1, holder });
         }
@@ -44,7 +44,7 @@ impl Node {
         asked.map_err(|_| WriteError::NoProcess { process: self.own_process(number) })
     }
 
-    /// Returns an error if the name is taken or requested, or if this node does not reach a
+    /// Returns an error if the name is taken or already requested, or if this node does not reach a
     /// majority of the voters.
     fn obstacle(&self, (scope, name): &(Scope, Name)) -> Option<WriteError> {
         if let Some(holder) = self.occupant(*scope, name) {
@@ -68,8 +68,9 @@ impl Node {
         let lease = Some(Lease { token: FencingToken::from_u64(ballot), until });
         let (scope, name) = claim_key.clone();
         self.outputs.push_back(Output::Hold { number, scope, name, lease });
-        // Write the entry directly instead of queuing an effect. Carrying out the effect here would
-        // also handle the next grant, so the stack would grow with each granted name.
+        // Write the entry directly instead of queuing an effect. Running the effect queue here
+        // would call this method again for the next grant, so the stack would grow with each
+        // granted name.
         let version = self.replication.put(key, value);
         let journal = self.me.clone().expect("only a node that has joined holds leases");
         let wait = Wait::Written { journal, version, replicas: request.replicas };
@@ -86,8 +87,8 @@ impl Node {
         }
     }
 
-    /// Refuses this node's pending request for a name, because a process of `member_id` now holds
-    /// that name.
+    /// Handles the news that a process of `member_id` now holds a name. If `member_id` is another
+    /// member, refuses this node's pending request for that name.
     pub(super) fn handle_name_held(&mut self, member_id: &MemberId, claim_key: &(Scope, Name)) {
         let is_ours = self.me.as_ref() == Some(member_id);
         if is_ours || self.leasing.name_requests.get(claim_key).is_none() {

@@ -27,8 +27,8 @@ impl Node {
     }
 
     /// Continues to leave the cluster. The node announces that it has left once it has handed over
-    /// all children. The node exits once its connected peers have acknowledged this announcement,
-    /// and no journal entries would be lost with the node.
+    /// all children. The node exits once two conditions hold: its connected peers have acknowledged
+    /// the announcement, and the exit would lose no journal entries.
     pub(super) fn check_leave(&mut self) {
         if self.own.presence == Presence::Leaving && self.remaining_children() == 0 {
             self.write_member(Presence::Left);
@@ -41,16 +41,17 @@ impl Node {
         }
     }
 
-    /// Returns how many children this node still claims, plus how many states it keeps for children
-    /// that move to other nodes.
+    /// Returns how many children this node still has to hand over. Adds up the children that this
+    /// node claims, and the states that it keeps for children that are moving to other nodes.
     fn remaining_children(&self) -> usize {
         self.supervisor.instances().len() + self.supervisor.kept_states().len()
     }
 
-    /// Returns the connected members that have not acknowledged this node's member entry.
+    /// Returns the connected members that have not acknowledged this node's member entry. This
+    /// journal entry announces that the node is leaving or has left.
     ///
-    /// Ignores the entries that this node wrote after its member entry. A member stops
-    /// acknowledging entries once it knows that this node has left.
+    /// Later entries need no acknowledgement, because a member stops acknowledging entries once it
+    /// knows that this node has left.
     pub(super) fn unaware(&self) -> Vec<NodeId> {
         let me = self.me.as_ref().expect("only a node that has joined can leave");
         let version =
@@ -61,12 +62,13 @@ impl Node {
         unaware.map(|other| other.node().clone()).collect()
     }
 
-    /// Iterates over the writers of journals that no remaining member has acknowledged in full. The
-    /// unacknowledged entries could be lost if this node exited. The iterator is empty if no other
-    /// member remains.
+    /// Finds each journal that no remaining member has acknowledged in full, and yields the member
+    /// that wrote the journal. The unacknowledged entries could be lost if this node exited. The
+    /// iterator is empty if no other member remains.
     ///
-    /// Skips writers that have been silent for half of `forget_after`, because other members have
-    /// already copied the shared entries of these writers.
+    /// Skips writers that are up. Also skips a writer that has been silent for half of
+    /// `forget_after`. By then, other members have copied that writer's shared entries into their
+    /// own journals.
     fn unshared(&self) -> impl Iterator<Item = &MemberId> {
         let staying: Vec<&MemberId> = self.membership.staying().collect();
         let is_fresh = |member_id: &MemberId| {
@@ -95,8 +97,8 @@ impl Node {
             || others.all(|member| !self.membership.may_mention(member, member_id))
     }
 
-    /// Returns the reply to a request to leave. The reply is an error if the node has not left
-    /// completely.
+    /// Returns the reply to a request to leave. The reply is an error if a step of the leave is
+    /// unfinished, or if the states of children were lost.
     pub(super) fn leave_reply(&self) -> Reply {
         if self.me.is_none() {
             return Reply::Leave(Ok(()));
@@ -125,7 +127,8 @@ impl Node {
         for request_id in self.requests.open.ids(|_| true) {
             let Some(pending) = self.requests.open.remove(request_id) else { continue };
             let reply = match (&pending.wait, &self.me) {
-                // A later incarnation has replaced this one, so the request to leave succeeds.
+                // The request to leave succeeds, because a later incarnation has already replaced
+                // this node in the cluster.
                 (Wait::Leave, _) if is_superseded => Reply::Leave(Ok(())),
                 (Wait::Evict { member_id }, Some(me)) if member_id == me => Reply::Evict(Ok(())),
                 (wait, _) => self.late_reply(request_id, wait),

@@ -69,8 +69,8 @@ impl Node {
     }
 
     /// Handles a message from a member that has left. Ignores the parts of the message that concern
-    /// the sender's own journal. Accepts the sender's copies of other journals, because the sender
-    /// can be the only member that has them.
+    /// the sender's own journal. Accepts the sender's copies of other members' journals, because
+    /// these copies may be the last ones in the cluster.
     fn handle_departed_sender(&mut self, from: &MemberId, message: Message) {
         self.replication.handle_peer(self.now, from);
         if let Message::Heartbeat(mut heartbeat) = message {
@@ -95,8 +95,8 @@ impl Node {
     /// Answers a heartbeat of the incarnation `sender`, which this node considers stopped.
     ///
     /// If this node knows a newer incarnation of the sender's node, the answer contains that
-    /// incarnation. The sender then starts an incarnation that is newer than the reported one. If
-    /// the sender has left the cluster, the answer acknowledges the sender's whole journal.
+    /// incarnation. The sender then starts a third incarnation, which is newer than both. If the
+    /// sender has left the cluster, the answer acknowledges the sender's whole journal.
     fn answer_stopped_incarnation(&mut self, sender: &MemberId, heartbeat: &Heartbeat) {
         let node = sender.node();
         let Some(highest) = self.membership.current(node).cloned() else { return };
@@ -118,8 +118,8 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Reads from `digest` which incarnation of this node the sender knows as the latest. Called
-    /// for senders that this node considers stopped. Without this step, two nodes that consider
+    /// Handles a digest from a sender that this node considers stopped. Reads only the latest
+    /// incarnation of this node that the digest lists. Without this step, two nodes that consider
     /// each other stopped would ignore each other forever.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);

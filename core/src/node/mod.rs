@@ -9,8 +9,9 @@
 //!                     poll_timeout ──────▶ clocks
 //! ```
 //!
-//! The inner state machines never call each other. The node passes each input to the inner state
-//! machines that need it, and carries out the effects that they return.
+//! A node contains inner state machines, such as membership and replication, which never call each
+//! other. The node passes each input to the inner state machines that need it, and carries out the
+//! effects that they return.
 
 mod adoption;
 mod answer;
@@ -63,7 +64,7 @@ use crate::wire::message::{Envelope, Message};
 
 pub use crate::node::inspect::Tables;
 
-/// The maximum number of times that one input fires all due timers.
+/// The maximum number of timer rounds during one input. Each round fires all expired timers.
 const TIMER_ROUNDS_MAX: usize = 8;
 
 /// The maximum number of steps for one input. A step applies one journal entry to the view of the
@@ -89,7 +90,8 @@ pub enum TimerKind {
     Lease,
     /// Proposes a change of the voter set.
     Proposal,
-    /// Continues work that one input could not finish. This timer is always due immediately.
+    /// Continues work that the node could not finish during the previous input. This timer is
+    /// always due immediately.
     Backlog,
 }
 
@@ -102,7 +104,7 @@ pub enum TimerKind {
 /// * call [`handle`](Self::handle) again at the time that [`poll_timeout`](Self::poll_timeout)
 ///   returns, or earlier.
 ///
-/// A [`Driver`](crate::Driver) also carries the messages between processes.
+/// A node does not carry messages between processes. A [`Driver`](crate::Driver) adds this feature.
 ///
 /// The same inputs at the same times give the same outputs and the same
 /// [`state_hash`](Self::state_hash) on every machine.
@@ -205,7 +207,8 @@ impl Node {
 
     /// Handles one input, without blocking.
     ///
-    /// The cost depends on the changes that the input causes, not on the number of names.
+    /// The running time depends on the changes that the input causes, not on the number of
+    /// registered names.
     ///
     /// # Panics
     ///
@@ -217,12 +220,14 @@ impl Node {
             return;
         }
         if let Input::Load { key, value } = input {
-            // Fire no timers, because the node must not join before it has all records.
+            // Fire no timers, because the node must not join before it has loaded all records from
+            // its store.
             return self.load(key, value);
         }
         self.own.steps = 0;
         self.membership.advance(now);
-        // Expire leases first: after a pause, no process may act under an expired lease.
+        // Expire leases before handling the input. The node may have been paused, and no process
+        // may act under a lease that ended during the pause.
         self.expire_leases();
         match input {
             Input::Connected { peer } => self.membership.handle_connected(&peer),
@@ -264,8 +269,8 @@ impl Node {
             }
             self.complete_input();
             let next = self.poll_timeout();
-            // Leave unfinished steps for the next input. `poll_timeout` returns `Backlog` only if
-            // no other timer is due.
+            // Stop once no timer is due except `Backlog`, which stands for work that is left for
+            // the next input. `poll_timeout` returns any other due timer before `Backlog`.
             if next.is_none_or(|(at, kind)| now < at || kind == TimerKind::Backlog) {
                 break;
             }
@@ -284,8 +289,8 @@ impl Node {
         self.outputs.pop_front()
     }
 
-    /// Returns the latest time for the next call of [`handle`](Self::handle), and the timer that
-    /// requires this call. Returns `None` once the node has stopped.
+    /// Returns the time by which the caller must call [`handle`](Self::handle) again, and the timer
+    /// that expires at that time. Returns `None` once the node has stopped.
     ///
     /// If the last input has left unfinished work, the returned time is the `now` of that input, so
     /// the next call is due immediately. Work remains, for instance, after the failure of a member
@@ -312,7 +317,8 @@ impl Node {
     /// Returns whether the last input must be followed by [`Input::Flush`], for instance to send
     /// new entries to peers. The result can stay `true` after the flush.
     pub fn wants_flush(&self) -> bool {
-        // A node that joins or leaves can need a second input to continue.
+        // A joining or leaving node always requests a flush, because its next step may happen only
+        // during a further input.
         let is_member = self.own.presence == Presence::Active && self.own.bootstrap.is_none();
         !is_member
             || self.view.members_changed
@@ -358,7 +364,8 @@ impl Node {
         self.post(to, None, message);
     }
 
-    /// Sends `message` to one incarnation of a node. Later incarnations refuse the message.
+    /// Sends `message` to one incarnation of a node. If the node has a later incarnation by then,
+    /// the node refuses the message.
     fn send_to_incarnation(&mut self, to: &MemberId, message: Message) {
         if self.me.as_ref() == Some(to) {
             return self.handle_message(to, message);

@@ -38,7 +38,8 @@ impl Node {
     }
 
     /// Returns how many members are up and ready, and how many members there are. Both numbers
-    /// exclude clients. If a member list is set, only the listed nodes count.
+    /// exclude clients. If the cluster has a list of allowed members, both numbers include only the
+    /// listed nodes.
     pub(super) fn quorum(&self) -> (usize, usize) {
         let live = self.membership.live().map(|(node, _)| node);
         match self.membership.listed() {

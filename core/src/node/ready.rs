@@ -16,14 +16,15 @@ impl Node {
     /// that is not ready starts no children, registers no names, and refuses most requests.
     ///
     /// A node that founds a cluster is ready immediately. If the other members have removed a node
-    /// from their membership tables, the node joins as a new incarnation and repeats the bootstrap.
+    /// from their membership tables, the node joins again as a new incarnation. The node is then
+    /// not ready until it has copied their state again.
     pub fn is_ready(&self) -> bool {
         self.me.is_some() && self.own.presence != Presence::Bootstrapping
     }
 
     /// Returns whether the node founded a cluster because no seed answered, and has not connected
-    /// to any peer since. If the seeds belong to an existing cluster, both clusters can run the
-    /// same children.
+    /// to any peer since. The seeds may belong to a separate cluster, which may run the same
+    /// children as this node.
     pub fn is_alone(&self) -> bool {
         self.membership.is_alone
     }
@@ -33,7 +34,8 @@ impl Node {
     /// In the first phase, the node copies the state of the other members and announces that it is
     /// ready. In the second phase, the node copies the state again before it places children. The
     /// second copy shows which children the other members claimed before the announcement reached
-    /// them. Some of these children may belong on this node, which must not start them again.
+    /// them. Placement may now assign such a child to this node, and this node must not start a
+    /// duplicate.
     pub(super) fn check_bootstrap(&mut self) {
         if !self.is_bootstrapped() {
             return;
@@ -54,7 +56,8 @@ impl Node {
     }
 
     /// Records which children ran on stopped incarnations, such as this node's previous
-    /// incarnation. Otherwise, this node would start these children again as if they had never run.
+    /// incarnation. Without this record, this node would treat the restart of such a child as its
+    /// first start.
     fn recall_lost_children(&mut self) {
         let journals = self.replication.writers();
         let stopped = journals.filter(|journal| self.retention.adoption.has_stopped(journal));
@@ -99,8 +102,8 @@ impl Node {
     pub(super) fn handle_digest(&mut self, from: &MemberId, digest: &Digest) {
         let member_entry_version = self.member_entry_version();
         let Some(bootstrap) = &mut self.own.bootstrap else { return };
-        // Ignore a digest that omits the sender's own journal, because that digest does not list
-        // all of the sender's journals.
+        // The bootstrap needs a full list of the journals that the sender holds. A digest without
+        // the sender's own journal is only a partial list, so ignore it.
         if digest.rows.iter().all(|row| row.member_id != *from) {
             return;
         }
@@ -129,9 +132,9 @@ impl Node {
         }
     }
 
-    /// Returns whether this node has received a digest from every live member, and all journals
-    /// that the digests list. Also returns `true` if the bootstrap has made no progress for the
-    /// failure timeout.
+    /// Returns whether this node has received a digest from every live member, and has copied all
+    /// journals that these digests list. Also returns `true` if the bootstrap has made no progress
+    /// for the failure timeout.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let Some(bootstrap) = &self.own.bootstrap else { return true };
         if self.awaits_workers() {

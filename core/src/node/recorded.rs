@@ -13,9 +13,9 @@ impl Node {
         hash64(&codec::encode(self))
     }
 
-    /// Copies the conflict rule and the placement strategies from `config`, because their code is
-    /// not serialized. Returns `false` if the rule or the strategies in `config` differ from the
-    /// node's.
+    /// Copies the conflict rule and the placement strategies from `config` into a deserialized
+    /// node. Serialization omits their code. Returns `false` if the rule or the strategies in
+    /// `config` differ from the node's.
     pub(crate) fn supply_code(&mut self, config: &Config) -> bool {
         let (rule, strategies) = (&config.rule, &config.strategies);
         if *rule != self.config.rule || *strategies != self.config.strategies {
@@ -26,8 +26,8 @@ impl Node {
         true
     }
 
-    /// Discards the pending outputs, and calls `visit` for every payload that the node keeps
-    /// between two inputs.
+    /// Discards the pending outputs, and calls `visit` for every payload of user data that the node
+    /// keeps in its state.
     ///
     /// The outputs are discarded because the recorded state must not depend on how many outputs the
     /// caller has taken.

@@ -24,8 +24,8 @@ pub(crate) enum Wait {
     /// Waits until a child runs and two members hold its specification.
     ///
     /// `entry` is the journal and version of the specification; `None` once two members hold the
-    /// specification. `retry_spec` is set if the request first looked for an existing child of the
-    /// same name. If another process wins the name, the request looks up the name again with
+    /// specification. `retry_spec` is set for a request that finds or starts a child by name. If
+    /// another process gets the name instead of the new child, the request starts over with
     /// `retry_spec`.
     Start { key: ChildKey, entry: Option<(MemberId, Version)>, retry_spec: Option<Box<ChildSpec>> },
     /// The request has found an existing child by name, and waits until that child is running. If
@@ -34,11 +34,12 @@ pub(crate) enum Wait {
     /// Waits until a restarted child runs in a new process.
     ///
     /// The field `at` is the member that ran the child before the restart, if any. The field
-    /// `after` is the latest version of that member's journal at the time of the restart; `None`
-    /// until the member has answered.
+    /// `after` is the latest version of that member's journal at the time of the restart. `after`
+    /// is `None` until the member has answered the restart request.
     Restarted { key: ChildKey, at: Option<MemberId>, after: Option<Version> },
-    /// Waits until a child has ended, no process runs it, and two members hold the record of its
-    /// end. `entry` is the journal and version of this record, if this node wrote the record.
+    /// Waits until a child has ended and its process has stopped. Two members must also hold the
+    /// record that the child has ended. `entry` is the journal and version of this record, if this
+    /// node wrote the record.
     Terminate { key: ChildKey, entry: Option<(MemberId, Version)> },
     /// Waits until a lease on a name is granted.
     Granted { claim_key: (Scope, Name) },
@@ -47,11 +48,12 @@ pub(crate) enum Wait {
     Forwarded { name: Name, process: ProcessId, replicas: Replicas },
     /// Waits until this node and `replicas` members hold `journal` up to `version`.
     Written { journal: MemberId, version: Version, replicas: Replicas },
-    /// Waits until this node has received all entries that a causal token covers. `behind` is a
-    /// journal that lacks entries on this node, and the version that the journal must reach.
+    /// Waits until this node has received all entries that a causal token covers. `behind`
+    /// identifies a journal of which this node still lacks entries, and the version that this node
+    /// needs.
     CatchUp { token: CausalToken, behind: (MemberId, Version) },
-    /// Waits until the holders have confirmed the state that the process `number` has saved with
-    /// the number `sequence`, or a later state.
+    /// The process `number` has saved its state, and `sequence` numbers that save. Waits until the
+    /// members that keep copies of the state have confirmed this save or a later save.
     Copied { key: ChildKey, number: u64, sequence: u64 },
     /// Waits until this node has left.
     Leave,
@@ -61,8 +63,8 @@ pub(crate) enum Wait {
     Majority,
     /// Waits until a change of the voter set is decided.
     VotersChanged,
-    /// Waits until the cluster has converged. `since` is the last round of the check that started
-    /// before the request.
+    /// Waits until the cluster has converged. The convergence check runs in numbered rounds.
+    /// `since` is the last round that started before the request.
     Converged { since: u64 },
 }
 
@@ -159,8 +161,8 @@ impl Requests {
         ids.map(|(_, request_id)| *request_id).collect()
     }
 
-    /// Returns the requests that wait for a journal entry. Includes a request only if the version
-    /// of its entry is at most `held(journal)`.
+    /// Returns the requests that wait for a journal entry. `held` gives a version for each journal.
+    /// Omits the requests that wait for a later version.
     pub(crate) fn of_journals(&self, held: impl Fn(&MemberId) -> Version) -> Vec<u64> {
         let journals = self.by_journal.iter();
         let waiting = journals.flat_map(|(of, waiting)| waiting.range(..=(held(of), u64::MAX)));
@@ -185,8 +187,8 @@ impl Requests {
     }
 }
 
-/// Detects duplicate requests, because a frame can be delivered twice. Contains the ids of the
-/// recent requests of each incarnation, oldest first.
+/// Detects duplicate requests from peers, which occur if the network delivers a frame twice.
+/// Contains the ids of the recent requests of each incarnation, oldest first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RecentRequests {
     by_incarnation: Map<MemberId, VecDeque<u64>>,
@@ -209,8 +211,8 @@ impl RecentRequests {
         true
     }
 
-    /// Forgets the requests of a stopped incarnation. The node ignores all later requests of that
-    /// incarnation, so it no longer needs to detect duplicates.
+    /// Forgets the requests of a stopped incarnation. The ids are no longer needed, because the
+    /// node ignores all further requests of that incarnation.
     pub(crate) fn forget(&mut self, member: &MemberId) {
         self.by_incarnation.remove(member);
     }

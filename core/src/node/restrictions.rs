@@ -1,4 +1,6 @@
-//! Cordons, drains and rollouts, by which operators restrict the placement of children.
+//! Restrictions that operators put on the placement of children. A cordon keeps new children off a
+//! node, and a drain also moves the existing children away. A rollout moves a percentage of the
+//! children to nodes with newer code.
 
 use alloc::vec::Vec;
 

@@ -35,7 +35,8 @@ impl Node {
         Ok(self.written(replicas))
     }
 
-    /// Adds metadata, unless the key has a value or the registry is full.
+    /// Adds a metadata value. Does nothing if the key already has a value, or if the registry
+    /// `scope` has the maximum number of metadata keys.
     ///
     /// If the key was never written, the value gets the lowest timestamp, so that any other write
     /// takes precedence. If the key was deleted, the value gets the current timestamp, so that the
@@ -77,8 +78,8 @@ impl Node {
     pub(super) fn evict(&mut self, node: NodeId, at_once: bool) -> Result<Wait, EvictError> {
         let present = self.membership.member(&node).and(self.membership.current(&node));
         let Some(member_id) = present.cloned() else { return Err(EvictError::Unknown { node }) };
-        // A node cannot evict itself immediately, because it would stop before a peer receives the
-        // eviction.
+        // Ignore `at_once` if this node evicts itself. The node would otherwise stop before any
+        // peer has received the eviction.
         let at_once = at_once && self.me.as_ref() != Some(&member_id);
         let entry = EvictionEntry { incarnation: member_id.incarnation(), at_once };
         self.write_shared_entry(&SharedKey::Evicted(node), Some(entry.encode()));
@@ -156,8 +157,8 @@ impl Node {
     /// Returns the children, the metadata and the member list of the cluster. Takes O(n) time for n
     /// entries.
     ///
-    /// All members that are [ready](Self::is_ready) return the same export, except for recent
-    /// changes.
+    /// All members that are [ready](Self::is_ready) return the same export once the latest changes
+    /// have replicated.
     pub fn export(&self) -> Export {
         let mut export = Export::default();
         for ((scope, child), known) in self.supervisor.children.active() {
@@ -179,11 +180,12 @@ impl Node {
         export
     }
 
-    /// Writes the state that `Config::restore` contains, then the configured metadata and member
-    /// list. Existing entries take precedence. Only the first call has an effect.
+    /// Writes the exported state in `Config::restore` to this node's journal. Then writes the
+    /// metadata and the member list from the configuration. Overwrites no value that the cluster
+    /// already has. Only the first call has an effect.
     ///
-    /// All nodes that restore a child write the same entry, so the child is not duplicated. A child
-    /// that has ended is not restored, as long as this node knows of its end.
+    /// All nodes that restore a child write the same entry, so the child is not duplicated. This
+    /// node does not restore a child if it has a record that the child has ended.
     pub(super) fn add_configured_state(&mut self) {
         let Export { children, metadata, members } = mem::take(&mut self.config.restore);
         for (key, entry) in children {

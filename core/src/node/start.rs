@@ -62,10 +62,12 @@ impl Node {
         Ok(Wait::Start { key, entry, retry_spec: None })
     }
 
-    /// Looks up the name again for each start request, if its child has ended or lost the name.
-    /// Starts a new child if no child holds the name.
+    /// Retries the requests in `lookup_retries`. Each of these requests waited for a named child
+    /// that has since ended or lost its name. The retry looks up the name again, and starts a new
+    /// child if no child holds the name.
     ///
-    /// The caller must carry out all effects before this call, because the call can start children.
+    /// The caller must first carry out all pending effects, so that the lookup sees the current
+    /// children and starts no duplicate.
     pub(super) fn retry_lookups(&mut self) {
         while let Some(request_id) = self.requests.lookup_retries.pop_first() {
             let Some(Wait::Found { key, spec } | Wait::Start { key, retry_spec: Some(spec), .. }) =
@@ -93,7 +95,8 @@ impl Node {
         self.supervisor.child(&key).filter(|child| child.active_spec().is_some())
     }
 
-    /// Returns the child of the supervisor `scope` that holds or reserves the name in `spec`.
+    /// Returns the child of the supervisor `scope` that holds the name in `spec`. If the name has
+    /// no holder, returns a child that reserves the name through its specification.
     pub(super) fn child_named(&self, scope: Scope, spec: &ChildSpec) -> Option<ChildId> {
         let reserved = spec.name.as_ref()?;
         let (registry, name) = reserved;
@@ -109,8 +112,8 @@ impl Node {
     /// Finds the child with the name in `spec`, or starts a new child.
     ///
     /// Several nodes can start a child of the same name at the same moment. By default, the name
-    /// determines a child's position on the ring, so all children with that name are placed on the
-    /// same node. That node starts the first of these children, and ends the others.
+    /// determines a child's position on the hash ring, so all children with that name are placed on
+    /// the same node. That node starts the first of these children, and ends the others.
     pub(super) fn find_or_start(
         &mut self,
         scope: Scope,
@@ -137,8 +140,9 @@ impl Node {
         Wait::Start { key, entry: Some(self.accept_as(key, spec, false)), retry_spec }
     }
 
-    /// Writes the encoded specification of the child identified by `key`, so that the cluster keeps
-    /// the child running. Returns the journal and the version of the specification.
+    /// Writes `spec`, the encoded specification of the child `key`, to this node's journal. From
+    /// then on, the cluster keeps the child running. Returns the journal and the version of the
+    /// specification.
     fn accept_as(
         &mut self,
         key: ChildKey,
@@ -177,7 +181,7 @@ impl Node {
     }
 }
 
-/// Encodes a specification. Fails if the specification or its value is too large.
+/// Encodes a specification. Fails if the whole specification or its `value` field is too large.
 fn encode(spec: &ChildSpec) -> Result<Vec<u8>, RequestError> {
     let encoded = codec::encode(spec);
     RequestError::check_size("specification", encoded.len(), SPEC_BYTES_MAX)?;

@@ -29,7 +29,7 @@ pub(super) struct OwnStatus {
     /// Counts the children that this node has accepted, to give each child a unique id.
     pub(super) last_start: u64,
     /// Until this time, the node starts no children if fewer than `Config::min_members` members are
-    /// up. `None` once enough members have been up.
+    /// up. `None` once that many members have been up, or the time has passed.
     pub(super) min_members_until: Option<Time>,
     pub(super) presence: Presence,
     /// The time when the current incarnation of this node joined.
@@ -53,17 +53,18 @@ pub(super) struct OwnStatus {
 /// The state of the cluster, derived from the journals of all members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ClusterView {
-    /// The incarnations that are up. The claim index contains only claims of these incarnations,
-    /// except for those in `outdated`.
+    /// The incarnations that are up. `claims` contains the claims of these incarnations only. For
+    /// an incarnation in `outdated`, `claims` may not reflect this set yet.
     pub(super) visible: Set<MemberId>,
-    /// The incarnations that went up, went down or stopped, and that still have entries to add to
-    /// this view or to remove from it. Each incarnation maps to the version of the last entry that
-    /// the node has already added or removed.
+    /// When an incarnation comes up, the node adds its journal entries to this view in batches.
+    /// When it goes down or stops, the node removes the entries in batches. This map contains the
+    /// incarnations for which batches remain. Each incarnation maps to the version of the last
+    /// entry that the node has already added or removed.
     pub(super) outdated: Map<MemberId, Version>,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
     pub(super) shared_entries: SharedEntries,
-    /// The members that the read view contains.
+    /// The members in the read view, which is the copy of the cluster state that users read.
     pub(super) shown_members: Map<NodeId, MemberView>,
     /// Whether members have changed since the last update of the read view.
     pub(super) members_changed: bool,
@@ -88,7 +89,8 @@ impl ClusterView {
 pub(super) struct Leasing {
     /// The leases that this node has granted as a voter; `None` if the node is not a voter.
     pub(super) voter: Option<Voter>,
-    /// The voter set, and its accepted changes; `None` if no voters are configured.
+    /// The voter set, and the proposed changes to it that this node has accepted; `None` if no
+    /// voters are configured.
     pub(super) acceptor: Option<Acceptor>,
     /// The changes of the voter set that users requested on this node.
     pub(super) proposer: Proposer,
@@ -120,7 +122,7 @@ pub(super) struct Retention {
     pub(super) mark: RetentionMark,
     /// Tracks the highest version of this node's journal that all members hold.
     pub(super) watermark: Watermark,
-    /// The last time at which another member had a journal that this node lacked.
+    /// The last time at which this node lacked a journal that another member had.
     pub(super) unshared_until: Time,
 }
 
@@ -145,6 +147,7 @@ pub(super) struct OpenRequests {
     pub(super) convergence: ConvergenceCheck,
     /// Detects duplicate operations that peers have forwarded.
     pub(super) forwards_seen: RecentRequests,
-    /// Replies to users, which the node outputs after the updates of the read view.
+    /// Replies to users. The node outputs them at the end of the input, so that users can already
+    /// read the changes that a reply confirms.
     pub(super) replies: VecDeque<Output>,
 }

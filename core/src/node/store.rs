@@ -1,9 +1,10 @@
-//! Writes copies of states and shared entries to the node's store, and restores them after all
-//! members have stopped.
+//! Writes shared journal entries, and copies of the states of children, to the node's durable
+//! store. Restores both when the whole cluster restarts.
 //!
-//! A running cluster takes precedence over a store, because the store can contain children that
-//! have ended since. A shared entry identifies each *run* of the cluster, and each store records
-//! that id. A node restores its entries only if it does not find the same id in the cluster.
+//! The state of a running cluster takes precedence over a store, because a stored child may have
+//! ended while the node was down. A *run* of the cluster lasts until all members have stopped. Each
+//! run has an id, which is kept in a shared entry and in each store. A node restores its stored
+//! entries only if the cluster does not have the stored id.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
@@ -24,37 +25,40 @@ use crate::wire::message::Message;
 /// A node stops if its store confirms no change for this long.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The keys of two records that are not journal entries: the id of the cluster's run, and the other
-/// workers. A copy has the key of a claim on its child.
+/// The store keys for the id of the cluster's run, and for the list of the other workers. All other
+/// records use journal keys. The copy of a child's state uses the child's `Key::Claim`.
 const RUN_KEY: &[u8] = b"\xff run";
 const WORKERS_KEY: &[u8] = b"\xff workers";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Store {
-    /// The records that an earlier run has stored, except for copies. `None` once the node has
-    /// restored or discarded them.
+    /// The records that the node has loaded from its store at startup, except for copies of states.
+    /// `None` once the node has restored or discarded them.
     loaded: Option<Map<Blob, Blob>>,
-    /// The time until which the node waits for the workers that its store lists.
+    /// At startup, the node waits until this time for the workers in the stored list to come up.
     awaits_until: Time,
-    /// The hash of each stored value, except for copies.
+    /// The hash of each stored value, except for copies of states.
     hashes: Map<Blob, u64>,
     /// The keys of shared entries that may differ between the journals and the store.
     changed: Set<Blob>,
-    /// The keys of the copies that the node deletes at the end of the input.
+    /// The keys of the state copies to delete from the store at the end of the current input.
     deleted_copies: Set<Blob>,
-    /// The head of this node's journal after a restore, until the peers have the restored entries.
-    /// The store keeps the id of the earlier run until then, so that a crash repeats the restore.
+    /// The version of this node's journal right after a restore; `None` once the peers have the
+    /// restored entries. Until then, the store keeps the id of the earlier run, so that the node
+    /// restores the entries again after a crash.
     restored_head: Option<Version>,
-    /// The numbers of the last change, of the last change of a shared entry, and of the last
-    /// durable change.
+    /// Changes of the store have sequence numbers. `written` is the last change, `shared_written`
+    /// is the last change of a shared entry, and `durable` is the last change that the store
+    /// confirmed.
     written: u64,
     shared_written: u64,
     durable: u64,
-    /// The messages and replies that wait, each with the number of the change that it waits for.
+    /// The messages and replies that are held back until a change is durable. The first element of
+    /// each tuple is the number of that change.
     messages: VecDeque<(u64, MemberId, Message)>,
     replies: VecDeque<(u64, u64, Reply)>,
     /// The number of heartbeats since the store last confirmed a change. A pause of the whole node
-    /// counts as one heartbeat, and does not stop the node.
+    /// adds only one heartbeat, so a long pause does not look like a hung store.
     stalled_heartbeats: u64,
 }
 
@@ -69,8 +73,8 @@ impl Store {
     }
 }
 
-/// Returns whether the entry `key` belongs in a store. Evictions and exceeded restart budgets refer
-/// to incarnations and machines of one run of the cluster.
+/// Returns whether the entry `key` belongs in a store. Evictions and exceeded restart budgets are
+/// not stored, because they lose their meaning when the whole cluster restarts.
 fn outlives_run(key: &Key) -> bool {
     if let Key::SharedEntry(key, _) = key {
         return !matches!(
@@ -81,8 +85,8 @@ fn outlives_run(key: &Key) -> bool {
     matches!(key, Key::Spec(..) | Key::Ended(..))
 }
 
-/// If `reply` can report a change of a shared entry, returns the error that replaces the reply when
-/// the change is not stored.
+/// Returns the error to send instead of `reply` if the node cannot store the change that `reply`
+/// confirms. Returns `None` if `reply` cannot confirm a change of a shared entry.
 fn error_if_unstored(reply: &Reply) -> Option<Reply> {
     let error = RequestError::NotReady;
     match reply {
@@ -123,8 +127,9 @@ impl Node {
         loaded.get(RUN_KEY).is_some_and(|run| Some(run) == self.cluster_run())
     }
 
-    /// Returns whether this node must wait for other workers before it becomes ready. After all
-    /// workers have stopped, any of them can have the newest copy of a state.
+    /// Returns whether this node must wait for other workers before it becomes ready. After a
+    /// restart of the whole cluster, the newest copy of a child's state can be in the store of any
+    /// worker.
     pub(super) fn awaits_workers(&self) -> bool {
         let Some(loaded) = &self.store.loaded else { return false };
         let is_other = |node: &NodeId| *node != self.config.id;
@@ -143,8 +148,8 @@ impl Node {
         workers.into_iter().flatten().filter(|node| !is_up(node)).collect()
     }
 
-    /// Writes the loaded entries to this node's journal, unless the cluster has kept running. The
-    /// store follows the journals from then on.
+    /// Writes the entries from the store to this node's journal if the whole cluster has restarted.
+    /// After this call, the node keeps the store up to date with the journals.
     pub(super) fn restore_from_store(&mut self) {
         let Some(loaded) = self.store.loaded.take() else { return };
         let is_same_run = self.is_same_run(&loaded);
@@ -170,7 +175,7 @@ impl Node {
         self.store_workers();
     }
 
-    /// Returns the value of the shared entry `key` in any journal.
+    /// Returns the value of the shared entry `key` from the first journal that contains the entry.
     fn shared_value(&self, key: &Blob) -> Option<&Blob> {
         self.replication.writers().find_map(|writer| self.replication.value(writer, key))
     }
@@ -193,9 +198,9 @@ impl Node {
         }
     }
 
-    /// Stores the other workers, including those that are down. A leaving node keeps the earlier
-    /// list, because the workers that leave at the same time also have the final states of
-    /// children.
+    /// Stores the list of the other workers, including those that are down. A leaving node no
+    /// longer updates the list. Workers that leave at the same time must stay listed, because their
+    /// stores can hold the final states of children.
     pub(super) fn store_workers(&mut self) {
         if self.config.has_store && self.own.presence == Presence::Active {
             let members = self.membership.members();
@@ -206,7 +211,8 @@ impl Node {
         }
     }
 
-    /// Writes a record that is not a copy, unless the store already has the same value.
+    /// Writes any record other than the copy of a state. Does nothing if the store already has the
+    /// same value.
     fn store_entry(&mut self, key: Blob, entry: Option<Blob>) {
         if !self.config.has_store || self.store.loaded.is_some() {
             return;
@@ -249,7 +255,8 @@ impl Node {
         if self.store.loaded.is_some() {
             return;
         }
-        // The power can fail after any record, so delete a record only after its replacement.
+        // The power can fail between any two writes. Write new records before deleting old records,
+        // so that a record and its replacement are never both missing.
         let changed = mem::take(&mut self.store.changed).into_iter();
         let changed = changed.map(|key| (self.shared_value(&key).cloned(), key));
         let (puts, deletions): (Vec<_>, Vec<_>) = changed.partition(|(value, _)| value.is_some());
@@ -302,7 +309,7 @@ impl Node {
         }
     }
 
-    /// Replaces the replies that wait for the store by errors, because the node stops.
+    /// Sends an error for each reply that still waits for the store. Called when the node stops.
     pub(super) fn fail_unstored_replies(&mut self) {
         if !self.config.has_store {
             return;
@@ -319,7 +326,8 @@ impl Node {
         let (now, config) = (self.now, &self.config);
         let is_late = |own: &Bootstrap| own.is_stuck(now, config.failure_timeout / 2);
         if self.own.bootstrap.as_ref().is_some_and(is_late) && self.awaits_workers() {
-            // A stuck bootstrap would end when the last worker arrives, without its journals.
+            // Restart the bootstrap before it times out. After a timeout, the node would become
+            // ready as soon as the last worker is up, without copying its journals.
             self.own.bootstrap = Some(Bootstrap::new(now));
         }
         if let (Some(head), Some(me)) = (self.store.restored_head, &self.me)

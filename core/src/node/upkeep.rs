@@ -17,16 +17,17 @@ use crate::wire::entry::{DeletionReason, Key, Presence};
 /// The version of this node's journal up to which the node can delete end records. An end record
 /// states that a child has ended.
 ///
-/// All members have these end records. All members also have every entry that any member wrote
-/// before it received these end records. No entry that arrives late can therefore start an ended
-/// child again.
+/// All members have the end records up to this version. A member may have written entries about a
+/// child before it received the child's end record, and all members have those entries too. No
+/// entry that arrives late can therefore start an ended child again.
 ///
-/// The watermark advances in rounds. Each round waits for two acknowledgements and one heartbeat
-/// from every member. A silent member blocks the watermark until this node forgets the member.
+/// The watermark advances in rounds. In each round, every member must acknowledge this node's
+/// journal, then send a heartbeat, and then acknowledge all journals. A silent member blocks the
+/// watermark until this node forgets the member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Watermark {
     round: Round,
-    /// The time at which the watermark last advanced, or at which this incarnation started.
+    /// The time at which the watermark last advanced or was reset.
     advanced_at: Time,
 }
 
@@ -50,8 +51,8 @@ enum Round {
     },
 }
 
-/// The watermark is stuck if it has not advanced for this time, which is much longer than a normal
-/// round.
+/// The watermark is considered stuck if it has not advanced for this long. A normal round is much
+/// shorter.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 impl Watermark {
@@ -68,8 +69,8 @@ impl Node {
         self.adopt();
         self.collect();
         self.tidy_leases();
-        // If this node has accepted a change of the voter set that is still undecided, complete the
-        // change.
+        // This node may have voted for a change of the voter set that is still undecided. If so,
+        // propose that change again to get it decided.
         let unfinished = self.leasing.acceptor.as_mut().and_then(|own| own.unfinished(self.now));
         if let Some(nodes) = unfinished {
             self.leasing.proposer.finish(self.now, nodes);
@@ -90,10 +91,10 @@ impl Node {
     /// Updates this node's member entry, which states whether the node has free capacity and can
     /// get leases.
     ///
-    /// The node announces that it has free capacity again only at heartbeats. Otherwise, frequent
-    /// starts and stops would move children back and forth. A leaving node does not update its
-    /// member entry, because it waits until peers have acknowledged the last version of that entry.
-    /// Each update would restart this wait.
+    /// The node announces that it has free capacity again only at heartbeats. With immediate
+    /// announcements, a nearly full node would often switch between full and free, and children
+    /// would move back and forth. A leaving node skips the update. Before it exits, the node waits
+    /// for peers to acknowledge its latest member entry, and each update would restart this wait.
     pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
         let is_new = (is_full, can_lease) != (self.own.is_full, self.own.can_lease);
         if self.own.presence == Presence::Active && is_new {
@@ -125,11 +126,11 @@ impl Node {
         self.collect_decisions();
     }
 
-    /// Deletes the record of a merge once the process that lost the conflict no longer has a claim.
+    /// Deletes merge records that are no longer needed. A merge record states that the winner of a
+    /// conflict has merged the loser's state. The record is needed until the loser has no claim.
     ///
     /// If the winner exits before the loser knows of the merge, the loser resumes and keeps its
-    /// claim. In that case, this node deletes the record once the loser's node has acknowledged the
-    /// record.
+    /// claim. In that case, the record is needed only until the loser's node has acknowledged it.
     fn collect_merged_losers(&mut self) {
         let Some(me) = &self.me else { return };
         let (replication, adoption) = (&self.replication, &self.retention.adoption);
@@ -155,9 +156,9 @@ impl Node {
 
     /// Returns whether this node has every journal that the other members have.
     ///
-    /// After this node last lacked a journal, the result stays `false` for one failure timeout, and
-    /// then until every member has sent a new digest. The wait is necessary because a member can
-    /// still be receiving a journal that the sender has already deleted.
+    /// Once no journal is missing any more, the result stays `false` for one failure timeout. After
+    /// that, every member must also send a new digest. The wait is necessary because a journal can
+    /// still be in transit to one member after all other members have deleted it.
     fn is_all_shared(&mut self) -> bool {
         let others = self.others();
         let heard: Option<Vec<Time>> =
@@ -171,12 +172,12 @@ impl Node {
     }
 
     /// Deletes the record of a child's end from this node's journal, if no other entry mentions the
-    /// child. Keeps records that are newer than the version in `seen`, because an entry that starts
-    /// the child again can still arrive.
+    /// child. Keeps records with a version above the watermark `seen`. Without such a record, a
+    /// delayed entry could start the child again.
     ///
-    /// If a child was started with an idempotency key, the node also keeps the record while the
-    /// record is newer than the version in `old`. This rule does not apply if there are too many
-    /// ended children.
+    /// If a child was started with an idempotency key, a repeated start request needs the record.
+    /// The node therefore also keeps such a record while its version is above `old`. The node
+    /// ignores `old` if there are more than `ENDED_CHILDREN_MAX` ended children.
     fn collect_child_ends(&mut self, seen: Version, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let ended = self.supervisor.children.ended();
@@ -186,8 +187,8 @@ impl Node {
                 && child.spec_journals.is_empty()
                 && child.end_journals.contains(&me)
         });
-        // Keep the record of a parent's end, because a member that receives a nested child late
-        // must know that the parent has ended.
+        // Keep the end record of a parent while it has nested children. A member can learn of a
+        // nested child late, and must then know that the parent has ended.
         let unused =
             unused.filter(|(key, _)| self.supervisor.children.nested(key).next().is_none());
         let own = self.replication.journal(&me);
@@ -203,8 +204,8 @@ impl Node {
     }
 
     /// Deletes outdated values of metadata and other cluster-wide entries from this node's journal.
-    /// A delete, or a write that lists the writes it supersedes, is cleaned up only if its version
-    /// is at most `old`.
+    /// Also removes tombstones, and the list of superseded writes that is stored with a value.
+    /// Keeps tombstones and lists that have a version above `old`.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);

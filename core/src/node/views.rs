@@ -1,5 +1,6 @@
 //! Handles membership changes, and updates the members in the read view. The read view is the copy
-//! of the cluster state that users read. The node updates it through [`ViewChange`] outputs.
+//! of the cluster state that users read. The node updates the read view through [`ViewChange`]
+//! outputs.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -60,8 +61,8 @@ impl Node {
         self.view.candidates.update(&members, cluster_health)
     }
 
-    /// Returns whether this node can start children, because `Config::min_members` members have
-    /// been up or `Config::min_members_wait` has passed.
+    /// Returns whether `Config::min_members` members have been up, or `Config::min_members_wait`
+    /// has passed. Until then, this node starts no children.
     fn has_enough_members(&self) -> bool {
         let is_enough = || self.config.min_members <= self.membership.live().count();
         self.own.min_members_until.is_none_or(|until| until <= self.now || is_enough())

@@ -35,8 +35,8 @@ impl Node {
         Ok(Wait::VotersChanged)
     }
 
-    /// Cancels the change of the request `request_id`. Returns why the change was not decided in
-    /// time.
+    /// Cancels the request `request_id` to change the voter set. Returns why the change was not
+    /// decided in time.
     pub(super) fn cancel_voter_change(&mut self, request_id: u64) -> ChangeVotersError {
         let Some(acceptor) = &self.leasing.acceptor else { return ChangeVotersError::NoVoters };
         self.leasing.proposer.cancel(self.now, request_id, acceptor.voter_set())
@@ -102,7 +102,8 @@ impl Node {
         }
     }
 
-    /// Sends a delayed vote once the caller has stored the record from an [`Output::Persist`].
+    /// Handles the result of an [`Output::Persist`]. Sends the vote that was held back until the
+    /// caller had stored the record.
     pub(super) fn handle_persisted(&mut self, number: u64, is_stored: bool) {
         let acceptor = self.leasing.acceptor.as_mut();
         let message = acceptor.and_then(|acceptor| acceptor.handle_stored(number, is_stored));
@@ -118,12 +119,13 @@ impl Node {
             return;
         };
         if !theirs.is_sound() || !theirs.is_related(&ours) {
-            // Ignore a voter set that is invalid or unrelated to this node's set. If the sets do
-            // not match, the next handshake ends the session.
+            // Ignore a voter set that is invalid or unrelated to this node's set. Two sets are
+            // related if they are equal, or one results from changes to the other. The next
+            // handshake detects a mismatch and ends the session.
             return;
         }
-        // Prefer the higher epoch. If the epochs are equal, prefer the voter set with the longer
-        // `lineage`.
+        // Prefer the higher epoch. If the epochs are equal, prefer the voter set that lists more of
+        // its predecessors in `lineage`.
         if (ours.epoch, ours.lineage.len()) < (theirs.epoch, theirs.lineage.len()) {
             self.adopt_voter_set(theirs);
         } else if theirs.epoch < ours.epoch {
@@ -163,9 +165,9 @@ impl Node {
 
     /// Starts or stops granting leases, depending on whether this node is in `voters`.
     ///
-    /// A node that remains a voter keeps its promises, which are the leases that it has granted. A
-    /// node that is removed and added again can start without promises. Removal and addition are
-    /// two changes of the voter set, and all promises expire between two changes.
+    /// A node that remains a voter remembers the leases that it has granted. A removed voter
+    /// forgets these leases, which is safe even if the node is added again. Adding the node takes a
+    /// second change of the voter set, and the old leases expire before that change.
     fn update_voter_role(&mut self, voters: &Voters) {
         if !voters.nodes.contains(&self.config.id) {
             self.leasing.voter = None;

@@ -28,7 +28,8 @@ pub(crate) struct CandidateSet {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Restrictions {
     pub(crate) cordons: Map<NodeId, Cordon>,
-    /// For each replaced kind, the percentage of its children that must run the newer code.
+    /// For each kind of child that has newer code, the percentage of the children that must run the
+    /// newer code.
     pub(crate) rollouts: Map<Blob, u8>,
 }
 
@@ -47,8 +48,8 @@ pub(crate) struct ClusterHealth {
     pub(crate) is_informed: bool,
     /// Whether this node may take over the children of members that are down.
     pub(crate) may_take_over: bool,
-    /// Whether this node sees all members that may be running. If so, a child for which this node
-    /// sees no claim is not running on any node.
+    /// Whether this node can rule out running members behind a network partition. If so, this node
+    /// sees a claim for every running child.
     pub(crate) is_complete: bool,
     /// Whether a majority of the voters is up.
     pub(crate) has_majority: bool,
@@ -59,8 +60,8 @@ pub(crate) struct ClusterHealth {
 impl CandidateSet {
     /// Replaces the members and the cluster health. Returns whether anything changed.
     ///
-    /// Takes O(m) comparisons for m members. Rebuilds the ring only if members joined, left, or
-    /// have another weight.
+    /// Takes O(m) comparisons for m members. Rebuilds the ring only if a member has joined, has
+    /// left, or has changed its weight.
     pub(crate) fn update(
         &mut self,
         members: &Map<&NodeId, &MemberEntry>,
@@ -84,8 +85,9 @@ impl CandidateSet {
         self.members.values().any(|able| able.kinds.iter().any(|known| known == kind))
     }
 
-    /// Returns why no member can run a child with the specification `spec`. The reason comes from
-    /// the member that passes the most checks. Returns `None` if some member can run the child.
+    /// Returns why no member can run a child with the specification `spec`. Each member can be
+    /// excluded for a different reason. The result is the reason of the member that passes the most
+    /// checks in `exclusion`. Returns `None` if some member can run the child.
     pub(crate) fn obstacle(&self, spec: &ChildSpec) -> Option<Exclusion> {
         let exclusions = self.members.keys().map(|node| self.exclusion(node, spec));
         exclusions.collect::<Option<Vec<Exclusion>>>()?.into_iter().max()
@@ -126,9 +128,9 @@ impl CandidateSet {
         }
     }
 
-    /// Returns whether a rollout assigns the child with the specification `entry` to another
-    /// version of its code than `node` has. Returns `false` unless a member with the assigned
-    /// version `is_able` to run the child.
+    /// Returns whether `node` has the wrong version of the code for the child that `entry`
+    /// specifies. A rollout assigns either the old or the new version to each child. Returns
+    /// `false` if no member with the assigned version can run the child, according to `is_able`.
     pub(crate) fn has_wrong_version(
         &self,
         node: &NodeId,
@@ -136,7 +138,8 @@ impl CandidateSet {
         is_able: impl Fn(&NodeId) -> bool,
     ) -> bool {
         let Some((kind, percent)) = self.rollout_for(&entry.spec.kind) else { return false };
-        // Each child has a fixed number, so a higher percentage only adds children.
+        // Each child hashes to a fixed number below 100. Raising the percentage therefore never
+        // moves a child back to the old code.
         let needs_new = hash64(&entry.stamp.as_u64().to_le_bytes()) % 100 < u64::from(percent);
         let is_right = |member: &MemberEntry| member.replaces(kind) == needs_new;
         let is_alternative =
@@ -144,8 +147,9 @@ impl CandidateSet {
         !self.members.get(node).is_some_and(is_right) && self.members.iter().any(is_alternative)
     }
 
-    /// Returns the rollout that applies to the children of `kind`. A child keeps its first kind, so
-    /// a rollout for the code that runs this kind takes precedence.
+    /// Returns the rollout that applies to the children of `kind`. A child keeps its original kind
+    /// even when a member runs it with the code of a newer kind. A rollout for that newer kind
+    /// takes precedence over a rollout for `kind`.
     fn rollout_for<'a>(&'a self, kind: &'a str) -> Option<(&'a str, u8)> {
         let rollouts = &self.restrictions.rollouts;
         if rollouts.is_empty() {
@@ -156,12 +160,12 @@ impl CandidateSet {
         kinds.find_map(|kind| Some((kind, *rollouts.get(kind.as_bytes())?)))
     }
 
-    /// Returns whether any member has code that replaces `kind`.
+    /// Returns whether any member runs the children of `kind` with the code of a newer kind.
     pub(crate) fn is_replaced(&self, kind: &str) -> bool {
         self.members.values().any(|member| member.replaces(kind))
     }
 
-    /// Returns whether the kinds are equal, or a member runs both with the same code.
+    /// Returns whether the kinds `a` and `b` are equal, or any member runs both with the same code.
     pub(crate) fn are_versions(&self, a: &str, b: &str) -> bool {
         let has_both = |member: &MemberEntry| member.code_of(a) == member.code_of(b);
         a == b || self.members.values().any(has_both)
@@ -178,8 +182,8 @@ impl CandidateSet {
         self.ring.candidates(key).nth(place.checked_rem(self.members.len())?)
     }
 
-    /// Clears `is_complete` until the next update, because a member that is considered down may
-    /// still be running children.
+    /// Records that a member is down. The member may still be running children behind a network
+    /// partition, so `is_complete` is `false` until the next call of `update`.
     pub(crate) fn handle_member_down(&mut self) {
         self.cluster_health.is_complete = false;
     }

@@ -1,5 +1,5 @@
 //! Rebalancing: moves of misplaced children after a membership change. A child is misplaced if it
-//! runs on one node but belongs on another.
+//! runs on one node, but placement now prefers another node.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -61,8 +61,8 @@ pub struct Move {
     pub to: NodeId,
 }
 
-/// A restriction that an operator has put on a node. It lasts until an operator removes it, even if
-/// the node restarts.
+/// A restriction that an operator has put on a node. The restriction survives restarts of the node,
+/// and lasts until an operator removes it.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub enum Cordon {
     /// The node receives no further children, and keeps the ones that it has.
@@ -80,6 +80,6 @@ pub struct CordonView {
     pub node: NodeId,
     /// The restriction.
     pub cordon: Cordon,
-    /// The number of children that run on the node, or have their state there.
+    /// The number of children that run on the node, or have left their state on the node.
     pub children: usize,
 }

@@ -1,11 +1,12 @@
 //! Multi-probe consistent hashing: each member has points on a ring, and each key is hashed to
-//! [`PROBES`] positions. The key belongs to the point with the shortest forward distance from any
-//! of these positions.
+//! [`PROBES`] positions. A lookup finds the next point after each position. Of these points, the
+//! point closest to its position owns the key.
 //!
-//! With only one position for each key, a point owns all keys in the gap before it. A member with
-//! wide gaps before its points then owns too many keys. For example, with 128 members of 128 points
-//! each, the busiest member has 25 % more than its share. With several positions, 256 points per
-//! member spread the keys as evenly as 8,000 points do with one position.
+//! If each key had only one position, a point would own all keys between the previous point and
+//! itself. A member with wide gaps before its points would then own too many keys. For example,
+//! with 128 members of 128 points each, the busiest member would have 25 % more keys than its fair
+//! share. With several positions, 256 points per member spread the keys as evenly as 8,000 points
+//! do with one position.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -28,8 +29,8 @@ const _: () = assert!(MEMBERS_MAX <= 1 << RANK_BITS, "the rank of every member f
 /// A consistent-hash ring over the members of a cluster.
 ///
 /// The owner of a key depends only on the members and their weights, not on the order of joining.
-/// If a member leaves, only its own keys change owner. If a member joins, it takes over its share
-/// of the keys, and no key moves between the other members.
+/// If a member leaves, only the keys of that member change owner. If a member joins, it takes over
+/// its share of the keys, and no key moves between the other members.
 ///
 /// Invariants:
 ///
@@ -52,9 +53,10 @@ impl Ring {
 
     /// Returns the member that owns `key`, or `None` on an empty ring.
     ///
-    /// The key is hashed to several positions on the ring. The owner is the member with the point
-    /// at the shortest forward distance from any of these positions. If two points are equally
-    /// close, the smaller member id wins. Takes O(1) time, without allocation.
+    /// The key is hashed to several positions on the ring. Each member has many points on the ring,
+    /// and the lookup finds the next point after each position. The point closest to its position
+    /// determines the owner. If two points are equally close, the smaller member id wins. Takes
+    /// O(1) time, without allocation.
     ///
     /// Based on Appleton and O'Reilly, "Multi-Probe Consistent Hashing", 2015, but with several
     /// points for each member, and with integer arithmetic.
@@ -107,8 +109,8 @@ impl Ring {
     fn next_at(&self, place: u64) -> usize {
         let place = place & !RANK_MASK;
         let mut next = self.starts[(place >> self.shift) as usize] as usize;
-        // Each element of `starts` covers a section of the ring with half a point on average. Two
-        // branch-free steps therefore usually find the point, and the loop seldom runs.
+        // `starts` divides the ring into sections, and a section contains on average at most 0.5
+        // points. Two branch-free steps therefore usually find the point, and the loop seldom runs.
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         while self.points.get(next).is_some_and(|&point| point < place) {
@@ -137,7 +139,7 @@ impl Ring {
 }
 
 impl FromIterator<(NodeId, Weight)> for Ring {
-    /// Creates the ring of these members. If a node occurs twice, its last weight counts.
+    /// Creates the ring of these members. If a node occurs twice, the ring uses its last weight.
     ///
     /// Takes O(p log p) time for p points: about a millisecond for 128 members.
     ///
@@ -173,9 +175,9 @@ impl FromIterator<(NodeId, Weight)> for Ring {
 
 /// Returns the points of `node`. The low bits, which later hold the member's index, are 0.
 ///
-/// Each point is a hash of the node's name and the number of the point. If the number were the seed
-/// of the hash, "n10" to "n19" would have the same points. The cause is that for a three-byte
-/// input, XXH3 combines the seed with the last byte by `xor`.
+/// Each point is a hash of the node's name followed by the number of the point. The number must not
+/// be the seed of the hash: for a three-byte input, XXH3 combines the seed with the last byte by
+/// `xor`. The nodes "n10" to "n19" would then have the same points.
 fn unranked_points(node: &NodeId, weight: Weight) -> impl Iterator<Item = u64> + use<> {
     let mut bytes = Vec::from(node.as_str().as_bytes());
     let end = bytes.len();

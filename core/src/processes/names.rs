@@ -1,8 +1,8 @@
 //! The processes of this node, with their names and groups.
 //!
-//! A process registers its names in the journal of its own node. Registration is atomic, because
-//! the node checks the claim index and writes the entry while it handles one input. Names of
-//! processes on other nodes are only in the claim index.
+//! A process registers its names in the journal of its own node. The claim index contains the names
+//! from all nodes, whereas this module tracks only local names. Registration is atomic, because the
+//! node checks the claim index and writes the entry within the same input.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -29,8 +29,8 @@ pub(crate) struct Registry {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LocalProcess {
-    /// The values from which the rank of the process is computed. `rank_inputs.origin` is set only
-    /// for a supervised process.
+    /// The values that determine the rank of the process, which decides conflicts over a name.
+    /// `rank_inputs.origin` is set only for a supervised process.
     rank_inputs: RankInputs,
     /// Whether the process has started. `false` while its start function runs.
     has_started: bool,
@@ -43,7 +43,7 @@ struct LocalProcess {
     groups: Set<(Scope, Name)>,
 }
 
-/// The lease on a name, which was granted or only requested.
+/// A requested or granted lease on a name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 struct NameLease {
     ballot: u64,
@@ -54,8 +54,8 @@ impl LocalProcess {
     fn name_entry(&self, name: &Name, lease: Option<NameLease>, value: Blob) -> NameEntry {
         let mut rank_inputs = self.rank_inputs.clone();
         if let Some(lease) = lease {
-            // Give all processes that claim this name the same `origin` in their rank, so that
-            // their ballots decide which process wins.
+            // Ballots are compared only between claims with the same `origin`. Derive `origin` from
+            // the name, so that the ballots decide between all claims on this name.
             rank_inputs.origin = Some(Origin { stamp: Stamp::default(), id: id_of_name(name) });
             rank_inputs.ballot = Some(lease.ballot);
         }
@@ -65,7 +65,8 @@ impl LocalProcess {
 
 impl Registry {
     /// Adds the process of a child that is starting. A starting process can already register names,
-    /// join groups and receive messages, but handles the messages only when it runs.
+    /// join groups and receive messages, but handles the messages only after its start has
+    /// completed.
     pub(crate) fn handle_starting(&mut self, number: u64, rank_inputs: RankInputs) {
         if !self.processes.contains_key(&number) {
             self.insert(number, rank_inputs);
@@ -89,8 +90,8 @@ impl Registry {
         }
     }
 
-    /// Records that the process `number` was told to stop, because it has lost a conflict. If
-    /// `is_frozen` is `false`, records that the process resumes.
+    /// If `is_frozen` is `true`, records that the process `number` has lost a conflict and was told
+    /// to stop. If `is_frozen` is `false`, records that the process resumes.
     pub(crate) fn handle_frozen(&mut self, number: u64, is_frozen: bool) {
         if let Some(local) = self.processes.get_mut(&number) {
             let reason = local.stops_for.unwrap_or(DeletionReason::LostConflict);
@@ -162,8 +163,8 @@ impl Registry {
 
     /// Deletes all leased names of the process `number`, which has lost a conflict and stopped.
     ///
-    /// The node keeps the process until the winner has merged its state, which can take long. The
-    /// leased names must become free before that merge.
+    /// The node keeps its record of the process until the winner has merged the loser's state. The
+    /// merge can take a long time, and the leased names must not stay blocked meanwhile.
     pub(crate) fn handle_stopped(&mut self, number: u64) {
         let names = self.processes.get(&number).into_iter().flat_map(|local| &local.names);
         let leased = names.filter(|(_, lease)| lease.is_some());
@@ -285,8 +286,8 @@ impl Registry {
             .flat_map(|(number, local)| local.groups.iter().map(|group| (group.clone(), *number)))
     }
 
-    /// Adds a process. If `rank_inputs.origin` is `None`, the process is unsupervised and counts as
-    /// started.
+    /// Adds a process. If `rank_inputs.origin` is `None`, the process is unsupervised, and is
+    /// marked as started immediately.
     pub(crate) fn insert(&mut self, number: u64, rank_inputs: RankInputs) {
         let local = LocalProcess {
             has_started: rank_inputs.origin.is_none(),

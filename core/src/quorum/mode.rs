@@ -19,8 +19,9 @@ pub enum Mode {
     /// the sides reconnect, the conflict [`Rule`](crate::Rule) decides which process continues.
     #[default]
     Eventual,
-    /// A node without this quorum stops its children, and starts none until it has a quorum again.
-    /// For a registry, the node releases the names of its processes, tells these processes to stop
+    /// A node that has no quorum under the given rule stops its children, and starts none until it
+    /// has a quorum again. For a registry, a node without a quorum releases the names of its
+    /// processes, tells these processes to stop
     /// ([`StopReason::NoQuorum`](crate::StopReason::NoQuorum)), and registers no names.
     ///
     /// A child can still run twice, and a name can still have two holders. If the network splits
@@ -29,10 +30,10 @@ pub enum Mode {
     /// duplicates can last as long as the fault.
     Stopping(Quorum),
     /// A child runs only under a lease, which more than half of the [voters](crate::Voters) must
-    /// grant. Two leases on the same child never overlap, if the rate of each clock is correct to
-    /// within [`rate_error_ppm`](crate::Voters::rate_error_ppm). Without a majority of the voters,
-    /// no child runs once the existing leases have expired. In a registry, a process holds a name
-    /// only under a lease.
+    /// grant. Two leases on the same child never overlap, provided that no clock drifts by more
+    /// than [`rate_error_ppm`](crate::Voters::rate_error_ppm). Without a majority of the voters, no
+    /// child runs once the existing leases have expired. In a registry, a process holds a name only
+    /// under a lease.
     Exclusive,
 }
 
@@ -70,8 +71,9 @@ pub struct SharedSettings {
 }
 
 impl SharedSettings {
-    /// Returns whether leases are safe between two nodes with these settings. The voter sets must
-    /// be equal, or one must result from changes to the other. All other settings must be equal.
+    /// Returns whether leases are safe between two nodes with these settings. The two voter sets
+    /// must be equal, or one set must be a later version of the other set. All other settings must
+    /// be equal.
     pub(crate) fn agree(&self, other: &Self) -> bool {
         let are_related = match (&self.voter_set, &other.voter_set) {
             (None, None) => true,

@@ -1,8 +1,9 @@
 //! Quorum rules: how a node decides whether it is in the minority.
 //!
 //! Each node applies the rule to the members from which it receives heartbeats. If the network
-//! splits cleanly into two sides, at most one side has a quorum, unless the size of
-//! [`Quorum::Static`] is too small. With every quorum rule, a child can still run twice:
+//! splits cleanly into two sides, at most one side has a quorum. The exception is
+//! [`Quorum::Static`] with a `size` of at most half of the members. With every quorum rule, a child
+//! can still run twice in these cases:
 //!
 //! * If frames are lost in only one direction, a node can hear members that do not hear it. While
 //!   that node keeps its quorum and its children, the other members start the same children on
@@ -10,8 +11,8 @@
 //!   directions.
 //! * The two sides detect a partition at different times, so one side can start a child before the
 //!   other side has stopped it.
-//! * If members join or are forgotten during a partition, the two sides count different members,
-//!   and both can have a quorum.
+//! * If members join or are forgotten during a partition, the two sides apply the rule to different
+//!   sets of members. Both sides can then have a quorum.
 //!
 //! Only [`Mode::Exclusive`](crate::Mode::Exclusive) guarantees that a child never runs twice.
 
@@ -25,11 +26,11 @@ use crate::types::{NodeId, Stamp};
 /// The rule by which a node decides whether it has a quorum.
 ///
 /// A member is up if it sends heartbeats, is ready and is not leaving. Silent and joining members
-/// are not up, but count towards the total number of members. Members do not count if they have
-/// left or were evicted, or if this node has forgotten them
-/// ([`Config::forget_after`](crate::Config::forget_after)). [Clients](crate::Role::Client) never
-/// count. If the cluster has a list of allowed members, only listed nodes count, including those
-/// that were never seen.
+/// are not up, but count towards the total number of members. The total excludes members that have
+/// left, were evicted, or were forgotten by this node
+/// ([`Config::forget_after`](crate::Config::forget_after)). The total also excludes
+/// [clients](crate::Role::Client). If the cluster has a list of allowed members, the total includes
+/// only listed nodes, even those that never joined.
 ///
 /// The guarantees of the rules hold if the network splits cleanly into two sides, and all members
 /// know each other. No rule guarantees that a child never runs twice
@@ -38,23 +39,25 @@ use crate::types::{NodeId, Stamp};
 #[non_exhaustive]
 pub enum Quorum {
     /// The node must receive heartbeats from more than half of
-    /// [`Config::voters`](crate::Config::voters). A node that is a voter counts itself.
+    /// [`Config::voters`](crate::Config::voters). If the node is itself a voter, it is included in
+    /// that majority.
     ///
     /// At most one side has a quorum, even if members join or leave, because the voters stay the
     /// same. No side has a quorum if each side has half of the voters, or if half of the voters are
     /// down.
     Voters,
-    /// More than half of the members must be up. Leaving members do not count. If the number of
-    /// members is even, the member with the lowest name is ignored.
+    /// More than half of the members must be up. The rule ignores leaving members. If the number of
+    /// remaining members is even, the rule also ignores the member with the lowest name.
     ///
-    /// Exactly one side has a quorum. In a cluster of two members, the member with the higher name
-    /// has a quorum alone. If this member fails, no children run. `Uniform` corresponds to Horde's
-    /// `UniformQuorumDistribution`.
+    /// After a split, exactly one side has a quorum. In a cluster of two members, the member with
+    /// the higher name has a quorum on its own. If this member fails, no children run. `Uniform`
+    /// corresponds to Horde's `UniformQuorumDistribution`.
     Uniform,
-    /// More than half of the members must be up. Exactly half is enough if the node hears the
-    /// member with the lowest name. Leaving members do not count.
+    /// More than half of the members must be up. Exactly half is enough if the node receives
+    /// heartbeats from the member with the lowest name. The rule ignores leaving members.
     ///
-    /// Exactly one side has a quorum. `KeepMajority` corresponds to Pekko's `keep-majority`.
+    /// After a split, exactly one side has a quorum. `KeepMajority` corresponds to Pekko's
+    /// `keep-majority`.
     KeepMajority,
     /// At least `size` members must be up.
     ///
@@ -66,26 +69,27 @@ pub enum Quorum {
         /// number of members that the cluster will ever have.
         size: usize,
     },
-    /// The node must hear the oldest member that is not leaving. The oldest member is the one with
-    /// the earliest join time of its current incarnation. If two members joined at the same time,
-    /// the one with the lower name is older.
+    /// The node must receive heartbeats from the oldest member. The rule ignores leaving members.
+    /// The age of a member is the time since its current incarnation joined. If two members joined
+    /// at the same time, the one with the lower name is older.
     ///
-    /// Exactly one side has a quorum: the side with the oldest member, even if it is the smaller
-    /// one. With `down_if_alone`, the oldest member loses the quorum if it is alone and the other
-    /// side has at least two members.
+    /// After a split, only the side with the oldest member has a quorum, even if that side is
+    /// smaller. With `down_if_alone`, the oldest member loses the quorum if it is alone and the
+    /// other side has at least two members.
     ///
     /// A member with a new incarnation, for example after a restart, is the youngest member. If the
     /// oldest member fails, no side has a quorum until that member is evicted, is forgotten or
-    /// restarts. With `down_if_alone`, the other members continue as long as only the oldest member
-    /// is down.
+    /// restarts. With `down_if_alone`, the other members keep their quorum if the oldest member is
+    /// the only member that is down.
     ///
     /// Each member reports its own join time, [`MemberView::joined`](crate::MemberView::joined). A
-    /// joining member is younger than the members that admitted it to the cluster, unless its clock
-    /// is more than a day behind theirs. If two clusters merge, the clocks of their members decide
-    /// which member is the oldest. `KeepOldest` corresponds to Pekko's `keep-oldest`.
+    /// new member gets a later join time than the members that admitted it to the cluster. This
+    /// order can be wrong if the new member's clock is more than a day behind their clocks. If two
+    /// clusters merge, the clocks of their members decide which member is the oldest. `KeepOldest`
+    /// corresponds to Pekko's `keep-oldest`.
     KeepOldest {
-        /// Whether the quorum passes to the other members if the oldest member hears none of them.
-        /// The quorum passes only if there are at least two other members.
+        /// If `true`, an oldest member that is cut off from all other members loses the quorum to
+        /// them. The quorum passes only if there are at least two other members.
         down_if_alone: bool,
     },
 }
@@ -96,12 +100,13 @@ pub(crate) struct ObservedMember<'a> {
     pub(crate) node: &'a NodeId,
     /// Whether the member is alive or suspect.
     pub(crate) is_reachable: bool,
-    /// Whether the member has been silent for so long that it may soon be down.
+    /// Whether the member has been silent for so long that it may soon be marked down.
     pub(crate) is_suspect: bool,
     /// Whether the member has completed its bootstrap.
     pub(crate) is_ready: bool,
     pub(crate) is_leaving: bool,
-    /// Whether the member counts in a majority.
+    /// Whether the member is included in the total number of members. `false` for clients, and for
+    /// nodes that the list of allowed members omits.
     pub(crate) counts: bool,
     /// The time at which the member's current incarnation joined, if the member has published it.
     pub(crate) joined: Option<Stamp>,
@@ -114,13 +119,13 @@ pub(crate) struct Tally {
     pub(crate) is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
     /// only if this field is `true`. If most members go silent at once, this node marks them down
-    /// one by one, and loses the quorum only after several of them. Until then, this field prevents
-    /// the node from taking over the children of the members that are already down.
+    /// one by one. `is_met` stays `true` while only the first few are marked down. During that
+    /// time, this field prevents the node from taking over their children.
     pub(crate) is_met_without_suspects: bool,
-    /// The number of counted members that are up.
+    /// How many of the members that the rule considers are up.
     pub(crate) up: usize,
-    /// The number of counted members. With [`Quorum::Static`], the number of members that must be
-    /// up.
+    /// How many members the rule considers. With [`Quorum::Static`], the number of members that
+    /// must be up.
     pub(crate) of: usize,
 }
 
@@ -134,8 +139,8 @@ impl Quorum {
         Tally { is_met, is_met_without_suspects, up, of }
     }
 
-    /// Returns whether this node has a quorum, how many counted members are up, and how many
-    /// members are counted. `is_here` tells whether this node hears a member.
+    /// Returns the values of `is_met`, `up` and `of` for a `Tally`. `is_here` tells whether a
+    /// member is on this node's side of a partition.
     fn count(
         self,
         seen: &[ObservedMember<'_>],
@@ -445,7 +450,8 @@ mod tests {
             prop_assert!(sides(most) <= 1);
         }
 
-        /// A quorum that does not depend on suspect members survives their failure.
+        /// If a node has a quorum without the suspect members, the node keeps the quorum when any
+        /// of these members go down.
         #[test]
         fn quorum_without_suspects_survives_their_loss(
             members in prop::collection::vec((0..4_u8, any::<bool>(), 0..4_u64), 1..9),

@@ -18,27 +18,27 @@ use crate::types::{Map, Scope, Time};
 pub struct QuorumView {
     /// The mode of the supervisor or registry.
     pub mode: Mode,
-    /// Whether the node may run children or hold names. In the exclusive mode: whether enough
-    /// voters are up to grant a lease.
+    /// Whether the node may run children or hold names. In the exclusive mode, this is `true` if
+    /// enough voters are up to grant a lease.
     pub may_run: bool,
-    /// The number of members that are up. In the exclusive mode, and with [`Quorum::Voters`], the
-    /// number of voters that are up.
+    /// The number of members that are up. Only voters are counted in the exclusive mode or with
+    /// [`Quorum::Voters`].
     pub up: usize,
-    /// The total number of members or voters that the rule counts. With [`Quorum::Static`], the
-    /// number of members that must be up.
+    /// The number of members or voters that the quorum rule considers, whether up or down. With
+    /// [`Quorum::Static`], this is instead the number of members that must be up.
     pub of: usize,
     /// How long `may_run` has had its current value.
     pub decision_age: Duration,
     /// The voter set that this node knows; `None` if the node knows none.
     pub voter_set: Option<VoterSet>,
-    /// If this node is a voter: the time until the node starts to grant leases. A voter waits after
-    /// its start, because leases that its earlier incarnation granted may still be valid.
+    /// If this node is a voter: the time until the node starts to grant leases. A voter grants no
+    /// leases right after it starts, because leases from before a restart may still be valid.
     pub abstains_for: Option<Duration>,
     /// The number of leases that this node holds for this supervisor or registry.
     pub leases_held: usize,
     /// The number of leases that this node has requested but does not hold.
     pub leases_requested: usize,
-    /// The time until the first of the held leases expires, unless it is renewed.
+    /// The shortest remaining lifetime among the leases that this node holds.
     pub lease_expires_in: Option<Duration>,
 }
 
@@ -68,15 +68,15 @@ impl Quorums {
         Self { began: now, tracked: tracked.collect() }
     }
 
-    /// If `domain` has no quorum, returns how many members or voters are up, and how many are
-    /// counted. Without a quorum, no child starts and no name is registered.
+    /// If `domain` has no quorum, returns how many members or voters are up, and how many the
+    /// quorum rule considers in total. Without a quorum, no child starts and no name is registered.
     pub(crate) fn missing(&self, domain: Domain) -> Option<(usize, usize)> {
         let tally = self.tracked.get(&domain)?.tally;
         (!tally.is_met).then_some((tally.up, tally.of))
     }
 
-    /// Returns the result of the quorum rule that decides whether children of the supervisor
-    /// `scope` may run on this node; `None` if children may always run, or need leases instead.
+    /// Returns the latest result of the quorum rule for the supervisor `scope`. Returns `None` if
+    /// the supervisor needs no quorum, or uses leases instead.
     pub(crate) fn tally(&self, scope: Scope) -> Option<Tally> {
         let tracked = self.tracked.get(&Domain::Supervisor(scope))?;
         (!tracked.mode.is_exclusive()).then_some(tracked.tally)

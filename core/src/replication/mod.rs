@@ -9,19 +9,19 @@
 //! ```
 //!
 //! * A copy of a journal is *closed* at a version if it has all entries up to that version. Readers
-//!   see only the closed content of a copy. Newer entries are *staged*, and stay hidden until the
-//!   copy can close at a higher version.
-//! * At each flush, a node *pushes* its new writes to every peer that has reported the head of its
-//!   copy of the node's journal. During a session, a node sends an entry again only if the peer
-//!   requests it.
+//!   see only the closed content of a copy. Newer entries are *staged*: they stay hidden until the
+//!   rest of their transfer has arrived.
+//! * At each flush, a node *pushes* its new writes to its peers. A peer must first report its
+//!   *head* for the node's journal: the version at which the peer's copy is closed. During a
+//!   session, a node sends an entry again only if the peer requests it.
 //! * In clusters with more than `push_to_all_max` live members, a node pushes its writes to O(log
 //!   n) peers, which relay them to the other members ([`relay`]).
 //! * A node *pulls* the entries that are missing in its copies. If a digest, a heartbeat or a delta
 //!   shows that entries are missing, the node requests them from the sender of that message. A node
 //!   requests each journal from one peer at a time, so that no two peers send the same entries.
-//! * Digests reveal lost messages. They also reveal copies that have the same head but different
-//!   content. Every session starts with an exchange of digests. Once per digest interval, a node
-//!   also sends a digest to a random peer.
+//! * A *digest* lists the head and a hash of each journal on a node. Digests reveal lost messages,
+//!   and copies that have the same head but different content. Every session starts with an
+//!   exchange of digests. Once per digest interval, a node also sends a digest to a random peer.
 //!
 //! The periodic work of replication takes time proportional to the number of members, not to the
 //! number of names.
@@ -48,8 +48,8 @@ use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
 use crate::wire::message::Message;
 
-/// A journal with at most this many tombstones keeps each tombstone until all members have
-/// acknowledged that tombstone. Members that are down must acknowledge it too.
+/// While a journal has at most this many tombstones, it drops a tombstone only after all members
+/// have acknowledged the deletion. This includes the members that are down.
 const TOMBSTONES_MIN: usize = 1_024;
 
 /// Configuration of a [`Replication`].
@@ -64,8 +64,8 @@ pub struct ReplicationSettings {
     pub forget_after: Duration,
     /// Maximum size of one delta.
     pub budget: DeltaLimits,
-    /// Maximum number of live members for which a node sends its writes directly to all peers. In
-    /// larger clusters, members relay writes.
+    /// A node sends its writes directly to all peers if the cluster has at most this many live
+    /// members. In larger clusters, members relay writes.
     pub push_to_all_max: usize,
 }
 
@@ -76,13 +76,13 @@ pub struct ReplicationSettings {
 pub enum ReplicationOutput {
     /// Send `message` to the peer `to`. The message may be lost, duplicated or delayed.
     Send { to: NodeId, message: Message },
-    /// An empty copy was created for the journal of an unknown incarnation. `silence` is the time
-    /// since the last direct or relayed heartbeat of the incarnation.
+    /// This node has learned of the incarnation `member_id`, and has created an empty copy of its
+    /// journal. `silence` is the time since the incarnation's last known heartbeat.
     Appeared { member_id: MemberId, silence: Duration },
-    /// The visible content of `member_id`'s journal has changed. The journal is this node's own
-    /// journal or a copy. `changes` contains each changed key once.
+    /// The entries that readers see in `member_id`'s journal have changed. The journal is this
+    /// node's own journal or a copy. `changes` contains each changed key once.
     Changed { member_id: MemberId, changes: Vec<Change> },
-    /// The copy of `member_id`'s journal is now complete and visible up to a higher version,
+    /// The copy of `member_id`'s journal has advanced: readers now see all entries up to version
     /// `head`. The changes were already reported by [`Changed`](Self::Changed).
     Closed { member_id: MemberId, head: Version },
     /// A peer sent invalid data, which was ignored.
@@ -94,8 +94,8 @@ pub enum ReplicationOutput {
 /// The `handle_*` methods process events, and add the resulting actions to `outputs`.
 /// [`poll_timeout`] returns the time by which to call [`handle_timeout`].
 ///
-/// Invariants: no message from a peer writes to `own`; `keys` contains exactly `me` and the
-/// incarnations in `held`; `held` contains no forgotten incarnation.
+/// Invariants: no message from a peer writes to `own`; `keys` has one entry for `me` and one for
+/// each incarnation in `held`; no incarnation is in both `held` and `forgotten`.
 ///
 /// [`poll_timeout`]: Self::poll_timeout
 /// [`handle_timeout`]: Self::handle_timeout
@@ -111,7 +111,7 @@ pub struct Replication {
     /// The highest acknowledged version, keyed first by the acknowledging member and then by the
     /// owner of the journal.
     acks: Map<MemberId, Map<MemberId, Version>>,
-    /// The time at which the last digest of each member arrived, and the journals that it listed.
+    /// For each member: when its last digest arrived, and which journals that digest listed.
     listed: Map<MemberId, (Time, Set<MemberKey>)>,
     members: Set<MemberId>,
     /// The members that are up, including this node, sorted.
@@ -137,11 +137,11 @@ struct CopyState {
     /// The time at which the copy was created or last extended by a delta.
     last_progress: Time,
     /// The head at which this copy was last known to equal the owner's journal. Set when a digest
-    /// from the owner has the same head and fingerprint, or when this node has fetched the whole
-    /// journal again from the owner.
+    /// from the owner matches the head and fingerprint of the copy. Also set after this node has
+    /// fetched the whole journal again from the owner.
     confirmed: Option<Version>,
-    /// Set while the copy has a higher head than the owner of the journal reports. Contains the
-    /// time when the owner first reported a lower head, and the head of the copy at that time.
+    /// Set while the journal's owner reports a head below the head of this copy. Contains the time
+    /// of the first such report, and the head of the copy at that time.
     ahead_of_owner: Option<(Time, Version)>,
 }
 
@@ -156,8 +156,8 @@ struct PendingRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PeerState {
     member_id: MemberId,
-    /// The journals that this node sends to the peer. This node does not send its own journal until
-    /// the peer has reported the head of its copy.
+    /// The journals that this node sends to the peer. This node's own journal is added once the
+    /// peer has reported how much of that journal it already has.
     streams: Map<MemberId, Stream>,
     /// The journals of other members that this node cannot send yet, because too many bytes are in
     /// flight to the peer.
@@ -210,9 +210,10 @@ impl Replication {
         self.check();
     }
 
-    /// Starts the journal of `me`, which replaces an earlier incarnation of this node. The journal
-    /// of the earlier incarnation becomes a copy. If this node already has the maximum number of
-    /// journals, it drops the smallest copy.
+    /// Starts the journal of `me`, which replaces an earlier incarnation of this node. This node
+    /// keeps the earlier incarnation's journal, and treats it like a copy of another member's
+    /// journal. If this node already has the maximum number of journals, it drops the smallest
+    /// copy.
     ///
     /// # Panics
     ///
@@ -257,9 +258,9 @@ impl Replication {
 
     /// Sets the members that this node remembers, whether they are up or down.
     ///
-    /// This node's journal drops a tombstone when all remembered members have acknowledged it. If
-    /// the journal has more than 1,024 tombstones, and more tombstones than live entries, the
-    /// acknowledgements of the members that are up are enough.
+    /// This node's journal drops a tombstone when all remembered members have acknowledged it. The
+    /// journal stops waiting for members that are down if it has more than 1,024 tombstones, and
+    /// more tombstones than live entries.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
     }
@@ -271,8 +272,8 @@ impl Replication {
         }
     }
 
-    /// Drops the staged entries of `member_id`'s journal. Call this when the member is down,
-    /// because the missing entries may never arrive.
+    /// Drops the staged entries of `member_id`'s journal, which wait for the rest of a transfer.
+    /// Call this when the member is down, because the rest may never arrive.
     pub fn drop_staged(&mut self, member_id: &MemberId) {
         if let Some(held) = self.held.get_mut(member_id) {
             held.copy.drop_staged();
@@ -335,12 +336,13 @@ impl Replication {
         self.own.head()
     }
 
-    /// Iterates over the incarnations with a journal on this node, including this node itself.
+    /// Iterates over the owners of all journals on this node, including this node itself.
     pub fn writers(&self) -> impl Iterator<Item = &MemberId> {
         self.me.iter().chain(self.held.keys())
     }
 
-    /// Returns the visible content of `member_id`'s journal, without staged entries.
+    /// Returns `member_id`'s journal as readers see it, without the entries of unfinished
+    /// transfers.
     pub fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
         if self.me.as_ref() == Some(member_id) {
             return Some(&self.own);
@@ -358,19 +360,19 @@ impl Replication {
         self.journal(member_id).into_iter().flat_map(Journal::iter)
     }
 
-    /// Returns the last visible version of `member_id`'s journal on this node, or 0 if the journal
-    /// is unknown.
+    /// Returns the latest version of `member_id`'s journal that readers on this node see, or 0 if
+    /// the journal is unknown.
     pub fn closed_head(&self, member_id: &MemberId) -> Version {
         self.journal(member_id).map_or(0, Journal::head)
     }
 
-    /// Returns the fingerprint of the visible content of `member_id`'s journal.
+    /// Returns a hash of the entries that readers see in `member_id`'s journal.
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {
         self.journal(member_id).map_or(0, Journal::fingerprint)
     }
 
-    /// Returns the last version of a journal that a member has acknowledged. `journal` is the owner
-    /// of the journal, and `by` is the acknowledging member.
+    /// Returns the version up to which the member `by` has acknowledged a journal. The parameter
+    /// `journal` names the owner of that journal.
     pub fn acked(&self, journal: &MemberId, by: &MemberId) -> Version {
         if self.me.as_ref() == Some(by) {
             return self.closed_head(journal);
@@ -378,9 +380,8 @@ impl Replication {
         self.acks.get(by).and_then(|heads| heads.get(journal)).copied().unwrap_or(0)
     }
 
-    /// Returns whether the copy of `member_id`'s journal is complete. A complete copy has no staged
-    /// entries, and this node is not fetching the journal again from the start. In addition, no
-    /// other member has reported a higher head for the journal.
+    /// Returns whether the copy of `member_id`'s journal is complete. A copy is complete if no
+    /// transfer of the journal is unfinished, and no member is known to have a newer version.
     pub fn is_complete(&self, member_id: &MemberId) -> bool {
         let Some(CopyState { copy, .. }) = self.held.get(member_id) else { return false };
         let names_it = |(_, listed): &(_, Set<_>)| listed.contains(&member_id.key());
@@ -391,8 +392,8 @@ impl Replication {
         is_closed && known.all(|&head| head <= copy.head())
     }
 
-    /// Returns the time at which the last digest of `member_id` arrived, if this node has all
-    /// journals that the digest listed.
+    /// Returns when the last digest from `member_id` arrived. Returns `None` if none has arrived,
+    /// or if the digest listed a journal that this node lacks.
     pub fn holds_all_listed_by(&self, member_id: &MemberId) -> Option<Time> {
         let (at, journals) = self.listed.get(member_id)?;
         journals.iter().all(|key| self.keys.contains_key(key)).then_some(*at)
@@ -403,8 +404,8 @@ impl Replication {
         self.next_digest
     }
 
-    /// Returns the number of copies with staged entries, and the number of pending requests for
-    /// missing entries.
+    /// Returns the number of copies with entries from an unfinished transfer, and the number of
+    /// pending requests for missing entries.
     pub fn pending(&self) -> (usize, usize) {
         let staged = self.held.values().filter(|held| held.copy.staged_until().is_some());
         let request = self.held.values().filter(|held| held.request.is_some());
@@ -438,10 +439,9 @@ impl Replication {
 
     /// Drops the tombstones of this node's journal that all members have acknowledged.
     ///
-    /// If the journal has too many tombstones (`is_long`), the acknowledgements of the members that
-    /// are up are enough. A member that has missed a dropped tombstone later receives the whole
-    /// journal instead. The whole journal is then shorter than the deltas that the member has
-    /// missed.
+    /// If the journal has too many tombstones (`is_long`), this node does not wait for members that
+    /// are down. If such a member misses a tombstone, the member later receives the whole journal.
+    /// With so many tombstones, the whole journal is smaller than the missed deltas.
     fn collect_tombstones(&mut self) {
         let Some(me) = &self.me else { return };
         if self.members.is_empty() && !(self.held.is_empty() && self.peers.is_empty()) {

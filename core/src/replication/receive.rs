@@ -11,34 +11,34 @@ use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 
-/// How long a node waits for missing entries before it repeats the request. For this long after a
-/// delta, a heartbeat triggers no request, because more deltas may be in flight.
+/// How long a node waits for missing entries before it repeats the request. After receiving a
+/// delta, the node also waits this long before it requests entries in response to a heartbeat. More
+/// deltas may still be in flight.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// If a copy has staged entries, heartbeats trigger no request for this long after a delta. This is
-/// longer than [`RETRY_AFTER`], because a peer is probably still sending the missing entries.
+/// Replaces [`RETRY_AFTER`] as the wait after a delta if a copy has received only part of a
+/// transfer. The wait is longer because a peer is probably still sending the rest.
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
-/// How many digests a peer can request in a burst. After a burst, the peer can request one digest
-/// per half digest interval, or per 100 ms if that is shorter.
+/// How many digests a peer can request in a burst. After a burst, the peer must wait between
+/// requests for half a digest interval or 100 ms, whichever is shorter.
 const ANSWERS_MAX: u32 = 8;
 
 /// How many times in a row a peer can make this node send the same entries again. After that, the
-/// peer can cause one repetition every [`REPEATS_EVERY`]. Each repetition sends at most one window
-/// of deltas.
+/// peer can cause one repetition every [`REPEATS_EVERY`]. Each repetition fills the send window at
+/// most once.
 const REPEATS_MAX: u32 = 32;
 const REPEATS_EVERY: Duration = Duration::from_millis(50);
 
-/// How many digest intervals a copy's head may stay above the head that the journal's owner
-/// reports. After this time, the node fetches the whole journal again.
+/// For how many digest intervals a copy may have a higher head than the journal's owner reports.
+/// After this time, the node fetches the whole journal again.
 const AHEAD_INTERVALS_MAX: u32 = 10;
 
 impl Replication {
     /// Handles a new session with `member_id`.
     ///
-    /// The acknowledgements of an earlier incarnation of the peer are dropped, because the peer
-    /// lost its journal copies when that incarnation ended. The node with the lower id sends its
-    /// digest first.
+    /// If the peer has restarted, this node drops the peer's earlier acknowledgements, because a
+    /// restart loses all journal copies. The node with the lower id sends its digest first.
     pub fn handle_peer(&mut self, now: Time, member_id: &MemberId) {
         let node = member_id.node();
         match self.peers.get_mut(node) {
@@ -79,8 +79,8 @@ impl Replication {
         if is_too_long || digest.rows.iter().any(|row| row.head < row.floor) {
             return self.refuse(from, "it sent a malformed digest");
         }
-        // Push new writes before the digest that lists them, so that the peer does not request the
-        // same writes.
+        // Push new writes before answering with a digest. If the digest came first, the peer would
+        // request writes that are already on their way.
         let me = self.me.clone();
         let about_us = digest.rows.iter().find(|row| Some(&row.member_id) == me.as_ref());
         if let Some(me) = &me {
@@ -89,16 +89,15 @@ impl Replication {
                 self.send_more(now, &peer, me);
             }
         }
-        // Silently ignore digest requests above the rate limit. They do not prove that the peer is
-        // faulty, because a stalled link can deliver many requests at once.
+        // Silently ignore digest requests above the rate limit. Excess requests do not prove that
+        // the peer is faulty, because a stalled link can deliver many requests at once.
         let every = (self.settings.digest_interval / 2).min(RETRY_AFTER / 2);
         let answers = &mut self.peers.get_mut(&peer).expect("the session is up").answers;
         if digest.answer && answers.take(now, ANSWERS_MAX, every) {
             self.send_digest(&peer, false);
         }
         let journals: Set<MemberKey> = digest.rows.iter().map(|row| row.member_id.key()).collect();
-        // A digest that lacks the sender's own journal is not a complete list of the sender's
-        // journals.
+        // A digest lists all journals on the sender only if it includes the sender's own journal.
         if journals.contains(&from.key()) {
             for (_, held) in self.held.iter_mut().filter(|(of, _)| !journals.contains(&of.key())) {
                 // Drop the pending request for this journal, because the peer does not have the
@@ -108,7 +107,7 @@ impl Replication {
             self.listed.insert(from.clone(), (now, journals));
         }
         // Handle the rows in reverse order, so that the latest incarnation of each node comes
-        // first. This node then already knows that the earlier incarnations have stopped.
+        // first. When an earlier incarnation follows, this node already knows that it has stopped.
         for row in digest.rows.iter().rev() {
             if Some(&row.member_id) != me.as_ref() {
                 self.handle_row(now, from, &peer, row);
@@ -136,8 +135,8 @@ impl Replication {
         if stream.need < need.from {
             stream.arrived(need.from);
         } else if need.from < stream.sent {
-            // The requested entries were already sent, but may be lost. Send the entries again,
-            // unless the peer repeats a recent request or has made too many requests.
+            // The requested entries were already sent, but may be lost. Send the entries again.
+            // Ignore the request if it duplicates a recent request, or exceeds the rate limit.
             let is_same = stream.need == need.from;
             if is_same && now.since(stream.began) < RETRY_AFTER / 2
                 || !repeats.take(now, REPEATS_MAX, REPEATS_EVERY)
@@ -216,9 +215,9 @@ impl Replication {
     /// Handles a peer's report that its copy of a journal has reached version `head`. `from` is the
     /// peer, and `of` is the owner of the journal.
     ///
-    /// The report counts as an acknowledgement. If the peer has a newer copy than this node, this
-    /// node requests the missing entries, unless a delta has arrived recently. During a session
-    /// with the owner of the journal, only reports from the owner cause requests.
+    /// The report counts as an acknowledgement. If the peer has a newer copy and no delta has
+    /// arrived recently, this node requests the missing entries. While this node is connected to
+    /// the owner of the journal, it sends such requests only to the owner.
     pub(super) fn handle_head(&mut self, now: Time, from: &MemberId, of: &MemberId, head: Version) {
         let Some(peer) = self.peer_of(from) else { return };
         if from == of {
@@ -248,8 +247,7 @@ impl Replication {
 
     /// Records that a member has acknowledged a journal up to version `head`. `by` is that member,
     /// and `of` is the owner of the journal. Returns `false` if this node does not know the
-    /// journal. Also returns `false` if this node owns the journal and has not written that
-    /// version.
+    /// journal. Also returns `false` if the journal is this node's own, and ends before `head`.
     fn record_ack(&mut self, now: Time, by: &MemberId, of: &MemberId, head: Version) -> bool {
         let is_ours = self.me.as_ref() == Some(of);
         let Some(known) = self.journal(of).map(Journal::head) else { return false };
@@ -257,7 +255,7 @@ impl Replication {
             self.refuse_head(by, head);
             return false;
         }
-        // A forgotten member may still send acknowledgements, but they are not needed.
+        // Ignore late acknowledgements from a member that this node has permanently removed.
         if !self.forgotten.contains(by.key()) {
             let acked = self.acks.get_or_default(by.clone()).get_or_default(of.clone());
             *acked = head.max(*acked);
@@ -266,8 +264,8 @@ impl Replication {
         if is_ours {
             let stream = peer.streams.get_or_insert_with(of.clone(), || Stream::new(now, head));
             stream.arrived(head);
-            // If writes are relayed, always schedule a send. The relay trees may have changed, so
-            // this node may have new targets that lack entries.
+            // If writes are relayed, schedule a send even if this peer is up to date. The relay
+            // trees may have changed, so this node may have to send to other peers now.
             self.unsent |= head < known || self.is_relaying();
         } else if let Some(stream) = peer.streams.get_mut(of) {
             stream.arrived(head);
@@ -278,8 +276,8 @@ impl Replication {
         true
     }
 
-    /// Refuses a peer's claim to have a version of this node's journal that this node never wrote.
-    /// The peer `from` may have received forged entries.
+    /// Reports that the peer `from` claims a version beyond the end of this node's journal. The
+    /// peer may have received forged entries.
     fn refuse_head(&mut self, from: &MemberId, claimed: Version) {
         let head = self.own.head();
         self.refuse(from, format!("it has version {claimed} of a journal that ends at {head}"));
@@ -304,16 +302,18 @@ impl Replication {
     /// Returns whether this node accepts a peer's report that the journal of `owner` has reached
     /// version `head`.
     ///
-    /// During a session with the owner, this node accepts a higher head only from the owner,
-    /// because a forged head would hide the owner's next writes. Deltas from a relay are accepted
-    /// too ([`is_relay`](Self::is_relay)). If a relay has forged a delta, the owner's heartbeats
-    /// report a lower head than the copy has. This node then fetches the whole journal again.
+    /// While this node is connected to the owner, it rejects heads above the highest head that the
+    /// owner has reported. With a forged head, the copy would skip the owner's next writes as
+    /// already known. Deltas from a relay bypass this check ([`is_relay`](Self::is_relay)). If a
+    /// relay has forged a delta, the owner's heartbeats report a lower head than the copy has. This
+    /// node then fetches the whole journal again.
     fn is_credible(&self, from: &MemberId, owner: &MemberId, head: Version) -> bool {
         from == owner || self.peer_of(owner).is_none() || head <= self.acked(owner, owner)
     }
 
-    /// Creates a copy of `member_id`'s journal if this node has none. Returns `false` if the member
-    /// is forgotten or has sent no heartbeat for too long, or if this node has too many copies.
+    /// Creates a copy of `member_id`'s journal if this node has none. Returns whether a copy now
+    /// exists. No copy is created for a member that was permanently removed or has been silent for
+    /// too long, or if this node has too many copies.
     pub fn admit(&mut self, now: Time, member_id: &MemberId, silence: Duration) -> bool {
         if self.held.contains_key(member_id) {
             return true;
@@ -358,10 +358,10 @@ impl Replication {
     /// Fetches a whole journal again if the peer `from` reports the same head as this node's copy,
     /// but a different fingerprint.
     ///
-    /// If this node's copy is known to match the owner's journal at this head, a different
-    /// fingerprint from another peer is ignored. During a session with the owner, this node fetches
-    /// the owner's journal. Without a session with the owner, this node decides at random whether
-    /// to fetch the peer's copy. If both nodes always fetched, they would only swap their copies.
+    /// Once the journal's owner has confirmed this node's copy at this head, only the owner's
+    /// fingerprint can cause a fetch. This node fetches from the owner if the two have a session.
+    /// Without that session, this node fetches the peer's copy with a probability of one half. If
+    /// this node and the peer both always fetched, they would only swap their copies.
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
@@ -401,8 +401,8 @@ impl Replication {
             return;
         }
         if held.copy.staged_until().is_some_and(|until| head < until) {
-            // The peer lacks the entries that are missing in this copy. Drop the staged entries if
-            // no delta has arrived for one digest interval.
+            // This copy has received part of a transfer, and the peer lacks the rest. Abandon the
+            // unfinished transfer if no delta has arrived for one digest interval.
             if now.since(held.last_progress) < interval {
                 return;
             }
@@ -414,9 +414,9 @@ impl Replication {
         }
     }
 
-    /// Requests the entries of `member_id`'s journal above version `need`. Does nothing if a
-    /// pending request was sent less than [`RETRY_AFTER`] ago, and that request is identical or
-    /// went to another peer.
+    /// Requests the entries of `member_id`'s journal above version `need`. While an earlier request
+    /// is pending and younger than [`RETRY_AFTER`], the new request is sent only if it asks the
+    /// same peer for a different version.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.held.get_mut(member_id) else { return };
         if let Some(request) = &held.request

@@ -1,4 +1,4 @@
-//! Relays writes in large clusters, where a member sends its writes directly to only some members.
+//! Relays writes in large clusters, where a writer sends directly to only a few members.
 //!
 //! ```text
 //!  first tree, by places     0 ──┬─▶ 4 ──┬─▶ 6 ──▶ 7        0 is the writer; it sends to a
@@ -10,9 +10,9 @@
 //! Each write is relayed along two trees, so that a single failed relay delays no other member.
 //! Every member computes both trees from the sorted ids of the live members, without exchanging
 //! messages. A write can miss a member if nodes temporarily disagree about which members are live,
-//! or if several relays have failed. A member notices missing entries at the next heartbeat of the
-//! writer, and requests them. A missed write is delayed by at most one heartbeat interval plus 200
-//! ms.
+//! or if several relays have failed. The member then learns of the write from the writer's next
+//! heartbeat, and requests the write. A missed write is delayed by at most one heartbeat interval
+//! plus 200 ms.
 //!
 //! Cost of one write of 100 bytes, compared with sending it to all members directly:
 //!
@@ -41,9 +41,9 @@ const TREES: usize = 2;
 /// Both trees are binomial. The position of a member in a tree is its *place*. The writer has place
 /// 0. The other members follow from place 1 on, in the cyclic order of their ids. The writer relays
 /// to the places 1, 2, 4, and so on. The member at place `p` relays to the places `p + 1`, `p + 2`,
-/// `p + 4`, and so on. The added offset must be less than the value of the lowest set bit of `p`.
-/// No member is more than ⌈log₂ n⌉ hops from the writer. No member relays to more than ⌈log₂ n⌉
-/// others.
+/// `p + 4`, and so on. The offsets stay below the value of the lowest set bit of `p`: place 4
+/// relays only to places 5 and 6. No member is more than ⌈log₂ n⌉ hops from the writer. No member
+/// relays to more than ⌈log₂ n⌉ others.
 ///
 /// In the second tree, all members except the writer are shifted by one place. With at most one
 /// exception, a member that relays in one tree is a leaf in the other tree.
@@ -74,8 +74,8 @@ impl<'a> RelayTrees<'a> {
         Self { live, writer, first, others }
     }
 
-    /// Returns the members to which `node` relays. If one of these members is unreachable, the
-    /// result instead contains the members to which the unreachable member would relay.
+    /// Returns the members to which `node` relays. Each unreachable member is replaced by its own
+    /// children in the tree.
     pub(super) fn next(
         self,
         node: &NodeId,
@@ -171,8 +171,8 @@ impl Replication {
             && RelayTrees::new(&self.live, owner.node()).is_upstream(from.node(), me.node())
     }
 
-    /// Schedules the relay of `member_id`'s journal for the next flush, because the copy has new
-    /// entries or a peer can receive more entries.
+    /// Makes the next flush relay `member_id`'s journal. Called when this node's copy has new
+    /// entries, or when an acknowledgement has made room in a peer's send window.
     pub(super) fn mark_for_relay(&mut self, member_id: &MemberId) {
         if self.is_relaying() && self.me.is_some() {
             self.unrelayed.insert(member_id.clone());
@@ -181,8 +181,8 @@ impl Replication {
 
     /// Relays the journals that were scheduled for relay since the last flush.
     ///
-    /// A peer gets only the entries above the head that the peer has reported. A peer that has
-    /// reported no head gets no entries.
+    /// Each peer reports the latest version that it has of a journal, and gets only later entries.
+    /// Until its first report, a peer gets no entries of that journal.
     pub(super) fn relay(&mut self, now: Time) {
         for member_id in core::mem::take(&mut self.unrelayed) {
             let head = self.closed_head(&member_id);

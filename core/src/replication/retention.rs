@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::types::Time;
 
-/// How long a journal keeps the record that a shared entry was deleted. If a child was started with
-/// an idempotency key, the record of how the child ended is kept equally long. A start request that
-/// repeats the key within this time returns how the child ended.
+/// How long a journal keeps the tombstone of a shared entry (an entry that any member can write).
+/// If a child was started with an idempotency key, the record of how the child ended is kept for
+/// the same time. Within this time, a start request with the same key returns that record.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// Minimum time between two samples of the journal's head version.

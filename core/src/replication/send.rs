@@ -13,21 +13,22 @@ use crate::types::limits::DELTA_BYTES_MAX;
 use crate::types::{MemberId, NodeId, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Message};
 
-/// Number of digest intervals after which a copy drops its staged entries, if no delta has extended
-/// the copy. If a peer had the missing entries, this node would expect a digest from that peer
-/// within this time.
+/// A copy drops the entries of an unfinished transfer after this many digest intervals without
+/// progress. By then, any peer with the missing entries would probably have announced them in a
+/// digest.
 const STAGED_INTERVALS: u32 = 10;
 
-/// Maximum bytes of other members' journals in flight to one peer, not counting the last delta.
+/// Maximum bytes of other members' journals in flight to one peer. The last delta sent may exceed
+/// the limit.
 ///
-/// The limit keeps the send queue short while a joining node copies many journals. A long queue
-/// would delay messages for processes, which use the same queue. The journal of this node has its
+/// The limit keeps the send queue short while a joining node copies many journals. Application
+/// messages use the same queue, so a long queue would delay them. The journal of this node has its
 /// own send window, and does not count towards the limit.
 const CATCH_UP_BYTES_MAX: usize = 4 * DELTA_BYTES_MAX;
 
-/// How long unacknowledged deltas of a journal count as in flight, measured from the last delta.
-/// Without this timeout, a lost delta that is never acknowledged could block the transfer of other
-/// journals.
+/// The unacknowledged deltas of a journal stop counting as in flight this long after the last of
+/// them was sent. Without this timeout, a lost delta that is never acknowledged could block the
+/// transfer of other journals.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The transfer of one journal to one peer.
@@ -40,8 +41,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// and at most `sent`; `bytes` is the total size of the deltas in `in_flight`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stream {
-    /// The peer has received all entries up to this version. Some of these entries may still be
-    /// staged.
+    /// The peer has received all entries up to this version. The peer may still hide some of them
+    /// from readers, until the rest of the transfer arrives.
     pub(super) need: Version,
     /// This node sends the entries above this version next.
     pub(super) sent: Version,
@@ -58,7 +59,7 @@ impl Stream {
     /// Maximum number of deltas in flight. The limit is high, so that small deltas need not wait
     /// for acknowledgements.
     const DELTAS_MAX: usize = 256;
-    /// Maximum number of bytes in flight, not counting the last delta.
+    /// Maximum number of bytes in flight. The last delta sent may exceed the limit.
     const BYTES_MAX: usize = 3 * DELTA_BYTES_MAX;
 
     /// Creates a stream to a peer. `from` is the version up to which the peer has received all
@@ -110,7 +111,8 @@ impl Replication {
             || !self.outputs.is_empty()
     }
 
-    /// Sends the new writes of this node, relayed writes of other members, and acknowledgements.
+    /// Sends this node's new writes, relays the writes of other members, and sends
+    /// acknowledgements.
     pub fn handle_flush(&mut self, now: Time) {
         if mem::take(&mut self.unsent)
             && let Some(me) = self.me.clone()
@@ -130,8 +132,8 @@ impl Replication {
         }
     }
 
-    /// Does the periodic work if it is due: drops tombstones and abandoned staged entries, and
-    /// sends a digest to a random peer.
+    /// If the digest timer has expired, drops acknowledged tombstones, abandons stalled transfers,
+    /// and sends a digest to a random peer.
     pub fn handle_timeout(&mut self, now: Time) {
         if self.next_digest.is_none_or(|at| now < at) {
             return;
@@ -146,8 +148,8 @@ impl Replication {
         assert!(self.next_digest.is_some_and(|at| now < at), "all expired timers were handled");
     }
 
-    /// Drops the staged entries of each copy that no delta has extended for too long, because no
-    /// peer seems to have the missing entries.
+    /// Drops the entries of each unfinished transfer that has made no progress for too long.
+    /// Probably no peer has the rest of such a transfer.
     fn give_up_staged(&mut self, now: Time) {
         let patience = self.settings.digest_interval.saturating_mul(STAGED_INTERVALS);
         for held in self.held.values_mut() {
@@ -206,8 +208,8 @@ impl Replication {
         }
     }
 
-    /// Resumes the transfers to a peer that [`CATCH_UP_BYTES_MAX`] has paused. Stops when this
-    /// limit is reached again.
+    /// Resumes the paused transfers to a peer, until the bytes in flight reach
+    /// [`CATCH_UP_BYTES_MAX`] again.
     pub(super) fn send_waiting(&mut self, now: Time, to: &NodeId) {
         let me = self.me.clone();
         while let Some(peer) = self.peers.get_mut(to)

@@ -14,8 +14,8 @@ use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 
 /// The shared entries in all journals on this node.
 ///
-/// Invariants: each entry has at least one write; `cleanup_candidates` contains the keys of writes
-/// in this node's journal that may be obsolete.
+/// Invariants: each entry has at least one write; `cleanup_candidates` contains each key for which
+/// this node's journal may have an obsolete write.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SharedEntries {
     entries: Map<SharedKey, SharedEntry>,
@@ -28,10 +28,10 @@ pub(crate) struct SharedEntries {
     pub(crate) effects: VecDeque<Effect>,
 }
 
-/// Writes that wait for cleanup until every member has copied all journals up to the versions in
-/// `heads`. If a write deletes its key, cleanup removes the whole write. If a write sets a value,
-/// cleanup removes only its list of superseded writes. When `heads` was recorded, no journal
-/// contained a write that these writes supersede.
+/// Writes in this node's journal that wait for cleanup. The wait ends when every member has copied
+/// all journals up to the versions in `heads`. If a write deletes its key, cleanup removes the
+/// whole write. If a write sets a value, cleanup removes only its list of superseded writes. The
+/// superseded writes were already gone from all journals when `heads` was recorded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PendingCleanup {
     heads: Vec<(MemberId, Version)>,
@@ -49,7 +49,8 @@ pub(crate) struct JournalView<'a> {
 }
 
 impl SharedEntries {
-    /// Returns the key and the new value of the next shared entry that has changed for readers.
+    /// Returns the key and the new value of the next shared entry that has changed since it was
+    /// last reported.
     pub(crate) fn poll_change(&mut self) -> Option<(SharedKey, Option<Blob>)> {
         while let Some((key, known)) = self.changed.pop_first() {
             let value = self.value(&key);
@@ -68,7 +69,7 @@ impl SharedEntries {
         self.entries.iter().filter_map(|(key, entry)| Some((key, entry.value()?)))
     }
 
-    /// Returns whether some journal contains a write of `key`, possibly a delete.
+    /// Returns whether any journal on this node contains a write of `key`. A delete is a write too.
     pub(crate) fn is_known(&self, key: &SharedKey) -> bool {
         self.entries.contains_key(key)
     }
@@ -91,8 +92,8 @@ impl SharedEntries {
         self.entries.values().map(|entry| entry.writes().len()).sum()
     }
 
-    /// Adds the write that the journal of `holder` contains. If `write` is `None`, removes the
-    /// write, because the journal no longer contains it.
+    /// Records that the journal of `holder` contains `write`, which has the id `dot`. If `write` is
+    /// `None`, records that the journal no longer contains the write with that id.
     pub(crate) fn handle_write(
         &mut self,
         me: Option<&MemberId>,
@@ -110,8 +111,8 @@ impl SharedEntries {
         if let Some(me) = me.filter(|me| !entry.of(me).all(is_of_use)) {
             self.cleanup_candidates.insert(key.clone());
             // If a delete supersedes values in this node's journal, remove these values
-            // immediately. A peer may drop the delete once this node has acknowledged it. A value
-            // that remained in the journal would then become visible again.
+            // immediately. A peer may drop the delete from its journal once this node has
+            // acknowledged the delete. Readers would then see any remaining value again.
             let deleted = entry.outdated(me, |_| false);
             self.effects.extend(deleted.map(|dot| delete(key, dot)));
         } else {
@@ -139,8 +140,9 @@ impl SharedEntries {
         self.effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
     }
 
-    /// Returns `true` if this node need not copy a write into its own journal: the write is
-    /// obsolete, or is in the journal of a live member. `is_living` tells whether a member is live.
+    /// Returns `true` if the write `dot` is obsolete, or is in the journal of a live member. This
+    /// node then need not preserve the write by copying it into its own journal. `is_living` tells
+    /// whether a member is live.
     pub(crate) fn is_held(
         &self,
         key: &SharedKey,
@@ -159,12 +161,12 @@ impl SharedEntries {
     /// A delete is a write that deletes its key. This node removes a delete in two steps. The first
     /// step waits until every member has the delete, and no journal contains a write that the
     /// delete supersedes. This node then records the heads of all journals. The second step waits
-    /// until every member has copied all journals up to these heads. This node then removes the
-    /// delete, because no outdated copy can bring back a superseded write.
+    /// until every member has copied all journals up to these heads. No copy of a journal can then
+    /// bring back a superseded write, so this node removes the delete.
     ///
     /// A write that sets a value also lists the writes that it supersedes. This node removes that
-    /// list in the same two steps. Both steps apply only to writes with a journal version of at
-    /// most `old`.
+    /// list in the same two steps. Deletes and lists are removed only if their version in this
+    /// node's journal is at most `old`.
     pub(crate) fn handle_heartbeat(
         &mut self,
         me: &MemberId,
@@ -206,8 +208,8 @@ impl SharedEntries {
         }
     }
 
-    /// Removes the write `dot` from this node's journal if the write deletes its key. If the write
-    /// sets a value, removes only its list of superseded writes.
+    /// Cleans up the write `dot` in this node's journal. If the write deletes its key, removes the
+    /// whole write. If the write sets a value, removes only its list of superseded writes.
     fn clean_up(&mut self, me: &MemberId, key: &SharedKey, dot: Dot) {
         let held = self.entries[key].of(me).find(|held| held.dot == dot);
         let value = held.and_then(|held| held.write.value.clone());

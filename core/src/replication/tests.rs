@@ -26,7 +26,7 @@ fn member_id(index: usize) -> MemberId {
     MemberId::new(node(index), Incarnation { counter: 1, nonce: 7 })
 }
 
-/// The visible content of a journal: the version and value of each key.
+/// What readers see of a journal: the version and value of each key.
 type VisibleEntries = BTreeMap<Blob, (Version, Blob)>;
 
 fn visible_entries(journal: &crate::crdt::Journal) -> VisibleEntries {
@@ -50,7 +50,7 @@ struct World {
     links: BTreeSet<(usize, usize)>,
     in_flight: Vec<(usize, usize, Message)>,
     history: Vec<BTreeMap<Version, VisibleEntries>>,
-    /// The content that a reader reconstructs from the changes, by node and journal.
+    /// For each node, the content of each journal as rebuilt from the reported changes.
     seen: Vec<BTreeMap<MemberId, BTreeMap<Blob, Blob>>>,
     refused: Vec<(usize, MemberId, String)>,
     closed: Vec<(usize, MemberId, Version)>,

@@ -32,9 +32,9 @@ impl PlacementStrategy for Placement {
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
             Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
-            // For new children, `percent` allows a member a margin above its share of the children.
-            // A running child moves only if its member exceeds the share by twice this margin. With
-            // a stricter limit, children would move back and forth whenever a child starts or ends.
+            // A member accepts new children until it exceeds its fair share by a margin of `percent
+            // - 100` percent. A running child moves only at twice this margin. With a stricter
+            // limit, children would move back and forth whenever a child starts or ends.
             Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }
@@ -69,9 +69,9 @@ fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidat
     }
 }
 
-/// Chooses the zone with the fewest children that share the child's placement key. In that zone,
-/// chooses the member with the fewest such children. Members with the same value of the label `key`
-/// form a zone.
+/// Spreads children that have the same placement key over zones. Members with the same value of the
+/// label `key` form a zone. Chooses the zone with the fewest such children, and then the member
+/// with the fewest in that zone.
 fn choose_apart<'a>(choice: &Choice<'a>, key: Option<&str>) -> Option<&'a Candidate<'a>> {
     let zone = |candidate: &Candidate<'a>| key.and_then(|key| candidate.labels.value(key));
     let mut by_zone = Map::new();
@@ -102,8 +102,8 @@ mod tests {
     /// these children have the same placement key.
     type Row = (bool, usize, usize);
 
-    /// Returns the indexes of the member that `placement` chooses, and of all members that can run
-    /// the child.
+    /// Returns the index of the member that `placement` chooses, and the indexes of all members
+    /// that can run the child.
     fn choose(placement: &Placement, rows: &[Row], chance: u64) -> (Option<usize>, Vec<usize>) {
         let nodes: Vec<(NodeId, Labels)> = (0..rows.len())
             .map(|number| {

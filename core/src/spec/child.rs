@@ -27,30 +27,31 @@ pub struct ChildSpec {
     pub name: Option<(Scope, Name)>,
     /// The initial value that is stored with the name.
     pub value: Blob,
-    /// The key that determines the child's position on the ring. Default: the child's id, or its
-    /// name if the child is started by [`Command::Ensure`](crate::Command::Ensure).
+    /// The key that determines the child's position on the consistent-hash ring. The default is the
+    /// child's id. For a child started by [`Command::Ensure`](crate::Command::Ensure), the default
+    /// is its name.
     pub placement_key: Option<Blob>,
     /// The requirements that a member must meet to run the child.
     pub needs: Vec<Requirement>,
     /// The strategy that chooses the member that runs the child.
     pub placement: Placement,
-    /// Whether a rebalance leaves the child where it runs; see
+    /// Whether the child stays on its node when the cluster rebalances children; see
     /// [`Rebalance`](crate::placement::Rebalance).
     pub stays: bool,
     /// How often the child may fail on a node before that node stops restarting it. `None` sets no
     /// limit.
     pub budget: Option<Budget>,
-    /// The parent of a nested child: another child of the same supervisor. A nested child ends when
-    /// its parent ends for good or is merged into another child. Restarts and moves of the parent
-    /// do not end the child.
+    /// The parent of this child, which is another child of the same supervisor. This child ends
+    /// when its parent ends permanently, or is merged with a child of the same name. Restarts and
+    /// moves of the parent do not end the child.
     pub parent: Option<ChildId>,
-    /// Whether the parent fails when this nested child is in quarantine. The restart of the parent
-    /// releases the child from quarantine.
+    /// Whether the parent fails when this child is quarantined (kept stopped after too many
+    /// failures). Restarting the parent ends the quarantine.
     pub escalates: bool,
     /// Bytes for a custom conflict rule to compare. The bytes never change.
     pub precedence: Precedence,
-    /// The copies of the child's state. With `None`, a failure of the process or its node loses the
-    /// state.
+    /// How the cluster keeps backup copies of the child's state. With `None`, a failure of the
+    /// process or its node loses the state.
     pub copies: Option<Copies>,
 }
 
@@ -95,7 +96,7 @@ pub struct Budget {
     /// How long a failure counts towards the budget. Default: 30 s.
     pub within: Duration,
     /// Number of nodes on which the child must exceed its budget before it is quarantined. Default:
-    /// 3. 0 counts as 1.
+    /// 3. A value of 0 is treated as 1.
     pub nodes: u16,
 }
 
@@ -119,7 +120,7 @@ pub enum Restart {
     Temporary,
 }
 
-/// How a child ended for good.
+/// Why a child has ended permanently.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Outcome {
@@ -144,7 +145,7 @@ pub enum Outcome {
         /// The id of the child that continues.
         winner: ChildId,
     },
-    /// An unsupervised process holds the name of the child.
+    /// The child lost its name in a conflict with an unsupervised process.
     NameLost,
     /// The parent of the child has ended.
     ParentEnded {

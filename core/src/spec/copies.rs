@@ -6,30 +6,30 @@ use serde::{Deserialize, Serialize};
 
 /// Keeps copies of a child's state on other members, so that the state survives a crash.
 ///
-/// Each process of the child starts from the newest copy: after a failover, a move, a failure or a
-/// restart. A node with a store also writes its copies to disk.
+/// After a failover, a move, a failure or a restart, the child's new process starts from the newest
+/// copy. A node with persistent storage also writes its copies to disk.
 ///
-/// Each copy contains the whole state. Before a start, the node asks all members for their copies,
-/// which takes one round trip.
+/// Each copy contains the whole state. Before a node starts the child, it asks all members for
+/// their copies. This takes one round trip.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Copies {
-    /// How many other workers keep a copy. Default: 1. If fewer workers are connected to the
-    /// child's node, each of them keeps a copy.
+    /// How many workers (members that run children) keep a copy, besides the child's own node.
+    /// Default: 1. If fewer workers are connected to the child's node, each of them keeps a copy.
     pub members: u8,
     /// When the process saves its state.
     pub trigger: CopyTrigger,
 }
 
 impl Copies {
-    /// Saves the state before each reply, so that a crash of one node loses no answered message. A
-    /// call that changes the state takes one more round trip.
+    /// Saves the state before each reply, so that the effect of every answered message survives the
+    /// crash of one node. A call that changes the state takes one more round trip.
     pub const BEFORE_EACH_REPLY: Self = Self { members: 1, trigger: CopyTrigger::BeforeEachReply };
 
     /// Saves the state only when the process requests it.
     pub const ON_REQUEST: Self = Self { members: 1, trigger: CopyTrigger::OnRequest };
 
-    /// Saves a changed state after at most `interval`. Replies do not wait for the copies.
+    /// Saves the state at most `interval` after it has changed. Replies do not wait for the copies.
     pub const fn every(interval: Duration) -> Self {
         Self { members: 1, trigger: CopyTrigger::Every(interval) }
     }
@@ -41,8 +41,8 @@ impl Copies {
     }
 }
 
-/// When a process saves its state with [`Command::SaveCopy`](crate::Command::SaveCopy). The code
-/// that runs the process applies this setting. The state machine only passes it on.
+/// When a process saves its state with [`Command::SaveCopy`](crate::Command::SaveCopy). This crate
+/// only passes the setting to the runtime, which must trigger the saves.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub enum CopyTrigger {
     /// The process saves its state explicitly.

@@ -1,4 +1,4 @@
-//! Ranks of processes, which decide conflicts.
+//! Ranks, which decide the winner when two processes claim the same child or name.
 
 use core::cmp::{Ordering, Reverse};
 
@@ -19,32 +19,32 @@ pub struct Origin {
     pub id: ChildId,
 }
 
-/// The rank of a process, which decides all its conflicts. The rank never changes while the process
-/// runs.
+/// The rank of a process. When two processes claim the same child or name, their ranks decide the
+/// winner. The rank never changes while the process runs.
 ///
-/// If a process had a separate rank for each name, two processes that claim the same two names
-/// could each lose one name, and both would stop.
+/// A process has one rank for all its names. With a rank per name, two processes could compete for
+/// two names and lose one each. Both processes would then stop.
 ///
 /// The default order compares `origin`, `takeovers`, `ballot`, `moves`, `stamp` and `process`, in
-/// this order. The lower value wins, except for `ballot` and `moves`. A custom
-/// [`Rule`](crate::Rule) sees only `origin`, `takeovers` and `precedence`. If the custom rule
-/// treats two processes as equal, the default order decides.
+/// this order. For `ballot` and `moves`, the higher value wins. For the other fields, the lower
+/// value wins. A custom [`Rule`](crate::Rule) sees only `origin`, `takeovers` and `precedence`. If
+/// the custom rule treats two processes as equal, the default order decides.
 ///
-/// After a child was moved on purpose, its new process wins against the old one under every rule.
-/// After a takeover from a node that was considered down, the old process wins, unless a custom
-/// rule decides otherwise. If an isolated node has taken over all children, its processes therefore
-/// lose their conflicts when the node reconnects.
+/// After a planned move of a child, the new process wins against the old process under every rule.
+/// A takeover is different: a node restarts the child because it considers the child's node down.
+/// By default, the old process then wins. For example, an isolated node may take over all children,
+/// but its new processes lose when it reconnects.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Rank {
     /// The origin of the process.
     pub origin: Origin,
     /// How often the child was taken over from a node that was considered down.
     pub takeovers: u32,
-    /// The ballot of the lease under which the process runs
+    /// The ballot number of the lease under which the process runs
     /// ([`Mode::Exclusive`](crate::Mode::Exclusive)). Later leases have higher ballots. `None` if
     /// the process needs no lease.
     pub ballot: Option<u64>,
-    /// How often the child was moved on purpose since the last takeover. Always 0 if the process
+    /// The number of planned moves of the child since the last takeover. Always 0 if the process
     /// needs a lease.
     pub moves: u64,
     /// The time at which the node claimed the child, or the unsupervised process was spawned.

@@ -40,8 +40,8 @@ impl Requirement {
     }
 }
 
-/// Why a member cannot run a child. The reasons are ordered: a greater value means that the member
-/// has passed more of the checks.
+/// Why a member cannot run a child. The variants are sorted in the order in which the conditions
+/// are checked.
 #[derive(
     Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize, thiserror::Error,
 )]
@@ -63,10 +63,10 @@ pub enum Exclusion {
     /// A [rollout](crate::Command::SetRollout) assigns the child to another version of its code.
     #[error("has another version of the code than the rollout assigns to the child")]
     Version,
-    /// An operator moves all children away from the member.
+    /// An operator is draining the member: all its children must move to other members.
     #[error("is being drained")]
     Drained,
-    /// An operator has closed the member to further children.
+    /// An operator has cordoned the member: it keeps its children, but accepts no new ones.
     #[error("is cordoned")]
     Cordoned,
     /// The member has reached its maximum number of children.
@@ -75,8 +75,8 @@ pub enum Exclusion {
 }
 
 impl Exclusion {
-    /// Returns whether the member could run the child if it had room, and if no operator had
-    /// restricted the placement.
+    /// Returns whether the reason is temporary: the member is full, or an operator has restricted
+    /// the placement.
     pub(crate) fn is_temporary(&self) -> bool {
         self.ends_runs() || self.allows_runs()
     }

@@ -1,4 +1,4 @@
-//! Conflict rules, which decide which of two processes continues in a conflict.
+//! Conflict rules, which choose the winner when two processes claim the same child or name.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -25,8 +25,8 @@ impl Precedence {
     ///
     /// # Errors
     ///
-    /// Fails if there are more than 64 bytes. The limit is low because every claim contains the
-    /// bytes.
+    /// Fails if there are more than 64 bytes. The limit is low because the bytes are replicated
+    /// with every claim that a process makes on a child or name.
     pub fn new(bytes: impl Into<Blob>) -> Result<Self, IdError> {
         let blob = bytes.into();
         let (bytes, max) = (blob.len(), PRECEDENCE_BYTES_MAX);
@@ -78,8 +78,8 @@ impl<'a> Contender<'a> {
 /// name.
 ///
 /// The rule must be a total order, except that it can treat different contenders as equal. The
-/// default order of [`Rank`] decides between equal contenders. The result must depend only on the
-/// arguments, and not on a clock, randomness or other state.
+/// default order of [`Rank`] breaks such ties. The result must depend only on the arguments, and
+/// not on a clock, randomness or other state.
 /// [`laws::lawful_rule`](crate::testing::laws::lawful_rule) tests whether a rule is valid. All
 /// nodes must have the same rule: a node refuses peers that have a rule with a different name.
 ///
@@ -88,9 +88,10 @@ impl<'a> Contender<'a> {
 /// If the results of `compare(a, b)` and `compare(b, a)` contradict each other, `a` and `b` are
 /// treated as equal.
 ///
-/// If a rule is cyclic (`a` beats `b`, `b` beats `c`, and `c` beats `a`), nodes with equal journals
-/// still agree on the winner of each child or name. But processes that compete for several names
-/// under a cyclic rule can each lose one name. In that case, all of these processes keep running.
+/// If a rule is cyclic (`a` beats `b`, `b` beats `c`, and `c` beats `a`), nodes with the same
+/// replicated data still choose the same winner for each child or name. However, if processes
+/// compete for several names, every process can lose one of the names. In that case, none of these
+/// processes is stopped.
 ///
 /// If the result depends on more than the arguments, nodes can choose different winners, and the
 /// conflict can stay unresolved.
@@ -170,7 +171,8 @@ impl Rule {
         Self(Kind::User { name, code: Some(Arc::new(wrap(code))) })
     }
 
-    /// Returns the name and version of the rule. Nodes with different rules refuse each other.
+    /// Returns the name and version of the rule. Nodes with different rule names refuse to connect
+    /// to each other.
     pub fn name(&self) -> &str {
         match &self.0 {
             Kind::Oldest => Self::OLDEST,
@@ -179,7 +181,7 @@ impl Rule {
         }
     }
 
-    /// Returns whether the code of a custom rule is missing.
+    /// Returns whether this is a custom rule without its code, as after deserialization.
     pub fn is_missing(&self) -> bool {
         matches!(self.0, Kind::User { code: None, .. })
     }

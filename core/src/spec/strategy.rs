@@ -15,13 +15,13 @@ use crate::types::{ChildId, Labels, Map, NodeId, check_text};
 /// The strategy that chooses one of the members that can run a child.
 ///
 /// With `Ring`, each member computes the placement locally. Any other strategy is called only by
-/// the ring owner: the first member on the ring that can run the child. The ring owner writes the
-/// choice into its journal, and the chosen member runs the child. Each start with a strategy other
-/// than `Ring` therefore takes one more network delay.
+/// the child's *ring owner*. This is the first member on the consistent-hash ring that can run the
+/// child. The ring owner writes the choice into its journal, and the chosen member runs the child.
+/// Each start with a strategy other than `Ring` therefore takes one more network delay.
 ///
 /// If the chosen member can no longer run the child, the ring owner calls the strategy again. If
-/// the chosen member gets no lease, each other member calls the strategy with itself as the only
-/// candidate.
+/// the child needs a lease and the chosen member fails to get it, each other member calls the
+/// strategy with itself as the only candidate.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Placement {
@@ -33,8 +33,8 @@ pub enum Placement {
     /// A random member, with probabilities proportional to the weights.
     Random,
     /// Consistent hashing with bounded loads: like `Ring`, but skips members that already have too
-    /// many children. If several ring owners choose at the same time, a member can exceed the bound
-    /// by a few children.
+    /// many children. If several nodes place children at the same time, a member can exceed the
+    /// bound by a few children.
     #[non_exhaustive]
     Bounded {
         /// Maximum number of children on a member, as a percentage of the member's share of all
@@ -44,14 +44,15 @@ pub enum Placement {
     /// Chooses the member with the fewest children that share this child's placement key. Ties go
     /// to the first member on the ring.
     ///
-    /// A child without a placement key is placed as with `Ring`. Ring owners that choose at the
-    /// same time can choose the same member. Running children do not move to make the distribution
-    /// more even.
+    /// A child without a placement key is placed as with `Ring`. Nodes that place children at the
+    /// same time can all choose the same member. Running children do not move to make the
+    /// distribution more even.
     #[non_exhaustive]
     Spread {
-        /// The key of a label, for example `zone`. Children are spread over the values of the label
-        /// first, and over members second. Members without the label form one group. If `label` is
-        /// `None`, children are spread over members only.
+        /// The key of a label, for example `zone`. Members with the same value of the label form a
+        /// group, and so do all members without the label. Children are spread over the groups
+        /// first, and then over the members of a group. If `label` is `None`, children are spread
+        /// over members only.
         label: Option<String>,
     },
     /// The user-defined strategy with this name. Only members that have the code of the strategy
@@ -92,8 +93,8 @@ impl Placement {
 /// A strategy that chooses one of the members that can run a child. Users can write their own.
 ///
 /// The result should depend only on the arguments, so that a replay or a simulation gets the same
-/// result. Use [`Choice::chance`] instead of another source of randomness. Nodes may choose
-/// different members.
+/// result. Use [`Choice::chance`] instead of another source of randomness. Different nodes need not
+/// get the same result for a child.
 ///
 /// A panic of the strategy unwinds out of [`Node::handle`](crate::Node::handle). The crate `ordu`
 /// catches and logs the panic. After a panic, a running child stays on its member, and a child that
@@ -125,10 +126,11 @@ pub trait PlacementStrategy: Send + Sync {
     /// Returns the member that should run the child. The member must come from [`Choice::able`].
     ///
     /// If the strategy returns `None`, the child waits. The strategy is called again at the next
-    /// heartbeat, and whenever members change. While a child waits, the cluster has not converged.
+    /// heartbeat, and whenever members change. The cluster is not considered converged while a
+    /// child waits.
     ///
-    /// If the child needs a lease, the chosen member may fail to claim the child in time. Each of
-    /// the other members then calls the strategy with itself as the only member that can run the
+    /// If the child needs a lease, the chosen member may fail to get the lease in time. Each of the
+    /// other members then calls the strategy with a choice in which only that member can run the
     /// child.
     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>>;
 
@@ -186,8 +188,8 @@ pub struct Candidate<'a> {
     pub labels: &'a Labels,
     /// The weight of the member, relative to other members.
     pub weight: Weight,
-    /// How many other children run on the member or are assigned to it, as far as the calling node
-    /// knows. The count covers all supervisors.
+    /// How many children run on the member or are assigned to it, as far as the calling node knows.
+    /// The count covers all supervisors, and excludes the child to place.
     pub children: usize,
     /// How many of `children` have the same supervisor and placement key as the child to place.
     /// Children with the placement `Ring` are not included. 0 if the child to place has no
@@ -276,8 +278,8 @@ impl<'de> Deserialize<'de> for UserStrategies {
     }
 }
 
-/// The weight of a member: its number of points on the ring. The member's share of the children is
-/// proportional to its weight.
+/// The weight of a member: its number of points (virtual nodes) on the consistent-hash ring. The
+/// member's share of the children is proportional to its weight.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct Weight(u16);
 

@@ -11,7 +11,7 @@ use crate::spec::voters::Voters;
 use crate::types::limits::{LINEAGE_MAX, VOTERS_MAX};
 use crate::types::{Blob, MemberKey, NodeId, hash64};
 
-/// All epochs and ballot rounds are below this limit, so that an increase never overflows.
+/// All epochs and ballot rounds are below this limit, so that incrementing them never overflows.
 pub(crate) const EPOCHS_MAX: u64 = 1 << 62;
 
 /// A voter set: the nodes that grant leases.
@@ -42,9 +42,10 @@ impl VoterSet {
         self.lineage.first().copied().unwrap_or_else(|| self.fingerprint())
     }
 
-    /// Returns whether this voter set equals `other` or descends from it. The voters agree on only
-    /// one set for each epoch, so the history of a voter set never branches. If two sets have the
-    /// same first ancestor, the later set therefore descends from the earlier set.
+    /// Returns whether this voter set equals `other` or descends from `other`. The voters agree on
+    /// only one set for each epoch, so the history of a voter set never branches. So if two
+    /// histories begin with the same voter set, the set with the higher epoch descends from the
+    /// other set.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         let fingerprint = other.fingerprint();
         let is_later = other.epoch < self.epoch;
@@ -98,13 +99,14 @@ pub enum VoterChange {
 /// A ballot as in Paxos: the unique number of an attempt to change the voter set.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The round, which is higher than in all earlier ballots that the proposer knows of.
+    /// The round number. The proposer chooses a round above all rounds that it has seen.
     pub round: u64,
     /// The incarnation that proposes the change.
     pub proposer: MemberKey,
 }
 
-/// A proposal that a voter has accepted. A majority may already have accepted it.
+/// A proposal that a voter has accepted. The voter may not know whether a majority has accepted it
+/// too.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Accepted {
     /// The ballot in which the voter accepted the proposal.
@@ -154,7 +156,7 @@ impl VoterRecord {
 )]
 pub struct VoterRecordError;
 
-/// Whether a node has a store for its voter record, and what the store holds when the node starts.
+/// The state of a node's store for its voter record, at the time when the node starts.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub enum VoterStore {
     /// The node has no store, so it has no vote in changes of the voter set.

@@ -18,22 +18,23 @@ const MILLION: u32 = 1_000_000;
 
 /// The nodes that grant leases, and the settings of leases.
 ///
-/// Voters are configured, and not derived from the membership. If each node counted the members
-/// that it sees, both sides of a network split could have a majority. All nodes need the same
-/// configuration, and refuse peers with a different one. The voters can be changed at run time, one
-/// at a time, by majorities of the voters ([`VoterChange`](crate::VoterChange)).
+/// Voters are configured, and not derived from the membership. If the voters were the members that
+/// a node sees, each side of a network split could form its own majority. All nodes need the same
+/// configuration, and refuse peers with a different one. At run time, a majority of the voters can
+/// add or remove one voter at a time ([`VoterChange`](crate::VoterChange)).
 ///
 /// Two leases on the same child or name never overlap if these conditions hold:
-/// * All running nodes have the same configuration. To change the lease duration, or to configure
-///   other voters, stop all nodes and wait for the duration that [`promise`](Self::promise)
-///   returns.
+/// * All running nodes have the same configuration. To change the lease duration or the voters in
+///   the configuration, first stop all nodes, and wait for the duration that
+///   [`promise`](Self::promise) returns.
 /// * The rate of every node's clock deviates from true time by at most `rate_error_ppm`, even while
 ///   the machine sleeps ([`Runtime`](crate::api::transport::Runtime)).
 /// * No two running nodes have the same voter id.
 /// * A voter restarts as a new [`Node`](crate::Node). If the voter has a store, it restarts with
-///   the last stored record ([`VoterStore`](crate::VoterStore)). After a change of the voters, a
-///   former or current voter that loses its store must restart under a new id, or be configured
-///   with the current voters and their epoch.
+///   the last stored record ([`VoterStore`](crate::VoterStore)). Once the voters have changed, an
+///   extra rule applies to each former or current voter that loses its store. That node must
+///   restart either under a new id, or with the current voters and their epoch in its
+///   configuration.
 ///
 /// Leases are safe even if clocks show different times or nodes pause. They are also safe if
 /// messages are delayed, lost, duplicated or reordered.
@@ -44,10 +45,9 @@ pub struct Voters {
     /// The voters, 1 to 7. Any member can be a voter, even if it runs no children. Four voters
     /// tolerate no more failures than three, so use an odd number.
     pub nodes: BTreeSet<NodeId>,
-    /// The duration of a lease, counted from the moment at which it was requested. Range: 200 ms to
-    /// 1 h. Default: 5 s. A lease is renewed five times within its duration. With shorter leases,
-    /// the children of a failed node restart sooner. Longer leases tolerate longer network
-    /// failures.
+    /// The duration of a lease, measured from the time of the lease request. Range: 200 ms to 1 h.
+    /// Default: 5 s. A lease is renewed five times within its duration. With shorter leases, the
+    /// children of a failed node restart sooner. Longer leases tolerate longer network failures.
     pub lease: Duration,
     /// How far the rate of a node's clock may deviate from true time, in parts per million.
     /// Default: 10,000 (1 %). Maximum: 100,000. With a higher value, voters wait longer before they
@@ -174,7 +174,7 @@ pub enum VotersError {
         /// The configured epoch.
         epoch: u64,
     },
-    /// The configured clock error is too high to measure leases.
+    /// The configured error of the clock rate is too high for leases.
     #[error("clock rate error of {ppm} ppm is too high for leases; use at most {most}")]
     RateError {
         /// The configured error, in parts per million.
@@ -189,7 +189,7 @@ pub enum VotersError {
 /// A store can use the token to reject writes of a process that no longer holds its lease. The
 /// store remembers the highest token that it has seen, and rejects writes with lower tokens.
 ///
-/// In two cases, the order of tokens depends on wall clocks:
+/// In two cases, a later token is higher only if the wall clocks are accurate enough:
 /// * A voter was restarted or replaced after it granted the earlier lease. The later token is still
 ///   higher if wall clocks differ by less than the duration of a lease.
 /// * No process claimed a name for ten minutes, so the voters have forgotten its earlier tokens.

@@ -19,8 +19,9 @@ use crate::wire::entry::{
     SpecEntry,
 };
 
-/// The maximum number of steps in a lookup along a chain of merged children. The chain can be a
-/// cycle, because the two sides of a network split can merge two children in opposite directions.
+/// The maximum number of merges that a lookup follows, each from the loser to the winner. The
+/// merges can form a cycle, because the two sides of a network split can merge two children in
+/// opposite directions.
 const MERGES_MAX: usize = 16;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -42,7 +43,7 @@ impl ChildClaim {
         self.entry.rank_inputs.rank(&self.member_id)
     }
 
-    /// Returns the record to keep after this claim was deleted. `released` is the reason.
+    /// Returns the record that remains after this claim is deleted for the reason `released`.
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
         let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
@@ -91,7 +92,7 @@ pub(crate) struct Child {
     pub(crate) assigned: Vec<Assigned>,
     pub(crate) handovers: Vec<Handover>,
     pub(crate) deleted_claim: Option<DeletedClaim>,
-    /// The highest ballot of all claims on the child so far. 0 if the child needs no lease.
+    /// The highest lease ballot of all claims on the child so far. 0 if the child needs no lease.
     pub(crate) ballot: u64,
     /// The last moves of the child that this node has seen, oldest first.
     pub(crate) history: Vec<ChildMove>,
@@ -113,7 +114,8 @@ impl Child {
         claim.map(|claim| &claim.entry)
     }
 
-    /// Returns whether `node` is up, and claims the child or keeps its state for a move.
+    /// Returns whether `node` is up and holds either a claim on the child, or the child's state
+    /// during a move.
     pub(crate) fn is_on(&self, node: &NodeId) -> bool {
         self.visible_claims().any(|claim| claim.member_id.node() == node)
             || self.open_handovers().any(|handover| handover.member_id.node() == node)
@@ -131,7 +133,8 @@ impl Child {
         lists.find(|(_, includes)| includes.contains(&id)).map(|(member_id, _)| member_id)
     }
 
-    /// Iterates over the visible handovers of states that no process has received yet.
+    /// Iterates over the handovers that still wait for a process to receive their state. Skips the
+    /// handovers of members that are down.
     pub(crate) fn open_handovers(&self) -> impl Iterator<Item = &Handover> {
         self.handovers.iter().filter(|handover| {
             let is_valid = handover.entry.bytes <= STATE_BYTES_MAX as u64;
@@ -153,33 +156,34 @@ impl Child {
             && self.open_handovers().next().is_none()
     }
 
-    /// Returns whether this node knows the handover `id`, or a claim of the process that wrote it.
+    /// Returns whether the handover `id` exists or may still arrive. The handover may still arrive
+    /// while the process that `id` names has a claim on the child.
     pub(super) fn may_hand_over(&self, id: HandoverId) -> bool {
         let is_source = |of: &ChildClaim| (of.member_id.key(), of.entry.rank_inputs.number) == id;
         self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
     }
 
-    /// Returns the specification of the child, unless the child has ended.
+    /// Returns the specification of the child, or `None` if the child has ended.
     pub(crate) fn active_spec(&self) -> Option<&ChildSpec> {
         self.spec.as_ref().filter(|_| self.end.is_none()).map(|entry| &*entry.spec)
     }
 
-    /// Returns the highest epoch of all known claims on the child, or 0.
+    /// Returns the highest run number (`epoch`) of all known claims on the child, or 0.
     pub(crate) fn epoch(&self) -> u64 {
         let claims = self.claims.iter().map(|claim| claim.entry.epoch);
         claims.chain(self.deleted_claim.as_ref().map(|deleted| deleted.epoch)).max().unwrap_or(0)
     }
 
-    /// Returns the member that the placement strategy chose last, among the members for which
-    /// `is_able` returns `true`. Ignores choices in the journals of members that are down.
+    /// Returns the member that the placement strategy chose most recently. Ignores members for
+    /// which `is_able` returns `false`. Ignores choices in the journals of members that are down.
     fn latest_choice(&self, is_able: impl Fn(&NodeId) -> bool) -> Option<&NodeId> {
         let visible = self.assigned.iter().filter(|assigned| assigned.visible);
         let choices = visible.map(|assigned| &assigned.entry).filter(|choice| is_able(&choice.to));
         choices.max_by_key(|&choice| (choice.stamp, &choice.to)).map(|choice| &choice.to)
     }
 
-    /// Returns the member that the placement strategy chose last, among the members that can run
-    /// the child and for which `can_claim` returns `true`.
+    /// Returns the member that the placement strategy chose most recently. Ignores a member if it
+    /// cannot run the child, or if `can_claim` returns `false` for it.
     pub(super) fn chosen(
         &self,
         candidate_set: &CandidateSet,
@@ -189,8 +193,8 @@ impl Child {
         self.latest_choice(|node| is_able(node) && can_claim(node))
     }
 
-    /// Returns the node that counts the child in its load. This is the node that claims the child,
-    /// or else the node that the placement strategy has chosen.
+    /// Returns the node to which the child adds load. This is the node that claims the child, or
+    /// else the node that the placement strategy has chosen.
     pub(crate) fn location(&self, scope: Scope) -> Option<ChildLocation> {
         let claimed = self.visible_claims().next().map(|claim| claim.member_id.node());
         let chosen = || self.latest_choice(|_| self.active_spec().is_some());
@@ -207,9 +211,10 @@ impl Child {
 
     /// Returns whether an unclaimed child may still run on a member that this node does not see.
     ///
-    /// The child may still run if a member that is down has a claim on it. While some members are
-    /// unreachable, the child may also run if a claim on it was deleted, or if only members that
-    /// are down have its specification.
+    /// A member that is considered down may still run the child if that member has a claim on it.
+    /// An unreachable member may also have started the child without this node's knowledge. This
+    /// node assumes so in two cases: the child had a claim earlier, or only members that are down
+    /// have its specification.
     pub(crate) fn may_run_unseen(&self, context: &Context<'_>) -> bool {
         let is_of_others = || {
             self.deleted_claim.is_some()
@@ -242,7 +247,7 @@ impl Child {
         }
     }
 
-    /// Returns why the last start failed, if the child has never run.
+    /// Returns why the child's last start failed. Returns `None` if the child has ever run.
     pub(crate) fn start_failure(&self) -> Option<&str> {
         let mut visible = self.visible_claims();
         if self.end.is_some() || visible.clone().any(|claim| claim.entry.running) {
@@ -256,14 +261,15 @@ impl Child {
         self.succession().0 == StartReason::FailedOver
     }
 
-    /// Returns the winning visible claim. Running processes rank first, then `rule` decides.
+    /// Returns the winning claim among the members that are up. A claim with a running process
+    /// beats a claim without one, and `rule` breaks ties.
     fn best_claim(&self, rule: &Rule) -> Option<&ChildClaim> {
         self.visible_claims().min_by(|a, b| {
             b.entry.running.cmp(&a.entry.running).then_with(|| rule.compare(&a.rank(), &b.rank()))
         })
     }
 
-    /// Returns the incarnation with the winning visible claim on the child.
+    /// Returns the incarnation that has the winning claim, among the incarnations that are up.
     pub(crate) fn runner(&self, rule: &Rule) -> Option<&MemberId> {
         self.best_claim(rule).map(|claim| &claim.member_id)
     }
@@ -320,8 +326,9 @@ impl Child {
             .or_else(|| candidate_set.ring.candidates(&place).find(is_able))
     }
 
-    /// Returns whether the child is in quarantine. A child is in quarantine if it has failed too
-    /// often on as many nodes as its restart budget allows, or on all nodes that could run it.
+    /// Returns whether the child is in quarantine. A node gives up on a child that fails too often
+    /// there. The quarantine begins once `budget.nodes` nodes have given up, or once no other node
+    /// could run the child.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
@@ -376,8 +383,8 @@ impl Child {
         Some(ChildView { id, kind: spec.kind.clone(), name, process, parent: spec.parent })
     }
 
-    /// Drops the specification and the history of a child that has ended, once no journal contains
-    /// the specification or a claim on the child.
+    /// Drops the specification and the history of a child that has ended. Does nothing while a
+    /// journal still contains the specification or a claim on the child.
     fn drop_ended_state(&mut self) {
         let runs = !self.claims.is_empty() || !self.spec_journals.is_empty();
         if self.end.is_some() && !runs {
@@ -400,12 +407,13 @@ impl Child {
 ///
 /// Invariants:
 ///
-/// * `unclaimed` contains the children that have a specification, have not ended, and
-///   have no visible claim.
+/// * `unclaimed` contains the children that have a specification, have not ended, and have no claim
+///   from a member that is up.
 /// * `reserved` contains the names of the children that have a specification and have not ended.
 /// * `ended` contains the children that have ended.
-/// * `given_up` contains the children that have exceeded their restart budget on some node.
-/// * `nested` contains pairs of a parent and a nested child that has not ended or still runs.
+/// * `given_up` contains the children that have exceeded their restart budget on at least one node.
+/// * `nested` pairs each nested child with its parent, until the nested child has both ended and
+///   stopped.
 /// * `loads` counts each child at its [`Child::location`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Children {
@@ -488,7 +496,7 @@ impl Children {
         index.iter().map(entry)
     }
 
-    /// Iterates over the nested children of `parent` that have not ended or still run.
+    /// Iterates over the nested children of `parent`. Skips those that have both ended and stopped.
     pub(crate) fn nested(&self, parent: &ChildKey) -> impl Iterator<Item = ChildKey> {
         let id = |byte| (parent.0, ChildId::from_bytes([byte; 16]));
         let nested = self.nested.range((*parent, id(0))..=(*parent, id(u8::MAX)));
@@ -501,7 +509,7 @@ impl Children {
         self.reserved.get(name).into_iter().flatten()
     }
 
-    /// Records which process of the child `key` readers see.
+    /// Records which process the read view shows for the child `key`.
     pub(super) fn set_shown(&mut self, key: ChildKey, shown: Option<Option<ProcessId>>) {
         if shown.is_some() {
             // Skip `Self::change`, because no index depends on `shown`.

@@ -9,18 +9,18 @@
 //!       └────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The members request the lease in the order of the ring, so that a later member can take over if
-//! the first member cannot reach a majority of the voters. Each member waits `STEP` longer than the
-//! previous member. A member that sees a claim on the child requests no lease. If two members
-//! request the lease at the same time, the member that is later in the order withdraws its request.
-//! A member that gets no majority of the voters withdraws its request, and retries after a
-//! back-off.
+//! The members take turns to request the lease, in their order on the hash ring. A later member can
+//! thus take over if the first member cannot reach a majority of the voters. Each member waits
+//! `STEP` longer than the previous member. A member that sees a claim on the child requests no
+//! lease. If two members request the lease at the same time, the member that is later in the order
+//! withdraws its request. A member that gets no majority of the voters withdraws its request, and
+//! retries after a back-off.
 //!
-//! If a placement strategy places the child, the member that the strategy has chosen is the first
-//! in the order. Before the strategy has chosen a member, the ring owner is first in the order,
-//! because the ring owner calls the strategy. All other members wait for an extra fifth of the
-//! lease duration, so that the chosen member has time to learn of the choice. The other members
-//! claim the child only if it stays unclaimed for this time.
+//! If the child has a placement strategy, the member that the strategy chooses has the first turn.
+//! Until that choice is made, the first member on the ring has the first turn, because that member
+//! calls the strategy. All other members wait for an extra fifth of the lease duration, so that the
+//! chosen member has time to learn of the choice. The other members claim the child only if it
+//! stays unclaimed for this time.
 
 use core::time::Duration;
 
@@ -40,8 +40,7 @@ const STEP: Duration = Duration::from_millis(100);
 /// Whether this node should claim a child now.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ClaimTurn {
-    /// This node is the first in the order of members for the child, and decides where the child
-    /// runs.
+    /// This node has the first turn to claim the child, and decides where the child runs.
     Owns,
     /// This node should claim the child, because no member with an earlier turn has claimed it.
     StandsIn,
@@ -53,8 +52,8 @@ pub(super) enum ClaimTurn {
 
 impl Supervisor {
     /// Returns whether this node should claim the unclaimed child `key`. If the turn of this node
-    /// comes later, sets a timer. If the child needs no lease, only the member that
-    /// [`Child::owner`] returns claims it.
+    /// comes later, sets a timer. If the child needs no lease, members take no turns: only
+    /// [`Child::owner`] claims the child.
     pub(super) fn turn(&mut self, context: &Context<'_>, key: ChildKey) -> ClaimTurn {
         let child = self.children.child(&key).expect("unclaimed children are known");
         let owner = || child.owner(key.1, context.candidate_set);
@@ -65,8 +64,8 @@ impl Supervisor {
                 None => ClaimTurn::Nowhere,
             };
         }
-        // Without sessions with a majority of the voters, this node cannot get the lease. It checks
-        // the child again once it has these sessions.
+        // This node can get the lease only if it is connected to a majority of the voters. The node
+        // checks the child again once it has these connections.
         if !context.candidate_set.cluster_health().reaches_majority {
             return ClaimTurn::Waits;
         }
@@ -89,9 +88,9 @@ impl Supervisor {
         if place == 0 { ClaimTurn::Owns } else { ClaimTurn::StandsIn }
     }
 
-    /// Returns whether `node` can get a lease, or the children of the supervisor `scope` need no
-    /// lease. Always returns `true` for the local node, because the journal entry that tells
-    /// whether this node can get a lease may be outdated.
+    /// Returns whether `node` can claim children of the supervisor `scope`. If these children need
+    /// leases, `node` must have announced that it can get a lease. The local node always qualifies,
+    /// because its own announcement may be outdated.
     pub(super) fn can_claim(&self, context: &Context<'_>, scope: Scope, node: &NodeId) -> bool {
         !context.config.is_exclusive(scope)
             || context.candidate_set.can_lease(node)
@@ -143,9 +142,10 @@ impl Supervisor {
         self.set_phase(number, RunPhase::Starting);
         self.start_or_fetch(context, number, Some(until));
         let child = self.children.child(&key).expect("claimed children are known");
-        // Schedule rebalancing only if the ring places the child. With another placement strategy,
-        // the entry that names the chosen member may already be deleted. `place_of` then does not
-        // show where the child belongs.
+        // If this node was not the first choice for the child, schedule rebalancing. Do so only if
+        // the ring places the child. With another placement strategy, the entry that names the
+        // chosen member may already be deleted. Without that entry, `place_of` cannot tell which
+        // member was the first choice.
         let is_ours = !self.is_placed_by_ring(&key)
             || place_of(child, key.1, context.candidate_set, context.me.node()) == Some(0);
         if is_first && !is_ours {
@@ -172,8 +172,8 @@ impl Supervisor {
     }
 
     /// Withdraws the lease request of the process `number`, because no majority of the voters
-    /// granted it. This node can request the lease again after a back-off. The ballot of that
-    /// request is higher than the argument `ballot`.
+    /// granted it. This node can request the lease again after a back-off. The new request will
+    /// have a higher ballot than the argument `ballot`.
     ///
     /// The back-off is shorter if `is_outbid` is `true`, which means that voters refused the
     /// request only because another request had a higher ballot.
@@ -186,8 +186,9 @@ impl Supervisor {
         }
     }
 
-    /// Withdraws this node's pending lease request for the child `key`, if another process of the
-    /// child is running, or if a member that is earlier in the order has claimed the child.
+    /// Withdraws this node's pending lease request for the child `key` if another member takes
+    /// precedence. A member takes precedence if it already runs the child, or if it has claimed the
+    /// child and has an earlier turn than this node.
     pub(super) fn withdraw_if_outranked(&mut self, context: &Context<'_>, key: ChildKey) {
         if !context.config.is_exclusive(key.0) {
             return;

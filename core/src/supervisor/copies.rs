@@ -8,13 +8,13 @@
 //!     │ answers the process                     │
 //! ```
 //!
-//! The *owner* is the node that runs the child. The *holders* are the owner and the next workers on
-//! the ring. This module contains the holder, `saves` the owner, and `recovery` the search for the
-//! newest copy before a start.
+//! The *owner* is the node that runs the child. The *holders* are the owner and the next worker
+//! nodes on the hash ring. This module implements the holder's side, and the module `saves`
+//! implements the owner's side. The module `recovery` finds the newest copy before a child starts.
 //!
-//! A holder deletes a copy when the child has ended, or when the owner releases the copy. So a copy
-//! stays on a previous holder until the current holders have one. While a child has no owner, its
-//! holders replace lost copies themselves.
+//! A holder deletes a copy when the child has ended, or when the owner reports that the copy is no
+//! longer needed. The owner sends this report to a former holder only after the current holders
+//! have their copies. While a child has no owner, its holders replace lost copies themselves.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -34,20 +34,21 @@ use crate::wire::message::{
     CopyHeader, CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion, Message, StateChunk,
 };
 
-/// The maximum number of copies that one heartbeat checks for deletion.
+/// The maximum number of copies that a node checks for deletion per heartbeat.
 const SWEEP_MAX: usize = 1_024;
 
-/// The maximum number of bytes that one heartbeat offers for children without an owner.
+/// The maximum number of bytes that a node offers per heartbeat to replace lost copies.
 const REPAIR_BYTES_MAX: usize = 2 << 20;
 
-/// The maximum length of a state that an offer contains.
+/// The maximum size of a state that is sent inside an offer. Larger states are fetched in chunks.
 const INLINE_BYTES_MAX: usize = 8 << 10;
 
 /// How long a node keeps a copy of a state if it does not know the child. The specification of the
 /// child can arrive later than the copy.
 const UNKNOWN_CHILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// The bit that distinguishes the number of a copy from the number of a process in a chunk request.
+/// A chunk request names either a copy or a process by number. This bit marks the numbers of
+/// copies.
 const COPY_NUMBER_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -57,7 +58,8 @@ pub(super) struct StateCopy {
 }
 
 impl StateCopy {
-    /// Returns the offer of this copy. It contains the state if that is small, or if `is_local`.
+    /// Returns the message that offers this copy. The message contains the state itself if the
+    /// state is small, or if `is_local` is `true`.
     pub(super) fn offer(&self, (scope, child): ChildKey, is_local: bool) -> Message {
         let state = (is_local || self.state.len() <= INLINE_BYTES_MAX).then(|| self.state.clone());
         Message::CopyOffer(CopyOffer { scope, child, header: self.header, state })
@@ -69,7 +71,7 @@ impl StateCopy {
 pub(super) struct HeldCopies {
     /// Each copy with the time of its arrival.
     held: Map<ChildKey, (StateCopy, Time)>,
-    /// For children without an owner, the members that have confirmed this node's copy.
+    /// For each unclaimed child, the members that have confirmed receipt of this node's copy.
     repaired: Map<ChildKey, Set<MemberId>>,
     /// The offered copies that this node is fetching in chunks.
     offered: Map<ChildKey, CopyHeader>,
@@ -96,7 +98,8 @@ impl HeldCopies {
         self.repaired.remove(&key);
     }
 
-    /// Records that the member `from` has the copy `id`, in answer to a repair.
+    /// Records that the member `from` now has the copy `id`. This node had offered the copy to
+    /// replace a lost one.
     pub(super) fn handle_repaired(&mut self, from: &MemberId, id: CopyId) {
         let key = (id.scope, id.child);
         if self.get(&key).is_some_and(|own| own.header.version <= id.version)
@@ -121,7 +124,8 @@ impl HeldCopies {
 }
 
 impl Child {
-    /// Returns whether no process may start from the copy, because its child has ended.
+    /// Returns whether the copy is obsolete: either this child has ended, or the copy comes from an
+    /// earlier child with the same id.
     pub(super) fn rejects(&self, copy: &CopyHeader) -> bool {
         self.end.is_some() || self.spec.as_ref().is_some_and(|entry| copy.origin < entry.stamp)
     }
@@ -145,14 +149,14 @@ impl Supervisor {
         }
     }
 
-    /// Returns this node's copy for the child `key`, if a process may start from it.
+    /// Returns this node's copy for the child `key`, or `None` if the copy is missing or obsolete.
     pub(super) fn usable_copy(&self, key: &ChildKey) -> Option<&StateCopy> {
         let copy = self.copies.get(key)?;
         self.child(key).is_none_or(|child| !child.rejects(&copy.header)).then_some(copy)
     }
 
-    /// Keeps `copy`, unless this node has the same or a newer one. Returns the version that this
-    /// node has afterwards; `None` if the child has ended.
+    /// Keeps `copy`, unless this node has the same or a newer one. Returns the version of the copy
+    /// that this node has afterwards, or `None` if `copy` belongs to a child that has ended.
     pub(super) fn hold(
         &mut self,
         now: Time,
@@ -212,7 +216,8 @@ impl Supervisor {
     pub(crate) fn handle_copy_release(&mut self, context: &Context<'_>, id: CopyId) {
         let key = (id.scope, id.child);
         let is_released = self.copies.get(&key).is_some_and(|of| of.header.version == id.version);
-        // A release can arrive late, after the ring has made this node a holder again.
+        // The request to delete the copy can arrive late. By then, the ring may have changed so
+        // that this node must keep the copy after all.
         if is_released
             && self.process_of(&key).is_none()
             && self.surplus_for(context, key).is_some()
@@ -228,8 +233,8 @@ impl Supervisor {
         self.effects.push_back(Effect::SendToIncarnation { to: from.clone(), message });
     }
 
-    /// Repeats lost chunk requests, deletes copies that are no longer needed, and repairs the
-    /// copies of children without an owner. Runs at every heartbeat.
+    /// Repeats lost chunk requests, deletes copies that are no longer needed, and replaces lost
+    /// copies of unclaimed children. Runs at every heartbeat.
     pub(super) fn check_held_copies(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let stalled = self.copies.transfers.stalled(now, config.failure_timeout);
@@ -278,8 +283,8 @@ impl Supervisor {
         bytes
     }
 
-    /// Deletes the copy of the child `key` if the child has ended. Reports the copy to the owner if
-    /// the ring no longer makes this node a holder.
+    /// Deletes the copy for the child `key` if the child has ended. If the ring no longer selects
+    /// this node to keep a copy, reports the surplus copy to the node that runs the child.
     fn check_held_copy(&mut self, context: &Context<'_>, key: ChildKey) {
         let (copy, arrived) = &self.copies.held[&key];
         let child = self.children.child(&key);
@@ -298,7 +303,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns the owner of the child `key`, if the ring does not make this node a holder for it.
+    /// Returns the member that runs the child `key`, if this node's copy is surplus. A copy is
+    /// surplus if the ring selects only other nodes to keep the child's copies.
     fn surplus_for(&self, context: &Context<'_>, key: ChildKey) -> Option<MemberId> {
         let child = self.child(&key)?;
         let owner = child.running(&context.config.rule).map(|process| process.member_id);

@@ -10,16 +10,17 @@
 //!     │ deletes the state and the handover            │
 //! ```
 //!
-//! The source does not choose the target. It announces the state in a journal entry, the
-//! *handover*, and the next member that claims the child fetches the state. The old process has
-//! ended before the new one starts, so the two never run at the same time.
+//! The child moves from the *source* node to the *target* node. The source does not choose the
+//! target. The source announces the state in a journal entry, the *handover*, and the next member
+//! that claims the child fetches the state. The old process has ended before the new one starts, so
+//! the two never run at the same time.
 //!
 //! The source keeps the state until a process has received it. Faults have these results:
 //!
 //! * If the target fails, the next target fetches the state.
 //! * If the source fails, the child starts without the state.
-//! * If the target has no session with the source, it assigns the child back to the source, or else
-//!   to a member that has a session.
+//! * If the target has no session with the source, the target assigns the child back to the source.
+//!   If the source cannot run the child, the target picks a member that is connected to the source.
 //! * If no chunk arrives for the failure timeout, the target assigns the child back to the source.
 //!   If the source cannot run the child, the target starts the child without the state.
 //! * If the child already runs without the state, its process fetches and merges the state. If the
@@ -44,10 +45,10 @@ use crate::wire::message::{ChunkId, ClaimKey, Message, StateChunk};
 /// The states that this node keeps for the next processes of their children.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeptStates {
-    /// The map key consists of the child and the local id of the process that left the state.
+    /// Each map key has two parts: the child, and the local id of the process that left the state.
     pub(super) states: Map<(ChildKey, u64), KeptState>,
-    /// The time at which this node last added a state, sent a new chunk, or saw a child finish its
-    /// move from this node.
+    /// The last time that a move from this node made progress. A move makes progress when this node
+    /// keeps its state, sends a new chunk, or sees the child start elsewhere.
     progress_at: Time,
     /// The number of states that this node has discarded while it was leaving.
     pub(super) lost_on_leave: usize,
@@ -59,7 +60,8 @@ pub(super) struct KeptState {
     since: Time,
     /// The ballot of the lease under which the state was written.
     ballot: Option<u64>,
-    /// The epoch of the process that left the state; `None` unless the child has copies.
+    /// The run number of the process that left the state. Set only if members keep copies of the
+    /// child's state.
     epoch: Option<u64>,
     /// The member that last received a chunk, and the time of its request.
     target: Option<(MemberId, Time)>,
@@ -83,7 +85,8 @@ fn send_chunk(to: &MemberId, id: ChunkId, state: &[u8]) -> Option<Effect> {
 /// Methods for the source of a move, which is the node that the child leaves.
 impl Supervisor {
     /// Keeps and announces the state of the process `number`, which has stopped for a move. Call
-    /// this before deleting the claim, so that every member sees the claim or the handover.
+    /// this before deleting the claim, so that every member always sees the claim, the
+    /// announcement, or both.
     pub(super) fn keep_state(&mut self, context: &mut Context<'_>, number: u64, bytes: Blob) {
         self.include_initial_state(number);
         let instance = &self.instances[&number];
@@ -123,8 +126,8 @@ impl Supervisor {
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
             // The state is reserved for the last requester while that member claims the child. A
-            // recent request is also enough, because a request can arrive before the claim of its
-            // sender.
+            // request can arrive before the claim of its sender, so a recent request also reserves
+            // the state.
             let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != from && (is_recent || has_claim())
@@ -139,8 +142,8 @@ impl Supervisor {
         self.effects.push_back(send);
     }
 
-    /// Deletes the state that the process `number` has left, if another process has received the
-    /// state or no process will receive it.
+    /// Deletes the kept state of the process `number` if the state is no longer needed. That is the
+    /// case once another process has received the state, or if no process ever will.
     fn check_kept_state(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
         let (Some(state), Some(child)) = (self.kept.states.get(&(key, number)), self.child(&key))
         else {
@@ -153,7 +156,8 @@ impl Supervisor {
             self.effects.push_back(Effect::event(event));
             self.kept.progress_at = context.now;
         } else if let Some(reason) = self.loss_of(context, key, child, state) {
-            // The next start finds the state among the copies, if this node has a store.
+            // A state that this node has saved as a copy in its store is not lost. The child can
+            // start from that copy later.
             let is_stored = state.epoch.is_some() && context.config.has_store;
             if !is_stored || reason != StateLoss::NoEligibleMember {
                 self.report_loss(key, number, reason);
@@ -205,7 +209,8 @@ impl Supervisor {
         }));
     }
 
-    /// Iterates over the children of the kept states, each with the process that left the state.
+    /// Iterates over the kept states. Each item names the child and the process that left the
+    /// state.
     pub(crate) fn kept_states(&self) -> impl ExactSizeIterator<Item = (ChildKey, u64)> {
         self.kept.states.iter().map(|(key, _)| *key)
     }
@@ -240,7 +245,8 @@ impl Supervisor {
     ) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if instance.spec.copies.is_some() {
-            // Only a process that resumes after a conflict already has its state.
+            // A process that resumes after a conflict already has its state. Every other process
+            // must first find the newest copy.
             let Some(state) = instance.state.clone() else {
                 return self.recover(context.now, number);
             };
@@ -255,13 +261,13 @@ impl Supervisor {
         }
     }
 
-    /// Starts to fetch the latest state that no process has received. Returns `false` if the child
-    /// of the process `number` has no such state.
+    /// Starts to fetch a state for the process `number`. Picks the child's latest state that still
+    /// waits for a recipient. Returns `false` if there is no such state.
     fn fetch(&mut self, now: Time, number: u64) -> bool {
         let instance = &self.instances[&number];
         let Some(child) = self.children.child(&instance.key) else { return false };
         let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
-        // A process that started from a copy ignores the states of earlier epochs.
+        // If the child's state has copies, ignore states from runs before the current run.
         let open =
             open.filter(|of| of.entry.version.is_none_or(|of| instance.claim.epoch <= of.epoch));
         let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
@@ -307,17 +313,17 @@ impl Supervisor {
         self.emit_start(context, number, until);
     }
 
-    /// Records in the claim of the process `number` that the process has the state from which it
-    /// started. Returns `false` if the process did not start from a handover, or if the claim
+    /// Adds the initial state of the process `number` to the list of received states in its claim.
+    /// Returns `false` if the process did not start from a handed-over state, or if the claim
     /// already records the state.
     pub(super) fn include_initial_state(&mut self, number: u64) -> bool {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         instance.initial_state.take().map(|id| self.include(number, id)).is_some()
     }
 
-    /// Records in the claim of the process `number` that the process has the state `id`, and the
-    /// earlier states from which the state `id` was derived. Removes a state from the claim once
-    /// the source has deleted that state.
+    /// Adds the state `id` to the list of received states in the claim of the process `number`.
+    /// Also adds the earlier states that the state `id` was derived from. Removes from the list all
+    /// states that their source nodes have deleted.
     fn include(&mut self, number: u64, id: HandoverId) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let Some(child) = self.children.child(&instance.key) else { return };
@@ -329,8 +335,8 @@ impl Supervisor {
         includes.dedup();
     }
 
-    /// Records that the process `number` has merged the loser of a conflict. The process now has
-    /// all states that the loser had received.
+    /// Records that the process `number` has merged the state of a conflict's loser. The process
+    /// now has all states that the loser had received.
     pub(super) fn include_rivals(&mut self, number: u64) {
         let Some(child) = self.child(&self.instances[&number].key) else { return };
         let ids = child.visible_claims().flat_map(|claim| &claim.entry.includes);
@@ -339,7 +345,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts or ends a transfer for the process `number`, after its child has changed.
+    /// Starts or cancels the fetch of a state for the process `number`. Called when the journal
+    /// entries of the child have changed.
     fn check_transfer(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
         let Some(child) = self.children.child(&key) else { return };
         let rivals = || child.visible_claims().filter(|claim| claim.member_id != *context.me);
@@ -351,13 +358,14 @@ impl Supervisor {
         let phase = self.instances[&number].phase;
         if phase == RunPhase::Fetching {
             // Withdraw the claim if the state is no longer available, or if another member runs the
-            // child. Another member may have received the state.
+            // child. A member that runs the child may already have received the state.
             if !(is_open || self.recoveries.contains(&key)) || has_running_rival {
                 self.withdraw_request(number);
             }
         } else if !is_open {
             self.transfers.remove(&key, &mut self.effects);
-            // Wait until a conflict is resolved, so that only the winner merges the state.
+            // If another member also claims the child, wait until that conflict is resolved. Only
+            // the winner should merge the state.
             let may_merge = !context.config.is_exclusive(key.0) && !has_rival;
             if phase == RunPhase::Running && may_merge {
                 self.fetch(context.now, number);
@@ -412,13 +420,13 @@ impl Supervisor {
 
 /// Methods for both the source and the target of a move.
 impl Supervisor {
-    /// Continues the moves of the child `key`, after the child has changed.
+    /// Continues the moves of the child `key`, after its journal entries have changed.
     pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
         if self.is_leaving && child.has_just_moved_from(context.me.node()) {
             // Count any finished move as progress, even a move without a state. A target starts
-            // only a few children at once, so it may start stateless children before it fetches a
-            // state.
+            // only a few children at once, so a kept state may have to wait while the target starts
+            // stateless children.
             self.kept.progress_at = context.now;
         }
         if child.handovers.is_empty()

@@ -49,9 +49,9 @@ impl Supervisor {
             if is_disputed && is_ours { child.spec.clone() } else { None }
         });
         if let Some(entry) = correction {
-            // Two journals have different specifications for the child. Write the winning one into
-            // this node's journal. Otherwise, other members would see a specification in a live
-            // member's journal, and would not adopt the winning one.
+            // Two journals have different specifications for the child. Write the winning
+            // specification into this node's journal, so that it survives its author. Other members
+            // copy a stopped member's specification only if no live member has one for that child.
             self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1), &entry));
         }
         self.stop_outdated_process(key);
@@ -59,8 +59,8 @@ impl Supervisor {
     }
 
     /// Stops the process of the child `key` on this node, if the process runs an outdated
-    /// specification. Two members can accept one child with different specifications at the same
-    /// time.
+    /// specification. This can happen if two members accept the same child at the same time, with
+    /// different specifications.
     fn stop_outdated_process(&mut self, key: ChildKey) {
         let Some(number) = self.process_of(&key) else { return };
         let spec = self.children.child(&key).and_then(|child| child.spec.as_ref());
@@ -118,9 +118,9 @@ impl Supervisor {
             self.lease_retries.forget(&key);
             self.copies.remove(key, &mut self.effects);
             if is_specified_here {
-                // Each journal that deletes the specification must record that the child has ended.
-                // If only one journal had this record, the record could be lost, and a process of
-                // the child would keep running.
+                // Each member that deletes the specification must also record in its own journal
+                // that the child has ended. A record in only one journal could be lost, and a
+                // process of the child would then keep running.
                 self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1), &end));
                 let spec = Key::Spec(key.0, key.1);
                 self.effects.push_back(Effect::delete(&spec, DeletionReason::Ended));
@@ -158,8 +158,8 @@ fn is_before(a: &SpecEntry, b: &SpecEntry) -> bool {
 }
 
 impl Child {
-    /// Handles a change of the entry in which `member_id` records that the child has ended. `entry`
-    /// is `None` if the entry was deleted.
+    /// Handles a change of the "child has ended" entry in the journal of `member_id`. `entry` is
+    /// `None` if the entry was deleted.
     pub(crate) fn set_end(&mut self, member_id: &MemberId, entry: Option<EndedEntry>) {
         // Deleting the entry does not revive the child. The child stays ended until this node
         // forgets it.
@@ -193,8 +193,8 @@ impl Child {
             && why != DeletionReason::Ungranted
             && self.deleted_claim.as_ref().is_none_or(|last| last.epoch <= deleted.epoch)
         {
-            // The condition above skips a claim that was never granted a lease, because no process
-            // ran under that claim.
+            // A claim that never got its lease (`Ungranted`) is not recorded here, because no
+            // process ran under that claim.
             self.deleted_claim = Some(deleted);
         }
     }

@@ -7,10 +7,11 @@
 //!                                     └── owner down or left    waiting ◀─────┘ failed
 //! ```
 //!
-//! The member that receives a start request writes the child's specification into its journal. The
-//! ring owner of a child is the first member on the ring that can run the child. The ring owner
-//! claims the child if the child has a specification, has not ended, and has no visible claim. The
-//! claims of a member that is down are hidden, so other members claim its children.
+//! The member that receives a start request writes the child's specification into its journal. A
+//! hash ring orders the members for each child. The first member in that order that can run the
+//! child is the *ring owner*. The ring owner claims the child if the child has a specification, has
+//! not ended, and has no visible claim. A claim is visible only while its member is up. So when a
+//! member goes down, other members claim the children that ran there.
 
 mod children;
 mod contention;
@@ -72,7 +73,7 @@ pub(crate) struct Context<'a> {
     pub(crate) claim_index: &'a ClaimIndex,
     /// The members that children may be placed on.
     pub(crate) candidate_set: &'a CandidateSet,
-    /// The incarnations that are up. Claims of other incarnations are hidden.
+    /// The incarnations that are up. Placement ignores the claims of all other incarnations.
     pub(crate) visible: &'a Set<MemberId>,
     pub(crate) membership: &'a Membership,
     pub(crate) leases: &'a LeaseHolder,
@@ -108,8 +109,8 @@ pub(crate) struct Supervisor {
     /// is in progress.
     next_recheck: Option<ChildKey>,
     /// Unclaimed children that this node checks again at the next heartbeat. A child is in this set
-    /// if its placement strategy chose no member, or if another child with the same name was
-    /// assigned to a member.
+    /// if its placement strategy chose no member, or if another child needs the same name and is
+    /// already assigned to a member.
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
@@ -124,18 +125,18 @@ pub(crate) struct Supervisor {
     recoveries: Recoveries,
     /// Processes of earlier incarnations of this node that were told to stop, but may still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
-    /// Unclaimed children that cannot start, because another process holds their name. Each child
-    /// ends at the given time if its name is still taken.
+    /// Unclaimed children that cannot start, because another process holds their name. The value is
+    /// a deadline: the child ends if its name is still taken at that time.
     blocked_by_name: Map<ChildKey, Time>,
     /// The children that have exceeded their restart budget on this incarnation. Each entry holds
     /// the process that now runs the child on another node, and the time when this node first saw
     /// that process.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
-    /// The time of the last change, such as a new member, after which children on this node may
-    /// belong on another node. `None` if all children on this node belong here.
+    /// The time of the last change that may require children to move from this node, such as the
+    /// arrival of a new member. `None` if all children on this node belong here.
     misplaced_since: Option<Time>,
     is_leaving: bool,
-    /// Timers of unclaimed children, and the back-offs of their lease requests.
+    /// For each unclaimed child, the time of its next check and the back-off of its lease requests.
     lease_retries: LeaseRetries<ChildKey>,
     /// Unclaimed children that wait because this node has too many pending lease requests.
     postponed: Set<ChildKey>,
@@ -243,8 +244,8 @@ impl Supervisor {
         instances.into_keys().collect()
     }
 
-    /// Schedules new checks of the unclaimed children, and of whether the children on this node
-    /// belong elsewhere. Called after a membership change, and when a pause of rebalancing ends.
+    /// Schedules new placement checks, both for the unclaimed children and for the children on this
+    /// node. Called after a membership change, and when a pause of rebalancing ends.
     pub(crate) fn recheck_placement(&mut self, now: Time) {
         self.misplaced_since = Some(now);
         self.next_recheck = self.children.unclaimed.first().copied();
@@ -258,13 +259,13 @@ impl Supervisor {
             && candidate_set.cluster_health().is_informed
     }
 
-    /// Returns whether this node has copies to offer, or queries for copies to send.
+    /// Returns whether this node must send offers or queries for copies of child states.
     pub(crate) fn has_due_copies(&self) -> bool {
         self.saves.is_due() || self.recoveries.is_due()
     }
 
-    /// Sends the due queries and offers. The node calls this method at the end of an input, so that
-    /// one query covers many children.
+    /// Sends the pending queries and offers for copies of child states. The node calls this method
+    /// at the end of an input, so that one query covers many children.
     pub(crate) fn send_copies(&mut self, context: &mut Context<'_>) {
         if self.recoveries.is_due() {
             self.send_queries(context);
@@ -272,13 +273,14 @@ impl Supervisor {
         self.send_due_copies(context);
     }
 
-    /// Schedules new checks of all copies and recoveries, because members or sessions have changed.
+    /// Schedules new checks of all saved states and all searches for copies, because members or
+    /// sessions have changed.
     pub(crate) fn recheck_copies(&mut self) {
         self.saves.recheck();
         self.recoveries.recheck();
     }
 
-    /// Repeats unanswered messages about copies. Runs at every heartbeat.
+    /// Resends unanswered messages about copies of child states. Runs at every heartbeat.
     pub(crate) fn check_copies(&mut self, context: &Context<'_>) {
         self.check_held_copies(context);
         self.check_saves(context);
@@ -310,7 +312,8 @@ impl Supervisor {
         self.stop(number, StopReason::Conflict(conflict), AfterStop::Frozen);
     }
 
-    /// Restarts the process `number`, which had lost a conflict, because the winner has stopped.
+    /// Restarts the process `number`. The process had lost a conflict, but the winner has since
+    /// stopped.
     pub(crate) fn resume(&mut self, context: &mut Context<'_>, number: u64, state: Option<Blob>) {
         let Some(instance) = self.instances.get(&number) else { return };
         assert_eq!(instance.phase, RunPhase::Frozen, "only frozen processes can be resumed");
@@ -336,8 +339,8 @@ impl Supervisor {
         true
     }
 
-    /// Records that the process `number` has merged the state of a conflict's loser. Raises the run
-    /// number (`epoch`) in the process's claim above that of all other claims on the same child.
+    /// Records that the process `number` has merged the state of a conflict's loser. The process's
+    /// claim gets a higher run number (`epoch`) than all other claims on the same child.
     pub(crate) fn handle_merged(&mut self, number: u64) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
         let known = self.children.child(&instance.key).map_or(0, Child::epoch);
@@ -347,8 +350,8 @@ impl Supervisor {
     }
 
     /// Handles a change of the quorum for the supervisor `scope`. Without a quorum, this node stops
-    /// the children of `scope`. This node starts children only if the members that are not suspect
-    /// form a quorum.
+    /// the children of `scope`. Starting a child has a stricter condition: the quorum must hold
+    /// without counting suspect members.
     ///
     /// Processes that have lost a conflict are not stopped, because the winner needs their state.
     pub(crate) fn handle_quorum(&mut self, scope: Scope, tally: Tally) {
@@ -366,7 +369,7 @@ impl Supervisor {
         }
     }
 
-    /// Iterates over the children that have not ended, as readers see them.
+    /// Iterates over the read view's entries for the children that have not ended.
     pub(crate) fn views(&self, rule: &Rule) -> impl Iterator<Item = (Scope, ChildId, ChildView)> {
         self.children.iter().filter_map(move |(key, child)| {
             let view = child.view(key.1, child.shown_process(rule)?)?;
@@ -384,16 +387,16 @@ impl Supervisor {
         self.instance_index.not_running.len()
     }
 
-    /// Returns how many starts, stops and moves of children are not finished yet. Unclaimed
-    /// children that a member can run are included.
+    /// Returns how many starts, stops and moves of children are not finished yet. The count
+    /// includes each unclaimed child that at least one member can run.
     ///
     /// An unclaimed child is not counted while its supervisor has no quorum. An unclaimed child
     /// that needs a lease is not counted while no majority of the voters is up.
     ///
-    /// A child is also not counted if another process holds its name, and the child may still run
-    /// on an unreachable member. The child then waits until its own process or the name's holder
-    /// has stopped. The result is approximate, because the ring owner may know of a run of the
-    /// child that this node has not seen.
+    /// A child is also not counted if two conditions both hold: another process holds the child's
+    /// name, and the child may still run on an unreachable member. Such a child waits until one of
+    /// the two processes has stopped. The result is approximate, because this node may have missed
+    /// a run of the child that the ring owner has seen.
     pub(crate) fn pending(
         &self,
         config: &Config,
@@ -541,8 +544,9 @@ impl Supervisor {
                 RunPhase::AwaitingLease | RunPhase::Fetching | RunPhase::Waiting { .. },
                 AfterStop::Frozen,
             ) => {
-                // Pass on the state that the instance still holds. A process that resumes after a
-                // conflict receives its state only once its lease is granted.
+                // Pass on the state that the instance still holds. An instance holds a state here
+                // if it was resuming after an earlier conflict, and was still waiting for its
+                // lease.
                 let (key, state) = (instance.key, instance.state.take());
                 self.recoveries.remove(&key);
                 self.set_frozen(number, state);

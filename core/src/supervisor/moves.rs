@@ -16,16 +16,17 @@ use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, NodeId, Scope, hash64};
 use crate::wire::entry::{DeletionReason, SharedKey};
 
-/// How many children of a node may move at once during a drain or a rollout, at least.
+/// During a drain or a rollout, a node's limit on concurrent moves is raised to at least this
+/// value.
 const ORDERED_AT_ONCE: usize = 100;
 
 impl Supervisor {
-    /// Plans the moves that would bring each child of the supervisor `scope` to the node where it
-    /// belongs, in the order of the child ids. If the argument `without` names a node, the plan
-    /// treats that node as if it had left.
+    /// Plans a move for each misplaced child of the supervisor `scope`. The moves are sorted by
+    /// child id. If the argument `without` names a node, the plan treats that node as if it had
+    /// left.
     ///
     /// A child with the option `stays` moves only if it runs on the node that `without` names.
-    /// Takes O(c) time for c children of all supervisors.
+    /// Takes O(c) time, where c is the number of children of all supervisors.
     pub(crate) fn plan(
         &self,
         scope: Scope,
@@ -59,7 +60,8 @@ impl Supervisor {
     }
 
     /// Iterates over the children on this node that rebalancing, a drain or a rollout must move.
-    /// Each item contains the process, its preferred node, and whether an operator wants the move.
+    /// Each item contains the process, its preferred node, and a flag that is `true` if a drain or
+    /// a rollout requires the move.
     fn misplaced<'a>(
         &'a self,
         candidate_set: &'a CandidateSet,
@@ -95,8 +97,8 @@ impl Supervisor {
 
     /// Stops misplaced children on this node, so that they start on the nodes where they belong.
     ///
-    /// The node calls this method at every heartbeat. Each call checks all children on this node,
-    /// unless no child is misplaced.
+    /// The node calls this method at every heartbeat. While a child may be misplaced, each call
+    /// checks all children on this node.
     pub(crate) fn rebalance(&mut self, context: &Context<'_>) {
         let Some(since) = self.misplaced_since else { return };
         let (candidate_set, config) = (context.candidate_set, context.config);
@@ -122,8 +124,8 @@ impl Supervisor {
         let moving = moving + self.recent_handovers(context);
         let misplaced = self.misplaced(candidate_set, config, context.shared_entries);
         // Do not move a child that is starting, stopping or in a conflict. If a child moved during
-        // a conflict, its state would be lost instead of merged. Move a child only to a node that
-        // has a session with this node, because that node must fetch the state.
+        // a conflict, its state would be lost instead of merged. The target must have a session
+        // with this node, because the target fetches the child's state from here.
         let contested = &context.claim_index.contested;
         let next = misplaced.filter(|(number, to, is_ordered)| {
             (is_due || *is_ordered)
@@ -185,7 +187,7 @@ impl MovePlanner<'_> {
             without != Some(node) && can_run && can_claim
         };
         let candidates = describe_candidates(key, child, candidate_set, loads, is_able);
-        // Derive the random number from the child id, so that repeated plans agree.
+        // Derive the random number from the child id, so that every plan makes the same choice.
         let (me, chance) = (from, hash64(&key.1.to_bytes()));
         let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
         let here = candidates.iter().find(|candidate| candidate.node == from);

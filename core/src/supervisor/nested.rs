@@ -1,5 +1,5 @@
-//! Nested children, which end with their parent. A nested child in quarantine can make its parent
-//! fail.
+//! Nested children, which end with their parent. A nested child that fails too often goes into
+//! quarantine, which can make its parent fail.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -30,9 +30,9 @@ impl Supervisor {
 
     /// Stops the process `number` permanently, after all its nested children have stopped.
     ///
-    /// The process waits at most for the failure timeout, plus the longest grace period on each
-    /// level of nesting. The failure timeout gives other nodes time to learn that the nested
-    /// children must stop.
+    /// The wait has a time limit: the failure timeout, plus one grace period for each level of
+    /// nesting. Each level adds the longest grace period of its children. The failure timeout gives
+    /// other nodes time to learn that the nested children must stop.
     pub(super) fn stop_nested_first(&mut self, now: Time, number: u64, reason: StopReason) {
         let Some(instance) = self.instances.get(&number) else { return };
         if instance.deferred_stop.is_none() {
@@ -58,8 +58,8 @@ impl Supervisor {
     }
 
     /// Returns whether `parent` must wait for a nested child to stop. If `parent` has ended, it
-    /// waits for all nested children. If this node is leaving, `parent` waits only for the nested
-    /// children on this node.
+    /// waits for its nested children on all nodes. If `parent` stops only because this node is
+    /// leaving, it waits only for the nested children on this node.
     fn has_nested_to_stop(&self, parent: &ChildKey) -> bool {
         let has_ended = self.children.child(parent).is_some_and(|child| child.end.is_some());
         self.children.nested(parent).any(|key| {
@@ -68,7 +68,7 @@ impl Supervisor {
         })
     }
 
-    /// Returns the sum of the longest grace periods of all nesting levels below `parent`.
+    /// Takes the longest grace period on each nesting level below `parent`, and returns their sum.
     fn grace_of_nested(&self, parent: ChildKey) -> Duration {
         let (mut level, mut seen) = (Vec::from([parent]), Set::from_iter([parent]));
         let mut grace = Duration::ZERO;
@@ -93,8 +93,8 @@ impl Supervisor {
 
     /// Stops each child on this node that must fail because a nested child is in quarantine.
     ///
-    /// The node calls this method at every heartbeat, because a quarantine can begin when a member
-    /// leaves, and end when a member joins.
+    /// The node calls this method at every heartbeat, because a quarantine depends on which members
+    /// could still run the child. Those members change as nodes join and leave.
     pub(crate) fn escalate(&mut self, candidate_set: &CandidateSet) {
         let parents = self.children.given_up().filter_map(|(key, child)| {
             // Look for the parent first, because the check for a quarantine is expensive.

@@ -5,19 +5,21 @@
 //! By default, the ring owner claims a child. The ring owner is the first member on the ring that
 //! can run the child. If the child has another placement strategy, the ring owner calls the
 //! strategy and writes the chosen member into its journal. The chosen member claims the child, and
-//! the ring owner deletes the choice.
+//! the ring owner then deletes the choice from its journal.
 //!
 //! ```text
 //!   unclaimed ──(the ring owner chooses)──▶ assigned ──(the chosen member starts it)──▶ claimed
 //! ```
 //!
 //! All nodes must agree on the chosen member, because two nodes with different choices could each
-//! wait for the other to start the child. The nodes therefore read the choice only from the visible
-//! journals, which a new member also receives. If the chosen member can no longer run the child,
-//! the ring owner calls the strategy again.
+//! wait for the other to start the child. The nodes therefore read the choice only from the
+//! journals of members that are up. All nodes have these journals, even a node that has just
+//! joined. If the chosen member can no longer run the child, the ring owner calls the strategy
+//! again.
 //!
 //! The chosen member may fail to get the lease that a child needs. If the child stays unclaimed for
-//! a fifth of the lease duration, another member that the strategy accepts may claim it.
+//! a fifth of the lease duration, another member may claim the child, provided that the strategy
+//! accepts that member.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -40,8 +42,8 @@ impl Supervisor {
     /// Checks the next unclaimed child, and claims the child if it belongs on this node. Call this
     /// only if [`may_place`](Self::may_place) returns `true`.
     ///
-    /// Call this only after all received changes were applied. While a delta is being applied, a
-    /// child can be visible without its claim. Also carry out the effects of the previous call
+    /// Call this only after all received changes were applied. Halfway through a batch of changes,
+    /// a claimed child can appear to be unclaimed. Also carry out the effects of the previous call
     /// first, because these effects can change the set of free names and the number of children on
     /// each node.
     pub(crate) fn place(&mut self, context: &mut Context<'_>) {
@@ -84,8 +86,8 @@ impl Supervisor {
             return;
         }
         let lost = self.children.child(&key).is_some_and(Child::is_lost);
-        // While takeovers are delayed, skip the expensive search for the new owner of a child that
-        // lost its node. Takeovers under a lease are never delayed.
+        // The child has lost its node, but this node may not take over children yet. Skip the
+        // expensive search for a new owner. The delay does not apply to children with leases.
         if lost
             && !context.candidate_set.cluster_health().may_take_over
             && !context.config.is_exclusive(key.0)
@@ -96,8 +98,8 @@ impl Supervisor {
         let (child, SpecEntry { spec, stamp, .. }) = self.children.unclaimed_child(&key);
         match turn {
             ClaimTurn::Owns => (),
-            // A temporary child ends if its node is lost. Only the first member in the order ends
-            // the child, so this node does not claim it.
+            // This node stands in for the member with the first turn. Do not claim a temporary
+            // child that has lost its node, because the first member must end that child.
             ClaimTurn::StandsIn if !lost || spec.restart != Restart::Temporary => {
                 return self.claim_if_free(context, key, turn);
             }
@@ -121,14 +123,15 @@ impl Supervisor {
         };
         if child.may_run_unseen(context) {
             // Do not end the child, because it may still run on a member that this node does not
-            // see. Once both processes are visible, the conflict rule decides between them.
+            // see. Once that member is reachable, the conflict rule decides between the child's
+            // process and the process that holds the name.
             return;
         }
-        // Wait before ending the child, for two reasons. A process of the child may run without
-        // being visible yet. The claim on the name may also be outdated. Neither case is possible
-        // if this node sees all members, and runs the process that holds the name. Even then, wait
-        // if the child is older than the failure timeout. An older child may run in another cluster
-        // that this node is just discovering.
+        // Wait before ending the child, for two reasons. First, the child may already run on a node
+        // that this node has not heard from yet. Second, the other process may already have
+        // released the name. Both are impossible if this node sees all members and itself runs the
+        // name's holder. Even then, skip the wait only for a child that is younger than the failure
+        // timeout. An older child may run in another cluster that this node is just discovering.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let is_certain = u128::from(age_ms) < self.detection_time.as_millis()
@@ -158,8 +161,8 @@ impl Supervisor {
         if let Some((scope, name)) = spec.name.clone()
             && context.claim_index.processes(&ClaimKey::Name(scope, name)).next().is_some()
         {
-            // Restart the wait for this node's turn. When the name becomes free, the first member
-            // in the order then claims the child before the other members do.
+            // Restart the wait for this node's turn. The members thus keep their order of turns
+            // when the name becomes free.
             self.lease_retries.stop_waiting(&key);
             return;
         }
@@ -169,7 +172,8 @@ impl Supervisor {
         let verdict = if spec.placement.is_ring() || is_chosen() {
             Some(context.me.node().clone())
         } else if self.has_assigned_rival(context, key) {
-            // Check the child again at the next heartbeat, because the name will soon be taken.
+            // Check the child again at the next heartbeat, because another child is about to take
+            // the name.
             self.declined.insert(key);
             return;
         } else {
@@ -191,7 +195,7 @@ impl Supervisor {
     }
 
     /// Returns whether this node has already assigned another child that needs the same name as the
-    /// child `key`. An assignment counts only while the chosen member can still claim that other
+    /// child `key`. Ignores an assignment if the chosen member can no longer claim that other
     /// child.
     fn has_assigned_rival(&self, context: &Context<'_>, key: ChildKey) -> bool {
         let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
@@ -215,8 +219,8 @@ impl Supervisor {
         unclaimed.filter(is_stranded).map(|key| key.1).collect()
     }
 
-    /// Records that no member can run the child `key`. Only the first member on the ring for this
-    /// child reports an event, and only once.
+    /// Records that no member can run the child `key`. To avoid duplicate events, only the child's
+    /// first member on the ring emits an event, and only once.
     fn mark_stranded(&mut self, context: &Context<'_>, key: ChildKey) {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let is_new =
@@ -230,8 +234,8 @@ impl Supervisor {
     }
 
     /// Calls the placement strategy of the child `key`, and returns the chosen member, if any. If
-    /// `turn` is [`ClaimTurn::StandsIn`], the strategy can only choose this node. If this node has
-    /// no code for the strategy, returns this node.
+    /// `turn` is [`ClaimTurn::StandsIn`], the strategy can only choose this node. If the strategy
+    /// is not registered on this node, returns this node.
     fn choose(&mut self, context: &Context<'_>, key: ChildKey, turn: ClaimTurn) -> Option<NodeId> {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let me = context.me.node();
@@ -256,9 +260,9 @@ impl Supervisor {
     }
 }
 
-/// Returns all members as the placement strategy of `child` sees them, in the order of the ring.
-/// The callback `is_able` decides whether a member can run the child. Its second argument is the
-/// reason to exclude the member, if any.
+/// Describes all members for the placement strategy of `child`, in the order of the ring. The
+/// callback `is_able` decides whether a member can run the child. The callback's second argument is
+/// the reason to exclude the member, if any.
 pub(crate) fn describe_candidates<'a>(
     key: ChildKey,
     child: &'a Child,
@@ -294,7 +298,7 @@ fn is_held_here(context: &Context<'_>, name: Option<&(Scope, Name)>) -> bool {
 /// Returns the outcome with which the child `key` must end if another process holds its name.
 /// Returns `None` if no other process holds the name.
 ///
-/// Ignores processes that have never run, unless `was_blocked` is `true`.
+/// If `was_blocked` is `false`, only a process that has already run can hold the name.
 pub(super) fn name_conflict_outcome(
     claim_index: &ClaimIndex,
     key: ChildKey,

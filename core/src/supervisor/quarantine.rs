@@ -42,9 +42,9 @@ impl Supervisor {
         views.collect()
     }
 
-    /// Counts the children that recovered on another node after they exceeded their restart budget
-    /// on this incarnation. A child has recovered if one process has run for the whole period of
-    /// the restart budget. The node calls this method at every heartbeat.
+    /// Counts the children that exceeded their restart budget here, but have recovered on another
+    /// node. A child has recovered once its process has run for the whole time window of the
+    /// restart budget. The node calls this method at every heartbeat.
     pub(crate) fn count_recovered_elsewhere(&mut self, now: Time, config: &Config) -> usize {
         let mut lasting = 0;
         self.replacement_runs.retain(|key, run| {

@@ -1,8 +1,9 @@
 //! Finds the newest copy of a child's state before the child starts.
 //!
-//! The node asks every member that is up, because the holders change with the ring. It sends one
-//! query to each member for all children that it is about to start. An exclusive child gets its
-//! lease first, so that no earlier process can save a state after the answers.
+//! The node asks every member that is up, because the members that keep copies change with the hash
+//! ring. Each member gets one query, which lists all children that are about to start. If a child
+//! needs a lease, the node gets the lease before it asks. An earlier process then cannot save a
+//! newer state after the members have answered.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -33,7 +34,7 @@ pub(super) struct Recoveries {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Recovery {
     began: Time,
-    /// Answers count only if their query has a higher number.
+    /// The id of the last query before this recovery began. Only answers to later queries are used.
     after_query: u64,
     /// The members that have answered, each with its copy.
     answers: Map<MemberId, Option<CopyHeader>>,
@@ -50,7 +51,7 @@ struct Source {
     member_id: MemberId,
     number: u64,
     bytes: u64,
-    /// The time of the save; `None` for the state of a planned move.
+    /// The time when the copy was saved. `None` if the state was handed over in a planned move.
     saved_at: Option<WallTime>,
 }
 
@@ -74,7 +75,7 @@ impl Recoveries {
 }
 
 impl Recovery {
-    /// Returns the chosen source, unless it is the state of a planned move.
+    /// Returns the chosen source if it is a saved copy, and `None` if it comes from a planned move.
     fn chosen_copy(&self) -> Option<&Source> {
         self.chosen.as_ref().filter(|source| source.saved_at.is_some())
     }
@@ -85,7 +86,8 @@ impl Recovery {
         others.filter(|of| context.membership.counts(of) && !self.answers.contains_key(of))
     }
 
-    /// Returns the copies in the answers, the copy `own` of this node, and the states of moves.
+    /// Returns all states that the child could start from: the copies that members have reported,
+    /// this node's copy `own`, and the states handed over in planned moves.
     fn sources(&self, me: &MemberId, own: Option<CopyHeader>, child: &Child) -> Vec<Source> {
         let answers = self.answers.iter().map(|(member_id, header)| (member_id, *header));
         let copies = answers.chain([(me, own)]).filter_map(|(member_id, header)| {
@@ -106,7 +108,8 @@ impl Supervisor {
     /// The maximum number of children in one query.
     pub(super) const QUERY_MAX: usize = 1_024;
 
-    /// Begins the search for the newest copy of the child that the process `number` will run.
+    /// Begins the search for the newest copy of a state, from which the process `number` will
+    /// start.
     pub(super) fn recover(&mut self, now: Time, number: u64) {
         let key = self.instances[&number].key;
         let recovery = Recovery {
@@ -121,14 +124,15 @@ impl Supervisor {
         self.set_phase(number, RunPhase::Fetching);
     }
 
-    /// Continues the due recoveries, and asks the members that have not answered.
+    /// Continues the recoveries in the set `due`, and queries the members that have not answered.
     pub(super) fn send_queries(&mut self, context: &mut Context<'_>) {
         let mut queries: Map<MemberId, Vec<ChildKey>> = Map::new();
         for key in mem::take(&mut self.recoveries.due) {
             self.check_recovery(context, key);
             let Some(recovery) = self.recoveries.by_child.get(&key) else { continue };
             let unanswered = recovery.unanswered(context).filter(|_| recovery.chosen.is_none());
-            // Ask the chosen holder again, because a late offer can replace its copy.
+            // Ask the holder of the chosen copy again, because the holder may have replaced that
+            // copy with a newer one.
             let holder = recovery.chosen_copy().map(|source| &source.member_id);
             for member_id in unanswered.chain(holder.filter(|holder| *holder != context.me)) {
                 queries.get_or_default(member_id.clone()).push(key);
@@ -164,17 +168,18 @@ impl Supervisor {
         }
     }
 
-    /// Chooses a copy for the child `key` once all members have answered, or the time is up.
+    /// Chooses a copy for the child `key` once all members have answered, or after a timeout.
     /// Chooses again if the member with the chosen copy is down.
     fn check_recovery(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let Some(recovery) = self.recoveries.by_child.get(&key) else { return };
         let is_complete = match &recovery.chosen {
             Some(source) => !context.visible.contains(&source.member_id),
             None => {
-                // A planned move brings the latest state, so a broken link need not delay it.
+                // A planned move already provides the latest state. In that case, do not wait for
+                // answers from members that are not connected.
                 let is_move = self.child(&key).is_some_and(|of| 0 < of.open_handovers().count());
                 let is_awaited = |of: &MemberId| !is_move || context.membership.is_open(of.node());
-                // A member that has crashed is down before this time is up.
+                // This limit is long enough to detect that a silent member has crashed.
                 let limit = context.config.failure_timeout.saturating_mul(2);
                 limit <= context.now.since(recovery.began)
                     || !recovery.unanswered(context).any(is_awaited)
@@ -185,7 +190,8 @@ impl Supervisor {
         }
     }
 
-    /// Chooses another copy for the child `key`, because the member `source` does not send its one.
+    /// Chooses another copy for the child `key`, because the member `source` has not sent the
+    /// chosen copy.
     pub(super) fn skip_copy(
         &mut self,
         context: &mut Context<'_>,
@@ -199,7 +205,7 @@ impl Supervisor {
     }
 
     /// Fetches the newest copy for the child `key`. Starts the child at once if this node has that
-    /// copy, or if there is none.
+    /// copy, or if no copy exists.
     fn choose_copy(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let (Some(number), Some(child)) = (self.process_of(&key), self.child(&key)) else { return };
         let (recovery, own) = (&self.recoveries.by_child[&key], self.usable_copy(&key).cloned());
@@ -208,7 +214,8 @@ impl Supervisor {
         sources.retain(|Source { member_id, .. }| {
             context.visible.contains(member_id) && !recovery.silent.contains(member_id)
         });
-        // Among equal copies, prefer the state of a move, because its source waits for the start.
+        // Among equal versions, prefer the state from a planned move, because the node that handed
+        // it over waits until a process has received it.
         let rank = |of: &Source| (of.version, of.saved_at.is_none(), of.member_id == *context.me);
         let chosen = sources.into_iter().max_by_key(rank);
 
@@ -216,7 +223,8 @@ impl Supervisor {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if let Some(newest) = newest {
             if instance.claim.rank_inputs.ballot.is_some_and(|own| Some(own) < newest.ballot) {
-                // The holders would refuse the copies of this process.
+                // An existing copy has a higher lease ballot than this process. The members with
+                // that copy would reject every state that this process saves.
                 return self.withdraw_request(number);
             }
             instance.claim.epoch = instance.claim.epoch.max(newest.epoch.saturating_add(1));
@@ -235,8 +243,8 @@ impl Supervisor {
         }
     }
 
-    /// Ends the recovery for the process `number`, which starts now. Returns the age of its state
-    /// if the state comes from a copy.
+    /// Ends the recovery for the process `number`, which starts now. If the process starts from a
+    /// saved copy, returns the age of that copy.
     pub(super) fn end_recovery(
         &mut self,
         context: &mut Context<'_>,
@@ -251,7 +259,8 @@ impl Supervisor {
         let age = saved_at.map(|at| now.as_millis().saturating_sub(at.as_millis()));
         let age = age.map(Duration::from_millis);
         if instance.reason == StartReason::Fresh && recovery.chosen.is_some() {
-            // All nodes that knew of the earlier run have stopped.
+            // The state proves that the child has run before. The start looked like a first start
+            // only because all nodes that knew of that run have stopped.
             (instance.reason, instance.has_run) = (StartReason::FailedOver, true);
         }
         let silent = recovery.unanswered(context).chain(&recovery.silent);

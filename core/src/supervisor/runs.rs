@@ -31,11 +31,11 @@ pub(crate) struct Instance {
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
-    /// Identifies the handed-over state from which the process starts. Cleared once the claim
-    /// records that the process has this state.
+    /// The id of the process's initial state, if an earlier process handed that state over. Cleared
+    /// once the claim records that the process has this state.
     pub(crate) initial_state: Option<HandoverId>,
-    /// The number of failed runs in a row. A run that lasts for the maximum back-off resets this
-    /// number.
+    /// The number of failed runs in a row. The number is reset if a run lasts at least as long as
+    /// the maximum back-off.
     pub(crate) failures: u32,
     /// The times of the failures that count against the restart budget, oldest first.
     pub(crate) failed_at: VecDeque<Time>,
@@ -43,8 +43,8 @@ pub(crate) struct Instance {
     pub(crate) has_run: bool,
     /// The time at which the current process started.
     pub(crate) since: Time,
-    /// Set while the process waits for nested children to stop. Contains the time at which the
-    /// process must stop at the latest, and the reason for the stop.
+    /// Set while the process waits for nested children to stop. Contains the deadline of that wait,
+    /// and the reason for the stop.
     pub(crate) deferred_stop: Option<(Time, StopReason)>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) enum RunPhase {
 }
 
 impl RunPhase {
-    /// Returns whether a process exists, which may run user code.
+    /// Returns whether a process exists in this phase, so that user code may be running.
     pub(crate) fn has_process(self) -> bool {
         matches!(self, Self::Starting | Self::Running | Self::Stopping { .. })
     }
@@ -86,7 +86,8 @@ impl RunPhase {
 pub(crate) enum AfterStop {
     /// The instance is removed, and its claim is deleted for this reason.
     Removed(DeletionReason),
-    /// The instance is kept until the winner of a conflict has merged its state.
+    /// The process has lost a conflict. The instance is kept until the winner has merged the
+    /// loser's state.
     Frozen,
     Restarted,
     /// The stopped run counts as a failure of the child.
@@ -183,8 +184,9 @@ impl Supervisor {
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
                 let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
                 // The process has lost a conflict, and the winner will merge its final state. The
-                // final state already includes the state from which the process started. Record the
-                // initial state in the claim, so that the winner does not fetch it too.
+                // final state already includes the state from which the process started. Mark that
+                // initial state as received in the claim, so that the winner does not fetch and
+                // merge it a second time.
                 let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
                 if fits && self.include_initial_state(number) {
                     self.write_claim(number);
@@ -252,8 +254,8 @@ impl Supervisor {
         let includes = Vec::new();
         let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
         if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
-            // An assignment overrides the ring for this child, so the child may belong on another
-            // node.
+            // The ring normally places this child, but a member has assigned it explicitly. The
+            // ring may prefer another node, so schedule rebalancing.
             self.misplaced_since = Some(context.now);
         }
         let instance = Instance {
@@ -341,8 +343,8 @@ impl Supervisor {
         let config = context.config;
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if let Outcome::StartFailed { reason } = &end {
-            // The node that received the start request reads the reason from the claim, and ends
-            // the child if the request is still pending.
+            // The node that received the start request reads the failure reason from the claim. If
+            // the request is still pending, that node ends the child.
             instance.claim.failure = Some(reason.clone());
         }
         if config.backoff_max <= context.now.since(instance.since) {
@@ -416,7 +418,7 @@ fn end_of_run(event: ProcessEvent, has_run: bool) -> Option<Outcome> {
         }
         ProcessEvent::Exited { failure: None } => Some(Outcome::Finished),
         ProcessEvent::Ignored => Some(Outcome::Ignored),
-        // A `Stopped` event counts only if the process was told to stop.
+        // Neither event means that the process ended by itself. `Stopped` answers a stop request.
         ProcessEvent::Started | ProcessEvent::Stopped { .. } => None,
     }
 }

@@ -1,7 +1,7 @@
-//! Sends the states that processes save to the holders of their copies.
+//! Replicates the states that processes save. The members that keep a copy are its *holders*.
 //!
-//! Each child has at most one copy in transit. If its process saves more states meanwhile, only the
-//! last one is sent afterwards.
+//! Each child has at most one copy in transit. If the child's process saves more states meanwhile,
+//! this node later sends only the newest of these states.
 
 use alloc::vec::Vec;
 
@@ -17,23 +17,27 @@ use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time, WallTime};
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{CopyHeader, CopyId, CopyVersion, Message};
 
-/// The maximum number of copies in transit. It limits the queued bytes, because offers are small.
+/// The maximum number of copies in transit. Each message that offers a copy is small, so this
+/// number also limits the bytes in the send queues.
 const IN_TRANSIT_MAX: usize = 512;
 
 /// The saved states of the children that run on this node.
 ///
-/// Invariant: the other fields contain only keys of `by_child`. No key is both due and in transit.
+/// Invariant: the other fields contain only keys of `by_child`. No key is in both `due` and
+/// `in_transit`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Saves {
     by_child: Map<ChildKey, Save>,
-    /// The children with a new state, or possibly with new holders.
+    /// The children that need a new offer, because the state is new or the holders may have
+    /// changed.
     due: Set<ChildKey>,
     /// The children with unanswered offers, each with the time of its last offer.
     in_transit: Map<ChildKey, Time>,
-    /// The children that may have too few copies, after a start or a change of the members.
+    /// The children that may have too few copies, because the child has just started or the
+    /// membership has changed.
     incomplete: Set<ChildKey>,
-    /// The children for which a holder has a newer copy from another process. Each has the version
-    /// of that copy, and the time when this node first saw such a copy.
+    /// The children for which a holder has a newer copy from another process. The value is the
+    /// version of the newest such copy, and the time when this node first saw such a copy.
     outranked: Map<ChildKey, (CopyVersion, Time)>,
 }
 
@@ -47,8 +51,8 @@ struct Save {
     updated_at: Time,
     /// The holders, including this node. The flag is set once the holder has confirmed `current`.
     holders: Map<MemberId, bool>,
-    /// The sequence number of the last copy that all holders have confirmed, and the number of
-    /// other members among these holders.
+    /// The sequence number of the last copy that all holders have confirmed. The second value is
+    /// the number of these holders, without this node.
     confirmed: Option<(u64, usize)>,
 }
 
@@ -92,7 +96,7 @@ impl Saves {
 }
 
 impl Instance {
-    /// Returns whether the process runs, and its lease has not expired.
+    /// Returns whether the process exists and is not stopping because of an expired lease.
     fn may_save(&self) -> bool {
         let then = AfterStop::Removed(DeletionReason::LeaseExpired);
         self.phase.has_process() && self.phase != RunPhase::Stopping { then }
@@ -100,8 +104,8 @@ impl Instance {
 }
 
 impl Supervisor {
-    /// Saves the state of the process `number` on request. Returns the child, and the sequence
-    /// number of its latest state; `None` if the process has never saved a state.
+    /// Handles a request to save the state of the process `number`. Returns the key of the child
+    /// and the sequence number of the latest save, or `None` if the process has never saved.
     pub(crate) fn handle_save(
         &mut self,
         context: &mut Context<'_>,
@@ -135,7 +139,7 @@ impl Supervisor {
     }
 
     /// Makes `state` the newest copy of the child that the process `number` runs. Does nothing if
-    /// the child has no copies, or if the state is too large.
+    /// the child is not configured to have copies, or if the state is too large.
     pub(super) fn save(
         &mut self,
         context: &Context<'_>,
@@ -148,7 +152,8 @@ impl Supervisor {
             return;
         }
         let (key, sequence) = (*key, self.copies.next_number());
-        // A child without leases keeps the token of copies from a time when it was exclusive.
+        // A child that needs no lease may have needed one earlier. New copies then reuse the
+        // highest known ballot, so that they do not rank below the old copies.
         let inherited = || Some(self.child(&key)?.ballot).filter(|ballot| *ballot != 0);
         let ballot = claim.rank_inputs.ballot.or_else(inherited);
         let (epoch, writer) = (claim.epoch, context.me.key());
@@ -173,8 +178,8 @@ impl Supervisor {
         }
     }
 
-    /// Saves the state that the process `number` has left, if its child has copies. Returns the
-    /// version of the state.
+    /// Saves the final state of the process `number`, if its child is configured to have copies.
+    /// Returns the version of the state.
     pub(super) fn save_final_state(
         &mut self,
         context: &mut Context<'_>,
@@ -199,7 +204,7 @@ impl Supervisor {
         self.hold(save.updated_at, key, save.next.unwrap_or(save.current));
     }
 
-    /// Offers the due copies to their holders, up to the limit of copies in transit.
+    /// Offers the copies of the children in `saves.due`, up to the limit of copies in transit.
     pub(super) fn send_due_copies(&mut self, context: &Context<'_>) {
         while self.saves.is_due()
             && let Some(key) = self.saves.due.pop_first()
@@ -216,10 +221,12 @@ impl Supervisor {
         }
     }
 
-    /// Returns this node, and the next workers on the ring that have a session with this node.
+    /// Returns the holders for the child `key`: this node, and the first connected workers that
+    /// follow the child's position on the hash ring.
     ///
-    /// Returns `None` if too few workers are connected. An exclusive child needs all its holders,
-    /// or all workers on the side of the majority. Any other child needs one holder, if another
+    /// Returns `None` if too few workers are connected. The configured number of holders is always
+    /// enough. An exclusive child accepts fewer if this node is in the majority and is connected to
+    /// all workers that are up. A non-exclusive child needs one other holder, or none if no other
     /// worker is up.
     fn choose_holders(&self, context: &Context<'_>, key: ChildKey) -> Option<Vec<MemberId>> {
         let child = self.child(&key)?;
@@ -292,8 +299,8 @@ impl Supervisor {
         }
     }
 
-    /// Repeats unanswered offers, and replaces newer copies that no merge has resolved. Runs at
-    /// every heartbeat.
+    /// Repeats unanswered offers. Also calls `overrule` if a holder has had a newer copy from
+    /// another process for a whole failure timeout. Runs at every heartbeat.
     pub(super) fn check_saves(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let sent = self.saves.in_transit.iter();
@@ -309,10 +316,11 @@ impl Supervisor {
         }
     }
 
-    /// Resolves that a holder has the copy `newer` from another process of the child `key`.
+    /// Handles a conflict: a holder has the copy `newer` from another process of the child `key`.
     ///
-    /// A process with a lower fencing token stops, and the child starts again from the newest copy.
-    /// Any other process continues in a higher epoch, and its state replaces the copy.
+    /// If the local process has a lower fencing token than `newer`, the process stops, and the
+    /// child restarts from the newest copy. In all other cases, the process continues in a higher
+    /// epoch, and its state replaces `newer`.
     fn overrule(&mut self, context: &Context<'_>, key: ChildKey, newer: CopyVersion) {
         let Some(number) = self.process_of(&key) else { return };
         self.raise_ballot(key, newer);
@@ -334,13 +342,13 @@ impl Supervisor {
                 self.effects.push_back(Effect::event(Event::StateLost { child, number, reason }));
             }
         } else {
-            // Offer the copy again, so that this check repeats.
+            // Offer the copy again. The holder's answer then triggers this check again later.
             self.saves.in_transit.remove(&key);
             self.saves.due.insert(key);
         }
     }
 
-    /// Makes the next lease request for the child `key` use a higher ballot than `version`.
+    /// Makes the next lease request for the child `key` use a ballot above `version.ballot`.
     pub(super) fn raise_ballot(&mut self, key: ChildKey, version: CopyVersion) {
         if let Some(ballot) = version.ballot {
             self.children.change(key, |child| child.ballot = child.ballot.max(ballot));

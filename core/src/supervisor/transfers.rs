@@ -31,12 +31,12 @@ pub(super) struct Transfers {
 pub(super) struct Transfer {
     /// The member that has the state.
     pub(super) from: MemberId,
-    /// The local id of the process that left the state.
+    /// The id that the process which produced the state has on the member `from`.
     number: u64,
     /// The length of the whole state.
     bytes: usize,
     chunks: Vec<Blob>,
-    /// The time of the start, or of the first request for the next chunk.
+    /// The time since which the transfer has waited for its next chunk. Retries do not reset it.
     active_at: Time,
 }
 
@@ -88,7 +88,7 @@ impl Transfers {
         self.by_child.values_mut().flat_map(|transfer| &mut transfer.chunks).for_each(visit);
     }
 
-    /// Starts to fetch the state that the process `number` of the member `from` has left. Replaces
+    /// Starts to fetch the state that the process `number` produced on the member `from`. Replaces
     /// an earlier transfer for the child `key`.
     pub(super) fn begin(
         &mut self,
@@ -137,8 +137,8 @@ impl Transfers {
         }
     }
 
-    /// Stores a chunk, and requests the next one. Returns the state after its last chunk. Ignores a
-    /// chunk that is not the next one, or that has the wrong length.
+    /// Stores a chunk, and requests the next one. Returns the whole state once the last chunk has
+    /// arrived. Ignores a chunk that is not the next one, or that has the wrong length.
     pub(super) fn handle_chunk(
         &mut self,
         now: Time,
@@ -164,17 +164,19 @@ impl Transfers {
         Some((transfer.id(), Blob::from(chunks.concat())))
     }
 
-    /// Repeats the requests of the transfers that are stalled for `interval`.
+    /// Repeats the request of each transfer that has been stalled for at least `interval`.
     pub(super) fn retry(&self, now: Time, interval: Duration, effects: &mut VecDeque<Effect>) {
         let stalled = self.stalled(now, interval);
         let sent = stalled.filter(|(key, of, _)| !self.windows[&of.from].queued.contains(key));
         effects.extend(sent.map(|(key, transfer, _)| transfer.request(key)));
     }
 
-    /// Iterates over the transfers that are stalled for `duration`, each with the stalled time.
+    /// Iterates over the transfers that have been stalled for at least `duration`. Each item
+    /// includes how long the transfer has been stalled.
     ///
-    /// A transfer is stalled while its member sends no chunk. While the member sends only other
-    /// chunks, a quarter of the time counts, because a request can wait behind a full window.
+    /// A transfer is stalled while the source member sends no chunks at all. If the member sends
+    /// chunks only for other transfers, the requested chunk may be queued behind them. The stall
+    /// time is then only a quarter of the time that the transfer has waited.
     pub(super) fn stalled(
         &self,
         now: Time,

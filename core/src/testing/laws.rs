@@ -1,10 +1,10 @@
-//! Checks of the laws that a conflict rule must satisfy, for property tests.
+//! Functions for property tests, which check that a conflict rule is a consistent order.
 
 use crate::spec::{ConflictRule, Contender, Rank};
 
-/// Checks that a conflict rule is a total preorder. Each contender must be equal to itself.
-/// Swapping the arguments must reverse the result. The order must be transitive. Different
-/// contenders may be equal.
+/// Checks that a conflict rule is a total preorder. Each contender (a process in a conflict) must
+/// compare equal to itself. Swapping the arguments must reverse the result. The order must be
+/// transitive. Different contenders may compare equal.
 ///
 /// # Example
 ///

@@ -1,5 +1,5 @@
-//! `proptest` strategies for conflict rules. The strategies generate few different incarnations and
-//! ranks, so that conflicts are frequent.
+//! `proptest` strategies for conflict rules. The strategies draw incarnations and ranks from small
+//! sets of values, so that equal values are frequent.
 
 use alloc::format;
 
@@ -27,7 +27,8 @@ pub fn precedences() -> impl Strategy<Value = Precedence> {
     bytes.prop_map(|bytes| Precedence::new(bytes).expect("no more than 64 bytes"))
 }
 
-/// Generates ranks. Many ranks share an origin, a number of takeovers or a precedence.
+/// Generates ranks, the data by which conflicts are decided. Two generated ranks often have the
+/// same value in `origin`, `takeovers` or `precedence`.
 pub fn ranks() -> impl Strategy<Value = Rank> {
     let stamp = || (0..3_u64).prop_map(|ms| Stamp::first_of(WallTime::from_millis(ms)));
     let origin = (stamp(), 0..2_u8)

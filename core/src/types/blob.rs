@@ -32,7 +32,7 @@ enum Bytes {
     Shared(Arc<[u8]>),
 }
 
-/// The maximum number of inline bytes. The length and the enum tag bring the total to 24 bytes.
+/// The maximum number of inline bytes. With the length and the enum tag, a blob takes 24 bytes.
 const INLINE_MAX: usize = 22;
 
 impl Blob {
@@ -193,8 +193,8 @@ mod tests {
     }
 
     proptest! {
-        /// The inputs use only two byte values, so equal prefixes are likely. A blob must
-        /// distinguish its own zero bytes from the padding.
+        /// The inputs contain only the bytes 0 and 1, so equal prefixes are likely. A blob must
+        /// distinguish zeros in its content from the zeros that pad its inline array.
         #[test]
         fn blobs_behave_like_their_bytes(a in vec(0..2_u8, 0..26), b in vec(0..2_u8, 0..26)) {
             let [x, y] = [&a, &b].map(Blob::from);

@@ -10,7 +10,8 @@ use crate::types::time::WallTime;
 /// A timestamp of a [`HybridClock`]: 48 bits of milliseconds since 1970, then a 16-bit counter.
 ///
 /// Each new stamp of a node is higher than all its earlier stamps. The new stamp is also higher
-/// than each received stamp that was at most [`HybridClock::AHEAD_MAX`] ahead of the wall time.
+/// than all stamps that the node has received. The exception is a received stamp that was more than
+/// [`HybridClock::AHEAD_MAX`] ahead of the node's wall clock.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
@@ -50,12 +51,12 @@ impl fmt::Display for Stamp {
 ///
 /// Invariant: a peer's stamp never moves the field `last` more than [`AHEAD_MAX`](Self::AHEAD_MAX)
 /// past the highest reading of the wall clock. Stamps that this clock creates can be further ahead,
-/// because each new stamp is higher than the last stamp. Stamps only break ties, so no safety
-/// guarantee depends on `AHEAD_MAX`.
+/// because each new stamp is higher than the last stamp. No safety guarantee depends on
+/// `AHEAD_MAX`, because nodes use stamps only to break ties.
 ///
 /// Source: Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
-/// Distributed Databases", OPODIS 2014. Differences: the time and the counter share one word, and
-/// the drift is bounded.
+/// Distributed Databases", OPODIS 2014. Unlike in the paper, the time and the counter share one
+/// integer, and peers can advance the clock only by a bounded amount.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct HybridClock {
     wall: WallTime,

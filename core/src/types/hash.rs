@@ -3,8 +3,8 @@
 //! * BLAKE2s ([`identity`]) creates ids. BLAKE2s is collision-resistant, so the input may be
 //!   untrusted.
 //! * XXH3 ([`hash64`], [`hash128`]) places children on the [ring](crate::placement), and detects
-//!   accidental damage to journals and files. XXH3 is not used for ids or against forgery, because
-//!   its collisions are easy to find.
+//!   accidental damage to journals and files. XXH3 collisions are easy to find, so XXH3 is not used
+//!   to create ids or to detect forgery.
 //!
 //! This module does not use `core::hash::Hash`, which may pass different bytes to the hash function
 //! on another machine or compiler. The tests in `core/tests` compare the results of BLAKE2s and
@@ -55,12 +55,13 @@ mod tests {
     use crate::types::id::Scope;
     use crate::types::name::Name;
 
-    /// Returns two inputs that have the same XXH3 hash when appended to the given prefix. The
+    /// Returns two different suffixes that give the same XXH3 hash after the prefix `before`. The
     /// prefix can have up to 16 bytes.
     ///
-    /// XXH3 combines each word with a secret by `xor`, and multiplies the two halves of the result.
-    /// In both inputs, one half equals the secret, so the product is 0. The hash depends only on
-    /// the sum of the words, which is 7 in both inputs.
+    /// XXH3 combines each 64-bit word with a known constant by `xor`, and multiplies the two halves
+    /// of the result. The inputs differ in two words. The upper half of each such word equals that
+    /// of its constant, so the product is 0. These two words then affect the hash only through
+    /// their sum, which is the same in both inputs.
     fn colliding(before: &[u8]) -> [Vec<u8>; 2] {
         let inputs = [1, 2].map(|first| {
             let mut bytes = [b'x'; 256];

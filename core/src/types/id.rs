@@ -128,8 +128,8 @@ short_text! {
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
 pub struct Incarnation {
-    /// The sequence number of the run. When a node joins, it takes a counter that is higher than
-    /// the counters of its earlier runs. The counter is 0 if the node has not joined.
+    /// The sequence number of the run. When a node joins the cluster, the node chooses a higher
+    /// counter than in all its earlier runs. The counter is 0 if the node has not joined.
     pub counter: u64,
     /// A random number that distinguishes incarnations with the same counter.
     pub nonce: u64,
@@ -179,7 +179,7 @@ impl MemberId {
         self.0.incarnation
     }
 
-    /// Returns the short form of the id, which heartbeats contain.
+    /// Returns a 64-bit hash of the id. Heartbeats use this short form to refer to members.
     pub fn key(&self) -> MemberKey {
         self.0.key
     }
@@ -210,8 +210,8 @@ impl<'de> Deserialize<'de> for MemberId {
     }
 }
 
-/// The short form of a [`MemberId`], for messages that refer to many members. Every member knows
-/// the full id for each short form.
+/// The short form of a [`MemberId`], for messages that refer to many members. The receiver looks up
+/// the full id among the members that it knows.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct MemberKey(pub u64);
 
@@ -285,8 +285,8 @@ impl Hash for ChildId {
 
 impl ChildId {
     /// Returns the id of a child that is started without an idempotency key. `origin` is the member
-    /// that received the start request. `counter` is that member's number for the request. `stamp`
-    /// is the time of the request.
+    /// that received the start request. `counter` is the number that `origin` gave the request.
+    /// `stamp` is the time of the request.
     pub fn of(origin: &MemberId, counter: u64, stamp: Stamp) -> Self {
         let incarnation = origin.incarnation();
         let numbers = [incarnation.counter, incarnation.nonce, counter, stamp.as_u64()];
@@ -324,7 +324,7 @@ impl fmt::Debug for ChildId {
     }
 }
 
-/// Why an id, an address, a label or a precedence is invalid.
+/// Why an id, an address, a label or a precedence (the input of a custom conflict rule) is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdError {

@@ -1,4 +1,5 @@
-//! Hard limits of a node. The settings of a node can lower some limits, but not raise them.
+//! Hard limits of a node. No setting can raise these limits, but a few of them have a setting that
+//! lowers them.
 
 /// Maximum bytes of a node's id or address.
 pub const NODE_ID_BYTES_MAX: usize = 255;
@@ -11,17 +12,19 @@ pub const VALUE_BYTES_MAX: usize = 64 << 10;
 /// Maximum metadata entries of a registry, including recently deleted ones. Concurrent writes can
 /// exceed this limit, because each member checks only the entries that it has received.
 pub const METADATA_ENTRIES_MAX: usize = 1_024;
-/// Maximum bytes of a [`Precedence`](crate::Precedence), which a custom conflict rule can compare.
+/// Maximum bytes of a [`Precedence`](crate::Precedence). A custom conflict rule can compare
+/// precedences to choose the winner.
 pub const PRECEDENCE_BYTES_MAX: usize = 64;
 /// Maximum bytes of the name of a conflict rule or placement strategy.
 pub const RULE_BYTES_MAX: usize = 64;
 /// Maximum custom placement strategies of a node.
 pub const STRATEGIES_MAX: usize = 64;
-/// Maximum ended children that a node remembers for ten minutes. A repeated start request does not
-/// start a remembered child again. Above this number, the node forgets a child as soon as all
-/// members know that the child has ended. A member that is down cannot acknowledge that a child has
-/// ended, and so prevents this cleanup. If the cleanup is stuck above twice this number, the node
-/// forgets the down member that has been silent for longest.
+/// Maximum number of ended children that a node remembers for the full ten minutes. A repeated
+/// start request does not start a remembered child again. If more children have ended, the node
+/// forgets each one as soon as all members have acknowledged its end. A member that is down sends
+/// no acknowledgements, and so blocks this cleanup. If the cleanup is blocked and the number of
+/// ended children exceeds twice this limit, the node forgets the down member that has been silent
+/// for longest.
 pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
@@ -35,14 +38,14 @@ pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - (4 << 10);
 pub const STATE_BYTES_MAX: usize = 16 << 20;
 /// Maximum bytes of a moving child's state in one frame.
 pub const CHUNK_BYTES_MAX: usize = 128 << 10;
-/// Maximum bytes of the state that the loser of a conflict hands to the winner.
+/// Maximum bytes of the state that a process hands to the winning process after losing a conflict.
 pub const LOSER_STATE_BYTES_MAX: usize = 512 << 10;
-/// Maximum bytes of the entries in one delta. An entry that exceeds this limit is sent in a
-/// separate delta.
+/// Maximum bytes of the entries in one delta, the message that replicates journal entries. An entry
+/// that exceeds this limit is sent alone in its own delta.
 pub const DELTA_BYTES_MAX: usize = 256 << 10;
 /// Maximum entries in one delta.
 pub const DELTA_ENTRIES_MAX: usize = 8 << 10;
-/// Maximum entries in a journal, including tombstones.
+/// Maximum entries in a journal (the replicated data that one node writes), including tombstones.
 pub const JOURNAL_ENTRIES_MAX: usize = 8 << 20;
 /// Maximum labels of a member.
 pub const LABELS_MAX: usize = 32;
@@ -50,13 +53,14 @@ pub const LABELS_MAX: usize = 32;
 pub const LABEL_KEY_BYTES_MAX: usize = 64;
 /// Maximum bytes of a label's value.
 pub const LABEL_VALUE_BYTES_MAX: usize = 256;
-/// Maximum voters in a cluster.
+/// Maximum voters (the nodes that grant leases) in a cluster.
 pub const VOTERS_MAX: usize = 7;
-/// Maximum earlier voter sets in the history of a voter set.
+/// Maximum number of predecessors that a set of voters records.
 pub const LINEAGE_MAX: usize = 16;
-/// Maximum refused claims in one part of a voter's answer to a lease request.
+/// Maximum refused leases that a voter lists in one reply. A longer list takes several replies.
 pub const REFUSALS_MAX: usize = 1_024;
 /// Maximum members in a cluster.
 pub const MEMBERS_MAX: usize = 1_024;
-/// Maximum journals on a node, including those of stopped incarnations.
+/// Maximum journals that a node stores. Each run of a member has a journal, and the limit includes
+/// the journals of runs that have stopped.
 pub const INCARNATIONS_MAX: usize = 4 * MEMBERS_MAX;

@@ -1,9 +1,9 @@
 //! An ordered map that is cheap to compile.
 //!
-//! The core has about 70 combinations of key and value types. The compiler generates the code of a
-//! `BTreeMap` once for each combination. With `BTreeMap`, the generated code would make up half of
-//! this crate's code. A list of sorted chunks needs far less code. The Python library Sorted
-//! Containers uses the same structure.
+//! The maps in this crate use about 70 combinations of key and value types. The compiler generates
+//! the code of a `BTreeMap` once for each combination. With `BTreeMap`, the generated code would
+//! make up half of this crate's code. A list of sorted chunks needs far less code. The Python
+//! library Sorted Containers uses the same structure.
 
 use alloc::vec::{self, Vec};
 use core::borrow::Borrow;
@@ -27,7 +27,7 @@ const SCAN_MAX: usize = 4;
 /// chunks.
 #[derive(Clone)]
 pub(crate) struct Map<K, V> {
-    /// The entries in ascending order. No chunk is empty, unless the map has a single chunk.
+    /// The entries in ascending order. A chunk can be empty only if it is the only chunk.
     chunks: Vec<Vec<(K, V)>>,
     len: usize,
 }
@@ -101,7 +101,8 @@ impl<K, V> Map<K, V> {
             self.chunks = alloc::vec![Vec::new()];
         }
         if self.chunks[chunk].len() == CHUNK_MAX {
-            // An insertion at the end starts a new chunk, so ascending keys fill each chunk.
+            // An insertion at the end of the map starts a new chunk instead of halving the last
+            // chunk. Keys that are inserted in ascending order therefore produce full chunks.
             let is_last = (chunk + 1, index) == (self.chunks.len(), CHUNK_MAX);
             let middle = if is_last { CHUNK_MAX } else { CHUNK_MAX / 2 };
             let second = self.chunks[chunk].split_off(middle);
@@ -147,7 +148,8 @@ fn merge<E>(chunk: &mut Vec<E>, next: &mut Vec<E>) -> bool {
 }
 
 impl<K: Ord, V> Map<K, V> {
-    /// Returns the position of `key`. The error is the position at which `key` can be inserted.
+    /// Returns the position of `key`. If `key` is missing, `Err` contains the position at which to
+    /// insert it.
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where
         K: Borrow<Q>,
@@ -367,7 +369,7 @@ impl<K: Ord, V> FromIterator<(K, V)> for Map<K, V> {
     }
 }
 
-/// In the binary encoding, a list of pairs has the same bytes as a map.
+/// Serializes the map as a list of pairs. The binary encoding gives the same bytes as for a map.
 impl<K: Serialize, V: Serialize> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self)
@@ -390,7 +392,7 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    /// Checks that the chunks are neither too long nor too many.
+    /// Checks the length of each chunk, and the number of chunks.
     fn check_chunks<K, V>(map: &Map<K, V>) {
         let lengths: Vec<usize> = map.chunks.iter().map(Vec::len).collect();
         assert!(lengths.iter().all(|length| *length <= CHUNK_MAX), "{lengths:?}");
@@ -401,7 +403,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Each step changes a run of keys, so that chunks split and merge.
+        /// Each step changes many neighbouring keys, so that chunks split and merge.
         #[test]
         fn map_behaves_like_a_b_tree(
             steps in vec((0..7_u8, 0..1_500_u32, 1..400_u32, 1..5_usize), 0..40),

@@ -1,4 +1,4 @@
-//! The seeded random number generator of a node, which is not cryptographically secure.
+//! The seeded random number generator of a node. The generator is not cryptographically secure.
 
 use core::time::Duration;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A deterministic generator of random numbers: xoshiro256++, seeded through SplitMix64.
 ///
-/// Invariant: the state is never all zero, because the generator could not leave that state.
+/// Invariant: the state is never all zero, because an all-zero state produces only zeros.
 ///
 /// Source: Blackman and Vigna, "Scrambled Linear Pseudorandom Number Generators", 2021. The
 /// generator is implemented here because it is short, and because its state must be serializable

@@ -12,8 +12,8 @@ use crate::types::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MA
 /// What a member does for its cluster.
 ///
 /// Every member stores the replicated state, looks up names and calls processes. Every member can
-/// also register names for its own processes. While a member is down, other members do not see its
-/// names.
+/// also register names for its own processes. While a member is down, lookups on other members do
+/// not find the names that it has registered.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
@@ -26,7 +26,7 @@ pub enum Role {
     /// The member runs no children, but quorum rules count it when they compute a majority.
     Keeper,
     /// The member runs no children and does not count in majorities, so it can join and leave at
-    /// any time. A client never copies the entries of stopped members into its own journal, and
+    /// any time. A client never takes over the replicated entries of a member that has stopped, and
     /// never starts a new cluster.
     Client,
 }
@@ -37,8 +37,8 @@ impl Role {
         matches!(self, Self::Worker)
     }
 
-    /// Returns whether the member counts in majorities and in
-    /// [`Replicas::All`](crate::Replicas::All).
+    /// Returns whether the member is counted when a majority is computed, and whether
+    /// [`Replicas::All`](crate::Replicas::All) includes the member.
     pub const fn counts(self) -> bool {
         matches!(self, Self::Worker | Self::Keeper)
     }

@@ -13,8 +13,8 @@ use crate::types::random::Random;
 
 /// The secret with which a node hashes the keys of its tables.
 ///
-/// The secret prevents untrusted users from choosing many names with the same hash, which would
-/// slow down every lookup. The behaviour of a node does not depend on the secret.
+/// Many names with the same hash would slow down lookups. The secret prevents untrusted users from
+/// finding such names. The behaviour of a node does not depend on the secret.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct TableSecret(u64, u64);
 
@@ -28,8 +28,8 @@ impl TableSecret {
         Self(random.draw(), random.draw())
     }
 
-    /// Returns the hash of `bytes`. `hash_one` also hashes the length, so it is slower and returns
-    /// a different hash.
+    /// Returns the hash of `bytes`. Unlike `hash_one`, this method does not hash the length, so it
+    /// is faster and gives a different result.
     pub(crate) fn hash_bytes(self, bytes: &[u8]) -> u64 {
         self.build_hasher().hash(bytes)
     }
@@ -45,9 +45,9 @@ impl BuildHasher for TableSecret {
 
 /// A hash map that iterates in the order of its keys.
 ///
-/// A lookup compares one key, while an ordered map with 100,000 keys compares about twenty.
-/// Iteration is slow, because the table sorts its keys first. The table is serialized like an
-/// ordered map.
+/// A lookup needs about one key comparison. In an ordered map with 100,000 keys, a lookup needs
+/// about twenty. Iteration is slow, because the table sorts its keys first. The table is serialized
+/// like an ordered map.
 #[derive(Clone)]
 pub(crate) struct Table<K, V>(HashMap<K, V, TableSecret>);
 
@@ -132,8 +132,8 @@ mod tests {
     use crate::wire::message::ClaimKey;
 
     /// Returns names that would have the same hash for every seed if tables used `foldhash`.
-    /// `foldhash` combines the last words with a known number by `xor`, and then multiplies. The
-    /// returned names end in the known number, so the `xor` and the product are 0.
+    /// `foldhash` combines the end of its input with a known constant by `xor`, and uses the result
+    /// as a factor. The returned names end in that constant, so the factor and the product are 0.
     fn name(number: u32) -> Name {
         let known = 0xc0ac_29b7_c97c_50dd_u64.to_le_bytes();
         Name::new([number.to_le_bytes().as_slice(), &known, &known].concat()).unwrap()

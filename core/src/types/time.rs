@@ -1,4 +1,4 @@
-//! Monotonic time and wall time. The core reads no clock: the caller supplies all times.
+//! Monotonic time and wall time. This crate reads no clock: the caller supplies all times.
 
 use core::fmt;
 use core::ops::Add;
@@ -52,7 +52,7 @@ impl Time {
 impl Add<Duration> for Time {
     type Output = Self;
 
-    /// Returns the point that is `duration` later, or the latest possible point.
+    /// Returns the point that is `duration` later. Saturates on overflow.
     fn add(self, duration: Duration) -> Self {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(us))

@@ -1,4 +1,4 @@
-//! Messages about the copies of states.
+//! Messages that replicate the saved state of a child to other members.
 
 use alloc::vec::Vec;
 
@@ -10,13 +10,14 @@ use crate::types::{Blob, ChildId, MemberKey, Scope, Stamp, WallTime};
 /// greater version is the newer one. Copies with the same version have the same bytes.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct CopyVersion {
-    /// The fencing token of the process that saved the state; `None` if it needs no lease.
+    /// The fencing token of the process that saved the state. A process without a lease uses the
+    /// highest token known for its child, or `None` if there is no such token.
     pub ballot: Option<u64>,
-    /// The epoch of the claim under which the process ran.
+    /// The epoch of the process: a counter that increases with each new run of the child.
     pub epoch: u64,
-    /// The incarnation on which the process ran.
+    /// The incarnation of the node on which the process ran.
     pub writer: MemberKey,
-    /// The number of the save, counted over all children of the writer.
+    /// The sequence number of the save. `writer` uses one counter for all its children.
     pub sequence: u64,
 }
 
@@ -25,12 +26,12 @@ pub struct CopyVersion {
 pub struct CopyHeader {
     /// The version of the copy.
     pub version: CopyVersion,
-    /// The time at which the cluster accepted the child. A later child can have the same id, and
-    /// ignores the copies of the earlier one.
+    /// The time at which the cluster accepted the child. A later child can have the same id. This
+    /// time lets the later child ignore the copies of the earlier child.
     pub origin: Stamp,
     /// The time at which the process saved the state.
     pub saved_at: WallTime,
-    /// The number under which the sender serves the chunks of the copy.
+    /// The number that identifies this copy when the receiver requests its chunks from the sender.
     pub number: u64,
     /// The length of the state.
     pub bytes: u64,
@@ -60,7 +61,7 @@ pub struct CopyOffer {
     pub state: Option<Blob>,
 }
 
-/// Asks which copies the receiver keeps for the children that the sender is about to start.
+/// Asks which copies the receiver keeps for the listed children. The sender is about to start them.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CopyQuery {
     /// The number of the query. Later queries of the sender have higher numbers.

@@ -1,10 +1,10 @@
-//! The keys and entries in the journals of nodes.
+//! The keys and entries of journals. A journal is the replicated map that one incarnation writes.
 //!
-//! An *owned* entry, such as a name or a claim, belongs to one incarnation and is deleted with its
-//! process. A *shared* entry, such as the specification of a child, outlives its writer, because
-//! other members copy the entry into their journals. The first byte of a key is its class, which
-//! identifies the kind of entry. The first byte of an entry is the version of its format. A node
-//! also stores and relays entries that it cannot decode.
+//! An *owned* entry, such as a name or a claim on a child, belongs to one incarnation. The entry is
+//! deleted when the process that it describes ends. A *shared* entry, such as the specification of
+//! a child, outlives its writer, because other members copy the entry into their journals. The
+//! first byte of a key is its class, which identifies the kind of entry. The first byte of an entry
+//! is the version of its format. A node also stores and relays entries that it cannot decode.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -31,15 +31,15 @@ const FORMAT: u8 = 1;
 pub(crate) enum Key {
     /// The [`MemberEntry`] of the node.
     Member,
-    /// A name that a process of the node holds, or for which the node requests a lease.
+    /// A name of one of the node's processes. The process holds the name, or waits for its lease.
     Name(Scope, Name),
-    /// A claim on a child that the node runs.
+    /// A claim, which announces that the node starts, runs or stops this child.
     Claim(Scope, ChildId),
     Spec(Scope, ChildId),
     /// A child that has ended for good.
     Ended(Scope, ChildId),
-    /// The record that a process of this node has merged the state of a process that lost a
-    /// conflict. The fields are the incarnation and the local id of the loser.
+    /// Records that a process of this node has won a conflict and merged the loser's state. The
+    /// fields are the incarnation and the local id of the losing process.
     Merged(MemberKey, u64),
     /// The membership of a process in a group, with the local id of the process. The entry contains
     /// the metadata of the membership.
@@ -68,9 +68,11 @@ pub(crate) enum SharedKey {
     MovesPaused(Scope),
     /// The [`Cordon`](crate::placement::Cordon) of a node.
     Cordon(NodeId),
-    /// The percentage of the children of a kind that must run the code which replaces the kind.
+    /// The rollout of new code for one kind of child: the percentage of these children that must
+    /// run the new code.
     Rollout(Name),
-    /// A random id that lasts until all members have stopped. Only nodes with a store write it.
+    /// A random id for the current run of the cluster. The run ends when all members have stopped.
+    /// Only nodes with a persistent store write the id.
     ClusterRun,
 }
 
@@ -236,28 +238,29 @@ pub(crate) trait Entry: Serialize + DeserializeOwned {
 impl<T: Serialize + DeserializeOwned> Entry for T {}
 
 /// A name that a process has registered, or for which the process requests a lease. The name of a
-/// child is part of its [`ClaimEntry`].
+/// child is stored in the child's [`ClaimEntry`] instead.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
-    /// The rank of the process. If the name needs a lease, the `origin` of the rank is derived from
-    /// the name. All claims on the name then have the same origin, so their ballots decide the
-    /// winner.
+    /// The rank of the process, which decides conflicts over the name. If the name needs a lease,
+    /// the field `origin` is derived from the name. All competing processes then tie on `origin`,
+    /// so the ballots of their leases decide the winner.
     pub(crate) rank_inputs: RankInputs,
     /// Whether the lease on the name was granted; `None` if the name needs no lease.
     pub(crate) granted: Option<bool>,
     pub(crate) value: Blob,
 }
 
-/// The claim of a node that starts, runs or stops a child.
+/// A claim: the announcement of a node that it starts, runs or stops a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClaimEntry {
     pub(crate) rank_inputs: RankInputs,
     /// A counter of the child's runs. A new claim takes the highest epoch that the node knows for
-    /// the child, plus one. Restarts and merges also increase the epoch.
+    /// the child, plus one. The epoch also increases at a restart, and when the process merges the
+    /// state of a duplicate process.
     pub(crate) epoch: u64,
     /// Whether the process is running. `false` while it starts, or waits for a lease or a restart.
     pub(crate) running: bool,
-    /// The registry and the name that the specification of the child contains.
+    /// The registry and the name of the child, copied from the child's specification.
     pub(crate) name: Option<(Scope, Name)>,
     pub(crate) value: Blob,
     /// Why the last start of the child failed; `None` once the child has run.
@@ -270,8 +273,8 @@ impl ClaimEntry {
     /// Returns whether the child is known to have run. If the child was moved or taken over, the
     /// result ignores its runs on earlier nodes.
     ///
-    /// The field `running` alone is not enough: after a short run, the entry can be overwritten
-    /// before other members have copied it.
+    /// The field `running` alone is not enough. After a short run, the field can be `false` again
+    /// before other members have seen the value `true`.
     pub(crate) fn has_run(&self) -> bool {
         let RankInputs { takeovers, ballot, moves, .. } = self.rank_inputs;
         let is_first = takeovers == 0 && ballot.is_none() && moves == 0;
@@ -279,14 +282,15 @@ impl ClaimEntry {
     }
 }
 
-/// The [`Rank`] of a process, without the incarnation. The incarnation is not stored, because it is
-/// always the writer of the journal.
+/// The [`Rank`] of a process, without the incarnation. The incarnation is not stored, because the
+/// process always runs on the incarnation that writes the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RankInputs {
     /// The local id of the process.
     pub(crate) number: u64,
     pub(crate) stamp: Stamp,
-    /// The origin of the process; `None` if the origin is derived from `number` and `stamp`.
+    /// The id of the process's child, and the time when that child was accepted. If `None`, the
+    /// method `rank` derives an origin from `number` and `stamp`.
     pub(crate) origin: Option<Origin>,
     pub(crate) takeovers: u32,
     pub(crate) ballot: Option<u64>,
@@ -336,8 +340,8 @@ impl SpecEntry {
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
     pub(crate) outcome: Outcome,
-    /// Whether another request can have the same child id, as in [`SpecEntry`]. If so, this entry
-    /// is kept for longer.
+    /// Whether another start request can have the same child id, as in [`SpecEntry`]. If so, this
+    /// entry is kept for longer.
     pub(crate) is_repeatable: bool,
 }
 
@@ -355,8 +359,8 @@ pub(crate) struct MergedEntry {
 /// produced the state.
 pub(crate) type HandoverId = (MemberKey, u64);
 
-/// Announces that the node which wrote this entry holds the state of a moving child. The journal
-/// does not contain the state, because only the child's next node needs it.
+/// Announces that the writer of this entry holds the state of a moving child. Only the child's next
+/// node needs the state, so the state itself is not replicated in the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HandoverEntry {
     /// The time at which the process stopped.
@@ -367,17 +371,18 @@ pub(crate) struct HandoverEntry {
     pub(crate) bytes: u64,
     /// The version of the state, if the child has copies.
     pub(crate) version: Option<CopyVersion>,
-    /// The ids of the states that the stopped process had received from earlier processes. This
-    /// state replaces them.
+    /// The ids of the states that the stopped process had received from earlier processes. The
+    /// announced state replaces those earlier states.
     pub(crate) includes: Vec<HandoverId>,
 }
 
 /// The member that must run a child. A node writes this entry when its placement strategy has
-/// chosen another member. A node also writes the entry to pass a moving child on, if the node
-/// cannot fetch the child's state.
+/// chosen another member. A node that cannot fetch the state of a moving child also writes this
+/// entry, to pass the child to another member.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AssignedEntry {
-    /// The time at which the member was chosen. The latest choice for a child applies.
+    /// The time at which the member was chosen. If a child has several such entries, the latest one
+    /// wins.
     pub(crate) stamp: Stamp,
     pub(crate) to: NodeId,
 }
@@ -395,8 +400,8 @@ pub(crate) struct GivenUpEntry {
 pub(crate) struct EvictionEntry {
     /// The latest evicted incarnation. All earlier incarnations of the node are evicted too.
     pub(crate) incarnation: Incarnation,
-    /// Whether the other members treat the node as stopped immediately, instead of waiting until it
-    /// has left.
+    /// If `true`, the other members immediately treat the node as stopped. If `false`, they wait
+    /// until the node has left.
     pub(crate) at_once: bool,
 }
 
@@ -406,8 +411,8 @@ pub(crate) struct EvictionEntry {
 #[non_exhaustive]
 pub enum DeletionReason {
     /// The process or child of the entry has ended or restarted, or the entry is no longer needed.
-    /// `Ended` is also reported if this node does not know the real reason, because the journal
-    /// arrived too late.
+    /// This node also reports `Ended` if it learned of the deletion too late to receive the real
+    /// reason.
     Ended,
     /// A request removed the name or the group membership.
     Unregistered,
@@ -419,14 +424,15 @@ pub enum DeletionReason {
     Left,
     /// The child exceeded its restart budget on this node.
     GivenUp,
-    /// The node withdrew its claim before a process started. Usually, no majority of the voters
-    /// granted the lease, or the state of a moving child did not arrive.
+    /// The node withdrew its claim before a process started. The usual causes are that no majority
+    /// of the voters granted the lease, or that the state of a moving child did not arrive.
     Ungranted,
     /// The lease of the process expired.
     LeaseExpired,
     /// The node sees too few members to run the child or to hold the name.
     NoQuorum,
-    /// The node is down, has stopped, or runs as a new incarnation. The entry was not deleted.
+    /// The node is down, has stopped, or runs as a new incarnation. The entry is invalid although
+    /// the node never deleted it.
     NodeLost,
 }
 
@@ -446,7 +452,8 @@ impl DeletionReason {
 pub(crate) struct MemberEntry {
     pub(crate) address: Address,
     pub(crate) kinds: Vec<String>,
-    /// The kinds that the member runs with newer code, each with the kind of that code.
+    /// Pairs of an old and a new process kind. The member runs children of the old kind with the
+    /// code of the new kind.
     pub(crate) replaced_kinds: Vec<(String, String)>,
     pub(crate) presence: Presence,
     pub(crate) role: Role,
@@ -463,7 +470,8 @@ pub(crate) struct MemberEntry {
 }
 
 impl MemberEntry {
-    /// Returns the kind of the code with which the member runs the children of `kind`.
+    /// Returns the kind that replaces `kind` on this member, or `kind` itself if it is not
+    /// replaced.
     pub(crate) fn code_of<'a>(&'a self, kind: &'a str) -> &'a str {
         self.replaced_kinds.iter().find(|(old, _)| old == kind).map_or(kind, |(_, new)| new)
     }

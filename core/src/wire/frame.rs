@@ -40,7 +40,7 @@ macro_rules! message_types {
         }
 
         impl Message {
-            /// Returns the queue in which the message is sent.
+            /// Returns the send queue for the message.
             pub fn lane(&self) -> Lane {
                 match self {
                     Self::Join => Lane::Control,
@@ -70,8 +70,8 @@ pub fn decode_frame(frame: &[u8]) -> Result<Option<Envelope>, WireError> {
 
 /// Checks the length and the flags of `frame`, and decodes it with `decode_body`.
 ///
-/// `decode_body` receives the type byte and the bytes after the header. It returns `None` if the
-/// type is unknown.
+/// `decode_body` receives the type byte and the bytes after the header. `decode_body` must return
+/// `None` if the type is unknown.
 pub(crate) fn decode_frame_with<T>(
     frame: &[u8],
     decode_body: impl FnOnce(u8, &[u8]) -> Option<Result<T, WireError>>,
@@ -100,7 +100,7 @@ pub enum Plane {
     Data,
 }
 
-/// The lowest type byte of the data plane.
+/// Frames with this type byte or a higher one belong to the data plane.
 const DATA_TYPE_MIN: u8 = 64;
 
 /// Returns the part of the node that handles `frame`. Reads only the first byte. An empty frame

@@ -67,7 +67,8 @@ pub enum GreetingError {
         /// The cluster of the peer.
         theirs: String,
     },
-    /// The peer has the name of this node, or the node has dialled itself. Names must be unique.
+    /// The peer has the same name as this node, or this node has dialled itself. Names must be
+    /// unique.
     #[error("the peer and this node are both named {node}; give every node a name of its own")]
     DuplicateNodeName {
         /// The name of both nodes.

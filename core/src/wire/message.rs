@@ -24,9 +24,9 @@ pub struct Envelope {
     pub incarnation: Incarnation,
     /// The sender's heartbeat counter.
     pub heartbeat: u64,
-    /// The only incarnation of the receiver that may handle the message; `None` if any incarnation
-    /// may. The restriction is needed because a later incarnation can reuse the ids of processes
-    /// and requests.
+    /// The incarnation of the receiver to which the message is restricted; `None` if any
+    /// incarnation may handle the message. The restriction is needed because a later incarnation
+    /// can reuse the ids of processes and requests.
     pub to: Option<MemberKey>,
     /// The content of the envelope.
     pub message: Message,
@@ -64,13 +64,13 @@ pub enum Message {
     Forward(Forward),
     /// Answers [`Message::Forward`].
     Forwarded(Forwarded),
-    /// Asks for a hash of the receiver's state, and for the number of operations in progress there.
+    /// Asks the receiver for a hash of its state, and for the number of its unfinished operations.
     Probe(Probe),
     /// Answers [`Message::Probe`].
     Condition(Condition),
     /// Notifies the receiver that it cannot be a member of the cluster.
     Excluded(Excluded),
-    /// Asks a voter for leases on all claims in the sender's journal.
+    /// Asks a voter for leases on the children and names that the sender claims in its journal.
     LeaseRequest(LeaseRequest),
     /// Answers [`Message::LeaseRequest`].
     LeaseReply(LeaseReply),
@@ -111,18 +111,19 @@ pub struct Hello {
     /// The version of the hash ring that the sender uses to place children
     /// ([`Ring::VERSION`](crate::placement::Ring::VERSION)).
     pub ring: u16,
-    /// The sender's voters, lease settings and modes.
+    /// The settings that must match for leases to be safe, such as the voters and the lease
+    /// duration.
     pub shared_settings: SharedSettings,
-    /// Set if two nodes with the receiver's name were up at the same time. Contains the earlier
-    /// incarnation, then the later one. The earlier incarnation must stop.
+    /// Set if two nodes with the receiver's name were up at the same time. The pair contains the
+    /// incarnations of these two nodes, the earlier one first. The earlier incarnation must stop.
     pub superseded: Option<(Incarnation, Incarnation)>,
 }
 
-/// A request for leases on all claims in the sender's journal. A granted lease begins at the send
-/// time of the request, measured on the sender's clock.
+/// A request for leases on the children and names that the sender claims in its journal. A granted
+/// lease begins at the send time of the request, measured on the sender's clock.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct LeaseRequest {
-    /// The epoch of the voter set that the sender knows.
+    /// The epoch (version number) of the sender's voter set.
     pub epoch: u64,
     /// The number of the request.
     pub attempt: u64,
@@ -134,17 +135,17 @@ pub struct LeaseReply {
     /// The incarnation that sent the request. The field is needed because a later incarnation of
     /// the same node may reuse the request numbers.
     pub session: MemberKey,
-    /// The epoch of the voter set that the voter knows.
+    /// The epoch (version number) of the voter's own voter set.
     pub epoch: u64,
     /// The number of the lease request.
     pub attempt: u64,
-    /// The number of this part of the answer, counted from 0. The answer is used once all parts
-    /// have arrived.
+    /// The number of this part of the answer, counted from 0. The requester uses the answer only
+    /// after all parts have arrived.
     pub part: u32,
     /// How many parts the answer has: 1 to 64.
     pub parts: u32,
-    /// The voter grants leases on all claims in the requester's journal up to this version, except
-    /// those in `refused`.
+    /// A version of the requester's journal. The voter grants leases on all claims up to this
+    /// version, except the claims in `refused`.
     pub have: Version,
     /// The claims for which the voter grants no lease.
     pub refused: Vec<UngrantedClaim>,
@@ -169,8 +170,8 @@ pub struct UngrantedClaim {
 /// The answer to a join request. The joining node needs the answer to choose its incarnation.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// The highest incarnation counter known for the receiver's name, or 0. If the receiver has
-    /// already joined with a lower counter, it must take a new incarnation.
+    /// The highest incarnation counter that the sender knows for the receiver's node name, or 0. A
+    /// receiver that has already joined with a lower counter must take a new incarnation.
     pub counter: u64,
     /// The sender's hybrid clock.
     pub stamp: Stamp,
@@ -209,8 +210,8 @@ pub struct HeartbeatRow {
     /// The highest heartbeat counter of the incarnation that the sender has received, directly or
     /// from other members.
     pub counter: u64,
-    /// The time since the incarnation was last heard from, directly or through other members, in
-    /// milliseconds.
+    /// The time since the sender last heard from the incarnation, directly or through other
+    /// members, in milliseconds.
     pub age_ms: u64,
     /// The version up to which the sender has copied the incarnation's journal.
     pub head: Version,
@@ -248,14 +249,14 @@ pub struct Digest {
 pub struct DigestRow {
     /// The incarnation that writes the journal.
     pub member_id: MemberId,
-    /// The version up to which the copy is complete.
+    /// The copy includes all changes to the journal up to this version.
     pub head: Version,
     /// A hash of the keys and versions of all entries that are not deleted.
     pub fingerprint: u64,
-    /// The copy contains no tombstones up to and including this version.
+    /// All tombstones up to and including this version have been removed from the copy.
     pub floor: Version,
-    /// The time since the writer was last heard from, directly or through other members, in
-    /// milliseconds.
+    /// The time since the sender last heard from the journal's writer, directly or through other
+    /// members, in milliseconds.
     pub silence_ms: u64,
 }
 
@@ -271,8 +272,8 @@ pub struct Need {
 /// An acknowledgement of received journal entries.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Ack {
-    /// The journals with new entries, each with the version up to which the sender's copy is
-    /// complete.
+    /// The journals for which the sender has received new entries. The sender has all changes of
+    /// each journal up to the given version.
     pub heads: Vec<(MemberKey, Version)>,
 }
 
@@ -296,8 +297,9 @@ pub struct ConflictNotice {
     pub loser: u64,
 }
 
-/// The state of the loser of a conflict, which the winner merges. The sender repeats this message
-/// until the journal of the winner's node contains a record of the merge.
+/// The state of a process that lost a conflict. The winning process merges this state into its own.
+/// The sender repeats this message until the journal of the winner's node contains a record of the
+/// merge.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct LoserState {
     /// The child or name that both processes claim.
@@ -416,7 +418,7 @@ pub enum Operation {
 pub struct Forwarded {
     /// The id of the request.
     pub id: u64,
-    /// The version of the change in the sender's journal, or why the change was refused.
+    /// The version at which the sender's journal records the change, or why the change was refused.
     pub result: Result<Version, Refusal>,
 }
 
@@ -448,13 +450,13 @@ pub enum CallFailure {
     /// The mailbox is full. The message was not delivered. Send fewer messages, or try again later.
     #[error("has a full mailbox")]
     Overloaded,
-    /// The process, its node or the session with its node ended before the reply. The message may
-    /// have been handled.
+    /// Before the reply arrived, the process ended, its node stopped, or the session with that node
+    /// closed. The message may have been handled.
     #[error("stopped or was disconnected before it replied")]
     Ended,
-    /// The process expects another type, and cannot decode the message. The message was not
-    /// handled. Run the same code on both nodes, or register the changed code as a new process
-    /// kind.
+    /// The process cannot decode the message, because the process expects another message type. The
+    /// message was not handled. Run the same code on both nodes, or register the changed code as a
+    /// new process kind.
     #[error("cannot decode the message: its code expects another type")]
     Malformed,
     /// The process has a different kind than the sender expects. The message was not delivered.
@@ -493,11 +495,12 @@ pub struct Probe {
 pub struct Condition {
     /// The id of the probe.
     pub id: u64,
-    /// A hash of the members that are not down, and of the latest version and the fingerprint of
-    /// each member's journal. Nodes with the same state have equal hashes.
+    /// A hash over the members that are not down. For each of these members, the hash covers the
+    /// latest version and a checksum of the member's journal. Nodes with the same state have equal
+    /// hashes.
     pub view: u64,
-    /// The number of operations in progress on the node, such as starts, stops, conflicts and
-    /// adoptions.
+    /// The number of operations in progress on the node, such as starts, stops, conflicts, and
+    /// takeovers of the entries of stopped members.
     pub pending: u64,
 }
 
@@ -517,8 +520,8 @@ pub struct Proposal {
     pub epoch: u64,
     /// The ballot of the proposal.
     pub ballot: Ballot,
-    /// The proposed voters; `None` in the first phase of Paxos, when the proposer asks for a
-    /// promise and for the last accepted proposal.
+    /// The proposed voters; `None` in the first phase of Paxos. In that phase, the proposer asks
+    /// only for a promise and for the last accepted proposal.
     #[serde(deserialize_with = "crate::codec::ordered::optional_set")]
     pub nodes: Option<BTreeSet<NodeId>>,
 }

@@ -1,7 +1,7 @@
 //! Messages between nodes, entries of journals, and their encoding in frames.
 //!
-//! A frame consists of a type byte, a flags byte and a body. A peer skips a frame of an unknown
-//! type if the flags allow it.
+//! A frame consists of a type byte, a flags byte and a body. A receiver that does not know the type
+//! skips the frame, if the flags mark the frame as skippable.
 
 mod copies;
 pub(crate) mod entry;

@@ -28,8 +28,8 @@ pub enum StartChildError {
     /// started. Set a name, or start a new child.
     #[error("the specification has no name to find a child by; set one, or start a new child")]
     Unnamed,
-    /// The child with this name is of another kind. Nothing was started. Choose another name, or
-    /// request the existing kind.
+    /// A child with this name exists, but its kind differs from the requested kind. Nothing was
+    /// started. Choose another name, or request the existing kind.
     #[error("child {child} has this name, but is of kind {kind:?}, not {expected:?}")]
     OtherKind {
         /// The child.
@@ -74,8 +74,9 @@ pub enum StartChildError {
     /// node with code for the child's kind, reduce the child's requirements, free some capacity, or
     /// terminate the child.
     ///
-    /// If no member has code for the kind of an existing child, this error is returned at once. For
-    /// other obstacles, such as a lack of capacity, this error is returned at the deadline.
+    /// This error is returned at once if the child already existed and no member has code for its
+    /// kind. For other obstacles, such as a lack of capacity, this error is returned at the
+    /// deadline.
     #[error("child {child} is kept, but no member can run it: {}", listed(members))]
     NoEligibleMember {
         /// The child.
@@ -115,22 +116,22 @@ pub enum StartChildError {
         /// The limit in bytes.
         max: usize,
     },
-    /// This node sees too few members or voters to run the children of the supervisor
-    /// ([`Mode`](crate::Mode)). Nothing was started, unless `child` is set. Ask a node that sees
-    /// more members, repair the network, or wait.
+    /// The [`Mode`](crate::Mode) of the supervisor requires a quorum, and this node sees too few
+    /// members or voters. If `child` is `None`, nothing was started. Ask a node that sees more
+    /// members, repair the network, or wait.
     #[error("no quorum: {up} of {of} are up, as seen by this node; {}", kept(*child))]
     NoQuorum {
         /// The number of members or voters that are up.
         up: usize,
         /// The total number of members or voters. With [`Quorum::Static`](crate::Quorum::Static),
-        /// the number of members that must be up.
+        /// this field is instead the number of members that must be up.
         of: usize,
         /// The child, if the request was accepted. An accepted child is kept, and starts when there
         /// is a quorum. Wait for the child, or terminate it by its id.
         child: Option<ChildId>,
     },
-    /// Children cannot hold names in this registry, because a running process can lose its name
-    /// under the registry's [`Mode`](crate::Mode). Nothing was started. Use a name of another
+    /// Children cannot hold names in this registry, because the registry's [`Mode`](crate::Mode)
+    /// can take a name away from a running process. Nothing was started. Use a name of another
     /// registry.
     #[error("children cannot hold names of registry {registry:?}, because of its mode")]
     NameNotAllowed {
@@ -147,8 +148,8 @@ pub enum StartChildError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChildError {
-    /// This node does not know the child. The child has ended, or its start has not reached this
-    /// node yet.
+    /// This node does not know the child. The child has ended, or this node has not yet learned
+    /// that the child was started.
     #[error("unknown child {child}: it has ended, or its start has not reached this node yet")]
     Unknown {
         /// The child.
@@ -168,8 +169,8 @@ pub enum ChildError {
         /// The child.
         child: ChildId,
     },
-    /// The deadline passed. A terminated child may still be stopping, but does not start again. A
-    /// restarted child may start later.
+    /// The deadline passed. After a request to terminate, the child may still be stopping, but does
+    /// not start again. After a request to restart, the child may still start later.
     #[error("child {child} did not stop or restart in time")]
     TimedOut {
         /// The child.
@@ -198,11 +199,11 @@ fn nodes_with_reasons(given_up: &[GivenUp]) -> String {
     lines.collect::<Vec<_>>().join(", ")
 }
 
-/// Why the [copies](crate::Copies) of a state were not saved.
+/// Why the [copies](crate::Copies) of a child's state were not saved.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum CopyError {
-    /// The process is unsupervised, or the specification of its child requests no copies.
+    /// The process is unsupervised, or it runs a child that is not configured to keep copies.
     #[error("the process runs no child with copies; request them in the specification")]
     NoCopies,
     /// The process has ended, or its lease has expired. The state may have been saved.

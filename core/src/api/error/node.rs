@@ -15,8 +15,8 @@ use crate::types::{MemberId, NodeId};
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaveError {
-    /// The deadline passed, and the node has stopped anyway. Children that still ran on this node
-    /// start on other nodes, once those nodes consider this node down.
+    /// The deadline passed, and the node has stopped anyway. Other nodes take over the remaining
+    /// children once they consider this node down.
     #[error(
         "the node has stopped, and its children start on other nodes; unfinished: {}",
         unfinished_steps(*remaining, unaware, unshared)
@@ -26,13 +26,14 @@ pub enum LeaveError {
         remaining: usize,
         /// The connected members that had not acknowledged this node's latest status.
         unaware: Vec<NodeId>,
-        /// The stopped nodes with writes that may be lost. This node had a copy of their journals,
-        /// but no remaining member had acknowledged all entries of that copy.
+        /// Nodes that stopped earlier, and may now lose writes. This node had a copy of each such
+        /// node's journal (its log of writes). No remaining member had confirmed that it has all
+        /// entries of that copy.
         unshared: Vec<NodeId>,
     },
     /// The node has left, but the remaining members did not receive the states of some children.
-    /// [`Event::StateLost`](crate::Event::StateLost) gives the reason for each child. The last
-    /// member of a cluster does not return this error.
+    /// [`Event::StateLost`](crate::Event::StateLost) gives the reason for each child. If no other
+    /// member remains, the node does not return this error.
     #[error("the node has left, but {children} children lost their state; the log has the reasons")]
     StateLost {
         /// Number of lost states.
@@ -63,22 +64,23 @@ pub enum ChangeVotersError {
     /// first.
     #[error("the last voter cannot be removed; add another one first")]
     Last,
-    /// A change requires voters with a durable store, and too few voters have one. The voter set is
-    /// unchanged. Start the voters in `nodes` with a store.
+    /// A majority of the voters must have a durable store, both before and after the change. Too
+    /// few voters have a store. The voter set is unchanged. Start the voters in `nodes` with a
+    /// store.
     #[error("too many voters have no store; start these with one: {}", listed(nodes))]
     NoStore {
         /// The voters without a store.
         nodes: Vec<NodeId>,
     },
-    /// The voters did not agree on the change before the deadline. It may still take effect. Repeat
-    /// the request to find out whether the voter set has changed.
+    /// The voters did not agree on the change before the deadline. The change may still take
+    /// effect. Repeat the request to find out whether the voter set has changed.
     #[error("the voters were not changed in time: {}", missing_answers(silent, *leases_expire_in))]
     TimedOut {
         /// The voters that did not answer.
         silent: Vec<NodeId>,
-        /// How long until the voters accept a change. Each voter first waits for old leases to
-        /// expire. A lease is old if it was granted before the voter started, or before the last
-        /// change of the voter set.
+        /// The remaining time until the voters can accept a change. Each voter first waits for old
+        /// leases to expire. A lease is old if it was granted before the voter started, or before
+        /// the last change of the voter set.
         leases_expire_in: Option<Duration>,
     },
     /// The node did not carry out the request.
@@ -105,8 +107,8 @@ pub enum EvictError {
         /// The node to evict.
         node: NodeId,
     },
-    /// The node had not left by the deadline. The eviction still applies. Wait longer, or evict the
-    /// node immediately.
+    /// The evicted node had not left by the deadline. The eviction still applies. Wait longer, or
+    /// request an immediate eviction.
     #[error("{node} has not left in time; wait longer, or evict it at once")]
     TimedOut {
         /// The node to evict.
@@ -121,13 +123,14 @@ pub enum EvictError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// At the deadline, this node still lacked some of the writes that a causal token covers.
-    /// Retry, or ask another node.
+    /// At the deadline, this node had not yet received all writes that the given causal token
+    /// refers to. Retry, or ask another node.
     #[error("this node has journal {journal} up to version {here}, not {demanded}")]
     NotCaughtUp {
-        /// A journal that is incomplete on this node.
+        /// The member that wrote the missing entries. Its id identifies its journal (log of
+        /// writes).
         journal: MemberId,
-        /// The version that this node has.
+        /// The version of the journal on this node.
         here: Version,
         /// The version that the token requires.
         demanded: Version,
@@ -143,8 +146,8 @@ pub enum WaitError {
     NoMajority {
         /// Number of members that were up and ready at the deadline, as seen by this node.
         up: usize,
-        /// Number of nodes on the member list. Without a member list, the number of members with a
-        /// [role that counts](crate::Role::counts), including members that are down.
+        /// Number of nodes on the member list. Without a member list, this is the number of members
+        /// that [count in majorities](crate::Role::counts), including members that are down.
         of: usize,
     },
     /// The node did not carry out the request.

@@ -10,8 +10,8 @@ use crate::spec::{Accepted, VoterRecord, VoterSet, VoterStore};
 use crate::types::{NodeId, Time, millis};
 use crate::wire::message::{Proposal, Vote, VoteAnswer};
 
-/// How long a voter waits for the proposer to complete an accepted change, before the voter
-/// completes the change itself.
+/// How long a voter waits for the proposer to complete an accepted change. After this time, the
+/// voter completes the change itself.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The voter set that a node uses, and the node's votes on the next voter set.
@@ -23,8 +23,8 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Acceptor {
     record: VoterRecord,
-    /// The time at which `record.accepted` was set, or at which the method `unfinished` last
-    /// returned the accepted voters.
+    /// The start of the current `COMPLETION_TIMEOUT`. The timeout starts when this node accepts a
+    /// proposal, and restarts each time the method `unfinished` returns that proposal.
     accepted_at: Time,
     has_store: bool,
     /// How long a voter keeps its promises to lease holders.
@@ -34,15 +34,15 @@ pub(crate) struct Acceptor {
     /// The sequence number of the last request to persist the record.
     stored: u64,
     /// The vote to send once a record is persisted. The tuple holds the sequence number of the
-    /// request to persist the record, the recipient of the vote, and the vote. A later vote
-    /// replaces a waiting one. Losing a vote is harmless, because a proposer repeats unanswered
-    /// proposals.
+    /// write, the recipient, and the vote. A new vote replaces a vote that is still waiting here.
+    /// Losing a vote is harmless, because a proposer repeats unanswered proposals.
     waiting: Option<(u64, NodeId, Vote)>,
 }
 
 impl Acceptor {
-    /// Creates the acceptor of a node that has just started. The acceptor uses `voters`, unless the
-    /// store contains a voter set of the same or a later epoch.
+    /// Creates the acceptor of a node that has just started. The acceptor uses the voter set from
+    /// `store` if that set is at least as new as `voters`. In all other cases, the acceptor uses
+    /// `voters`.
     pub(crate) fn new(voters: VoterSet, store: &VoterStore, promise: Duration, now: Time) -> Self {
         let stored = store.record().filter(|record| voters.epoch <= record.voter_set.epoch);
         let stored = stored.cloned();
@@ -78,7 +78,7 @@ impl Acceptor {
     /// Handles a proposal to change the current voter set.
     ///
     /// Returns the request to persist the vote, or `None` if the same vote is already being
-    /// persisted. [`Self::handle_stored`] returns the vote when it can be sent.
+    /// persisted. After the write, [`Self::handle_stored`] returns the vote to send.
     ///
     /// # Errors
     ///
@@ -100,8 +100,8 @@ impl Acceptor {
             return Err(vote(VoteAnswer::TooEarly { remaining_ms }));
         }
         if let Some(promised) = self.record.promised.filter(|promised| ballot < *promised) {
-            // The voter can report the promised ballot before persisting it, because the proposer
-            // uses the report only to choose a higher ballot.
+            // The ballot `promised` may not be persisted yet. Reporting that ballot is safe,
+            // because the proposer uses the report only to choose a higher ballot.
             return Err(vote(VoteAnswer::Rejected { ballot: promised }));
         }
         self.record.promised = Some(ballot);
@@ -124,8 +124,8 @@ impl Acceptor {
         Ok(Some(persist))
     }
 
-    /// Returns the voters of the proposal that this node has accepted, if the proposal is still
-    /// undecided after [`COMPLETION_TIMEOUT`]. Returns the same voters at most once per timeout.
+    /// If this node has accepted a proposal that is still undecided after [`COMPLETION_TIMEOUT`],
+    /// returns the proposed voters. Returns the same voters at most once per timeout.
     pub(crate) fn unfinished(&mut self, now: Time) -> Option<BTreeSet<NodeId>> {
         let accepted = self.record.accepted.as_ref()?;
         if now < self.accepted_at + COMPLETION_TIMEOUT {
@@ -135,8 +135,9 @@ impl Acceptor {
         Some(accepted.nodes.clone())
     }
 
-    /// Handles the result of persisting record `number`. Returns the vote that waited for the
-    /// record, with its recipient. If `is_stored` is false, the vote is [`VoteAnswer::NotStored`].
+    /// Handles the result of persisting record `number`. If a vote was waiting for this write,
+    /// returns the recipient and the vote. If `is_stored` is false, the vote is
+    /// [`VoteAnswer::NotStored`].
     pub(crate) fn handle_stored(&mut self, number: u64, is_stored: bool) -> Option<(NodeId, Vote)> {
         let (_, to, mut vote) = self.waiting.take_if(|(waits, ..)| *waits == number)?;
         if !is_stored {

@@ -12,21 +12,22 @@
 //! ```
 //!
 //! Each change adds or removes one voter, so any majority of the old set shares a voter with any
-//! majority of the new set. The voter that is in both majorities keeps its promises, so leases
-//! granted by the two sets never overlap. A voter that has adopted the new set grants no leases
+//! majority of the new set. The shared voter promises each lease to one holder at a time, so the
+//! two sets never grant conflicting leases. A voter that has adopted the new set grants no leases
 //! under the old one.
 //!
 //! Voter sets that differ by more than one change can have disjoint majorities. Two disjoint
-//! majorities must not grant leases at the same time. A voter therefore rejects further changes
-//! until all leases granted under the previous set have expired.
+//! majorities must not grant leases at the same time. After each change, a voter therefore rejects
+//! further changes until all leases of the previous set have expired.
 //!
 //! Voters persist the voter set and their votes. A node must restart with its last persisted
-//! record, even if it is no longer a voter. A node that has lost its record must be started under
-//! another name, or be configured with the current voter set and its epoch.
+//! record, even if it is no longer a voter. If a node has lost its record, the operator must give
+//! the node another name, or configure the current voter set and the epoch (version number) of that
+//! set.
 //!
-//! Each voter set has only one successor. If the proposer of an accepted change fails, the next
-//! proposer completes the change. If no other node proposes a change, one of the voters that
-//! accepted the change completes it.
+//! Each voter set has only one successor. If a proposer fails after voters have accepted its
+//! change, the next proposer completes that change. If there is no next proposer, one of the
+//! accepting voters completes the change.
 //!
 //! Source: each change is decided by Paxos, as in Lamport, "Paxos Made Simple", 2001. The
 //! restriction to one voter per change is from Ongaro, "Consensus: Bridging Theory and Practice",
@@ -46,8 +47,8 @@ use crate::types::NodeId;
 use crate::types::limits::VOTERS_MAX;
 
 impl VoterChange {
-    /// Applies this change to a voter set, and returns the resulting voters. Adding an existing
-    /// voter or removing an absent one has no effect.
+    /// Applies this change to a voter set, and returns the resulting voters. Adding a node that is
+    /// already a voter has no effect. Neither has removing a node that is not a voter.
     ///
     /// # Errors
     ///

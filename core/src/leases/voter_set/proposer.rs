@@ -43,10 +43,10 @@ pub(crate) struct Proposer {
     round: u64,
     /// How many attempts in a row failed because of a higher ballot.
     rejections: u32,
-    /// The voters that have reported that they have no store.
+    /// The voters that cannot persist their votes because they have no store.
     without_store: BTreeSet<NodeId>,
-    /// The voters of an accepted proposal that another node has left unfinished. This node must
-    /// complete the change.
+    /// The new voter set of a change that another node proposed but did not finish. This node has
+    /// accepted the change, and must complete it.
     unfinished: Option<BTreeSet<NodeId>>,
     /// The time by which all leases of the previous voter set have expired, as reported by voters.
     lease_expiry: Option<Time>,
@@ -68,8 +68,8 @@ struct Attempt {
     nodes: BTreeSet<NodeId>,
     /// Whether the attempt is in the second phase.
     is_accepting: bool,
-    /// The nodes that have agreed in the current phase. In the first phase, each node reports the
-    /// proposal that it accepted before, if any.
+    /// The nodes that have agreed in the current phase. In the first phase, the map value is the
+    /// proposal that the node accepted earlier, if any.
     answers: Map<NodeId, Option<Accepted>>,
     began: Time,
 }
@@ -99,8 +99,8 @@ impl Proposer {
     }
 
     /// Completes an accepted change that its proposer has left unfinished. `nodes` contains the
-    /// proposed voters. Does nothing if this node already has a request or an attempt, because any
-    /// attempt also completes the change.
+    /// proposed voters. Does nothing if this node already has a queued request or a running
+    /// attempt. In that case, the first Paxos phase of the attempt finds the unfinished change.
     pub(crate) fn finish(&mut self, now: Time, nodes: BTreeSet<NodeId>) {
         if self.attempt.is_none() && self.requests.is_empty() {
             self.unfinished = Some(nodes);
@@ -131,8 +131,8 @@ impl Proposer {
         error
     }
 
-    /// Handles this node's switch to a new voter set, and answers the requests that the new set
-    /// fulfils.
+    /// Handles this node's switch to a new voter set. Answers each queued request if the new set
+    /// already includes the requested change.
     pub(crate) fn handle_voter_set(&mut self, now: Time, voter_set: &VoterSet) {
         self.unfinished = None;
         if self.attempt.as_ref().is_some_and(|own| own.before.epoch < voter_set.epoch) {
@@ -173,7 +173,8 @@ impl Proposer {
         }
     }
 
-    /// Starts an attempt for the first queued change, or else for another node's unfinished change.
+    /// Starts an attempt for the first queued change. If no change is queued, starts an attempt for
+    /// another node's unfinished change.
     fn begin(&mut self, now: Time, me: MemberKey, before: &VoterSet) {
         let mut wanted = self.unfinished.take();
         while let Some((request_id, change)) = self.requests.front() {
@@ -239,9 +240,9 @@ impl Proposer {
     /// Completes the current phase if a majority of the old voters and a majority of the new voters
     /// have agreed.
     ///
-    /// The first phase also needs the new voters, to check that they are reachable. An accepted
-    /// proposal cannot be withdrawn. If its new voters were unreachable, the proposal would block
-    /// all other changes.
+    /// Even the first phase needs a majority of the new voters, as proof that they are reachable.
+    /// An accepted proposal cannot be withdrawn. With unreachable new voters, such a proposal could
+    /// never be decided, and would block all other changes.
     fn advance(&mut self, now: Time) {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.is_answered()) else {
             return;
@@ -251,7 +252,7 @@ impl Proposer {
             (self.attempt, self.next) = (None, None);
             return self.outputs.push_back(ProposerOutput::Decided(after));
         }
-        // Only old voters count when choosing among the proposals that were accepted earlier.
+        // Continue with the highest-ballot proposal that an old voter accepted earlier, if any.
         // Ignore the report of a voter that is being added.
         let voters =
             attempt.answers.iter().filter(|(node, _)| attempt.before.nodes.contains(*node));
@@ -264,7 +265,8 @@ impl Proposer {
         self.next = Some(now);
     }
 
-    /// Refuses the first queued request if the voters with a store are too few to form a majority.
+    /// Refuses the first queued request if too few voters can persist their votes. A majority of
+    /// both the old and the new voters must have a store.
     fn give_up_without_stores(&mut self, now: Time) {
         let Some(attempt) = &self.attempt else { return };
         let is_impossible = [&attempt.before.nodes, &attempt.nodes].iter().any(|nodes| {
@@ -294,7 +296,7 @@ impl Attempt {
         Proposal { epoch: self.before.epoch, ballot: self.ballot, nodes }
     }
 
-    /// Returns the nodes that take part in the attempt and have not answered.
+    /// Returns the old and new voters that have not yet agreed in the current phase.
     fn missing(&self) -> Vec<NodeId> {
         let nodes = self.before.nodes.union(&self.nodes);
         nodes.filter(|node| !self.answers.contains_key(*node)).cloned().collect()

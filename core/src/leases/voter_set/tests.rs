@@ -199,8 +199,9 @@ impl Model {
         }
     }
 
-    /// Checks that voter sets with disjoint majorities cannot both grant leases now. A node counts
-    /// as a voter of each voter set that it uses now, or could use after a restart.
+    /// Checks that voter sets with disjoint majorities cannot both grant leases now. A voter can
+    /// grant leases under its current voter set. After a restart, the voter could also use an older
+    /// set from its disk, or any set between these two.
     fn check_grants(&self) {
         let live = |voter_set: &&VoterSet| {
             let goes_by = |member: &&Member| {
@@ -402,7 +403,8 @@ fn change_fails_without_a_majority_of_stores() {
     assert_eq!(proposer.next, None);
 }
 
-/// A voter set recognises its predecessors, even if they are known only from a configuration.
+/// A voter set recognises its predecessors. This also works for a predecessor that comes from a
+/// configuration, and therefore has no list of ancestors.
 #[test]
 fn voter_set_recognises_its_ancestors() {
     let one = first(3);

@@ -1,5 +1,5 @@
-//! A model network for [`Membership`] alone, with sessions, delays, lost messages, broken links,
-//! and nodes that are killed or paused.
+//! A simulated network that tests [`Membership`] in isolation. It models sessions, delays, lost
+//! messages, broken links, and nodes that are killed or paused.
 //!
 //! Journals are not modelled. Instead, each node sends rows to all peers once a second, one row for
 //! each remembered incarnation. A row contains the member entry and the latest journal version.
@@ -41,8 +41,8 @@ fn number_of_node(node: &NodeId) -> usize {
     node.as_str()[1..].parse().unwrap()
 }
 
-/// Returns a greeting with the conflict rule `rule`. `echo` is the send time of the greeting that
-/// it answers.
+/// Returns a greeting with the conflict rule `rule`. If the result is an answer to an earlier
+/// greeting, `echo` is the send time of that earlier greeting.
 pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     let wall = WallTime::from_millis(1_790_000_000_000);
     let (ring, shared_settings) = (Ring::VERSION, Config::new(id(1), address(1)).shared_settings());
@@ -57,7 +57,8 @@ pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     }
 }
 
-/// Connects `membership` with `peer`, which uses conflict rule `rule`, and answers its greeting.
+/// Connects `membership` with `peer`, and delivers the peer's answer to the greeting of
+/// `membership`. The peer uses the conflict rule `rule`.
 pub(super) fn answer_greeting(membership: &mut Membership, now: Time, peer: usize, rule: &str) {
     membership.at(now).handle_connected(&id(peer));
     membership.at(now).handle_hello(&id(peer), &greeting(rule, Some(now)));
@@ -126,7 +127,7 @@ pub(super) struct TestCluster {
     /// The broken links, as pairs of sender and receiver.
     cut: BTreeSet<(usize, usize)>,
     pub(super) loss_percent: u64,
-    /// Whether nodes send heartbeats only, and no rows.
+    /// Whether nodes stop sending the rows that simulate journal replication. Heartbeats continue.
     pub(super) hold_rows: bool,
     /// The outputs that tests inspect, with the time and the number of the node.
     pub(super) log: Vec<(Time, usize, MembershipOutput)>,
@@ -152,7 +153,7 @@ impl TestCluster {
         }
     }
 
-    /// Creates nodes 1 to `count`, with node 1 as the seed of the others, and waits until all are
+    /// Creates nodes 1 to `count`, lets the others join through node 1, and waits until all are
     /// members.
     pub(super) fn converged(seed: u64, count: usize) -> Self {
         let mut cluster = Self::empty(seed);
@@ -479,8 +480,8 @@ impl TestCluster {
             return;
         };
         for (member_id, silence, entry, head) in rows {
-            // Like a real node, report an incarnation only when the first row of its journal
-            // arrives.
+            // Like a real node, call `handle_known_incarnation` only for a journal that this node
+            // does not store yet.
             let is_new = !heads.contains_key(&member_id);
             if is_new && !membership.at(now).handle_known_incarnation(&member_id, silence) {
                 continue;

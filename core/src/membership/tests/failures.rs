@@ -165,7 +165,8 @@ fn resumed_node_takes_no_member_down() {
 
         let accused = cluster.all_downs().into_iter().filter(|(_, node, _)| *node == 4).count();
         assert_eq!(accused, 0, "after {frozen_ms} ms, seed {seed}");
-        // The other nodes may have considered n4 down in the meantime, but now n4 is visible again.
+        // The other nodes may have marked n4 as down during its pause, but they now see n4 as up
+        // again.
         for number in 1..=3 {
             assert!(cluster.of(number).is_visible(&cold), "seed {seed}");
         }
@@ -195,7 +196,8 @@ fn own_pause_does_not_count_as_silence() {
         // as down for one heartbeat interval.
         now = now + ms(500) + ms(stopped_ms);
         assert_eq!(step(now, now + ms(499)), 0, "{silent_ms} ms, then {stopped_ms} ms");
-        // After that interval, only the silence from before the pause counts.
+        // After that interval, the node adds the silence from before the pause to the new silence,
+        // but not the pause itself.
         let downs = if silent_ms < 1_000 { 0 } else { 2 };
         let later = step(now + ms(500), now + ms(1_400));
         assert_eq!(later, downs, "{silent_ms} ms, then {stopped_ms} ms");
@@ -266,7 +268,7 @@ fn delayed_heartbeat_does_not_keep_a_member_up() {
     }
 }
 
-/// B141. A short disconnection has no effect.
+/// B141. No member is marked as down after a short disconnection.
 #[test]
 fn flapping_link_takes_no_member_down() {
     for seed in 0..30 {
@@ -305,7 +307,7 @@ fn returning_member_is_hidden_until_its_journal_arrives() {
         };
         assert_eq!(cluster.count(up), 0, "seed {seed}");
 
-        // n3 stays hidden while only a part of its journal has arrived.
+        // n1 and n2 do not mark n3 as up while they have only a part of its journal.
         let now = cluster.now;
         for number in [1, 2] {
             let membership = &mut cluster.machines.get_mut(&number).unwrap().membership;
@@ -398,7 +400,7 @@ fn slow_node_extends_its_own_timeouts() {
     assert!(took(1) <= TIMEOUT + HEARTBEAT);
     assert!(took(3) > TIMEOUT * 2 && took(3) <= TIMEOUT * 3 + HEARTBEAT * 2, "{:?}", took(3));
 
-    // When n3 is on time again, its timeouts return to normal.
+    // When the timers of n3 fire on time again, its timeouts return to normal.
     cluster.machines.get_mut(&3).unwrap().timer_delay = Duration::ZERO;
     cluster.run_for(ms(6_000));
     let stopped = cluster.member_id(1);
@@ -443,8 +445,8 @@ fn takeover_delay_sets_a_timer() {
     cluster.run_for(TIMEOUT + HEARTBEAT);
     let membership = cluster.of(1);
     assert!(!membership.may_take_over(cluster.now));
-    // A caller that wakes up at `poll_timeout` can take over children as soon as takeovers are
-    // permitted.
+    // `poll_timeout` returns the exact end of the takeover delay, so the caller wakes up as soon as
+    // it may take over children.
     let mut last = false;
     let mut at = cluster.now;
     let membership = &mut cluster.machines.get_mut(&1).unwrap().membership;

@@ -18,8 +18,8 @@ fn forged_heartbeat(member_id: MemberKey, counter: u64) -> Message {
     Message::Heartbeat(Heartbeat { heartbeat_rows })
 }
 
-/// S15. A false report of the highest possible heartbeat counter does not make a node appear
-/// silent.
+/// S15. A faulty peer reports `u64::MAX` as the heartbeat counter of a node. The other members must
+/// still accept the real heartbeats of that node.
 #[test]
 fn impossible_counter_does_not_silence_a_node() {
     for seed in 0..20 {
@@ -31,8 +31,8 @@ fn impossible_counter_does_not_silence_a_node() {
             cluster.replay(3, 1, one.incarnation(), count, forged_heartbeat(three.key(), u64::MAX));
         }
         assert!(cluster.of(2).counter(&three) < 1_000, "seed {seed}");
-        // The counter that n2 and n3 have stored for n1 is higher than n1's own counter. n1 raises
-        // its counter when their heartbeats report the higher value.
+        // The forged messages also made n2 and n3 store too high a counter for n1. n1 learns that
+        // value from their heartbeats, and raises its own counter to match.
         cluster.run_for(ms(10_000));
         assert_eq!(cluster.all_downs(), [], "seed {seed}");
         assert!(cluster.of(3).heartbeat < 1_000, "seed {seed}");
@@ -211,7 +211,8 @@ fn each_peer_can_force_one_new_incarnation() {
     assert_eq!(cluster.live(3).len(), 3);
 }
 
-/// Without this refusal, the journal table would fill up with invented nodes, which never go down.
+/// A node refuses reports of `Incarnation::NONE`. Otherwise, a faulty peer could fill the journal
+/// table with invented nodes that are never marked as down.
 #[test]
 fn incarnation_that_never_joined_is_refused() {
     let mut cluster = TestCluster::converged(1, 2);

@@ -50,8 +50,8 @@ fn restart_retires_the_old_incarnation_at_once() {
     }
 }
 
-/// The peers still consider the previous process up. That process must have ended, because the new
-/// process listens at the same address.
+/// A node restarts while its peers still consider the old process up. The new process listens at
+/// the same address, so the old process must have ended. The node therefore need not wait.
 #[test]
 fn restarted_node_may_place_children_at_once() {
     for seed in 0..20 {
@@ -144,7 +144,8 @@ fn node_exceeds_a_higher_incarnation_that_has_stopped() {
     );
 }
 
-/// A faulty peer invents ever higher incarnations of the node.
+/// A faulty peer keeps reporting false, higher incarnations of n2. n2 must take a new incarnation
+/// only a few times.
 #[test]
 fn invented_incarnations_rarely_replace_a_node() {
     let mut cluster = TestCluster::converged(1, 2);
@@ -230,8 +231,8 @@ fn late_report_does_not_prove_a_rival_alive() {
     cluster.run_for(ms(2_040));
     cluster.replay(3, 1, incarnation, 50, row(0, 2_039));
     // n1 then reports the last heartbeat of the rival. The rival sent that heartbeat before n3 knew
-    // of the rival. The heartbeat seems newer, because `age_ms` does not include the delay of the
-    // report.
+    // of the rival. The heartbeat seems more recent than it is, because `age_ms` does not include
+    // the time that the report spent in transit.
     cluster.run_for(ms(900));
     cluster.replay(3, 1, incarnation, 51, row(8, 2_930));
     cluster.run_for(ms(100));
@@ -333,7 +334,8 @@ fn forgotten_member_is_not_learned_again() {
     }
 }
 
-/// The journal of an earlier incarnation can contain shared entries that no live member has.
+/// A node keeps the journal of an earlier incarnation. That journal can contain the only copy of
+/// entries that belong to the whole cluster.
 #[test]
 fn journal_of_earlier_incarnation_is_kept() {
     let mut cluster = TestCluster::converged(1, 3);
@@ -368,7 +370,8 @@ fn only_the_latest_incarnation_is_remembered() {
     );
 }
 
-/// A client takes over no children or shared entries, and does not count in a majority.
+/// A client takes over no children or shared entries, and is not counted when a majority is
+/// computed.
 #[test]
 fn client_is_not_counted_and_gets_no_children() {
     for seed in 0..20 {

@@ -23,7 +23,7 @@ fn node_without_seeds_starts_a_cluster_at_once() {
     assert!(cluster.of(1).may_take_over(cluster.now));
 }
 
-/// The order matters, because only a node with an incarnation can announce that it leaves.
+/// A node must join before it leaves, because it needs an incarnation to announce the leave.
 #[test]
 fn node_that_is_not_listed_joins_before_it_leaves() {
     let (config, now) = (Config::new(id(1), address(1)), Time::from_millis(5));
@@ -64,7 +64,8 @@ fn node_with_seeds_waits_before_starting_a_cluster() {
     }
 }
 
-/// If a joining node counted as ready too early, a quorum would be met, lost and met again.
+/// A node's member entry tells whether the node is still joining. If the node were considered ready
+/// before the entry arrives, a quorum could be met, and then lost when the entry arrives.
 #[test]
 fn joining_node_is_not_ready_before_its_entry_arrives() {
     for seed in 0..20 {
@@ -159,8 +160,7 @@ fn clock_difference_within_the_round_trip_is_ignored() {
         membership.at(now).handle_wall(WallTime::from_millis(wall));
         membership.at(now).handle_connected(&id(2));
 
-        // The peer read its clock when it sent the answer, at an unknown point during the round
-        // trip.
+        // The peer reads its clock when it answers. That can be at any time during the round trip.
         let later = now + ms(round_trip_ms);
         let theirs = (wall + round_trip_ms).saturating_add_signed(offset_ms);
         let answer = Hello {
@@ -200,8 +200,8 @@ fn different_conflict_rule_is_refused() {
     assert_eq!(cluster.live(1), [id(1), id(2)]);
 }
 
-/// Nodes with different ring versions would disagree on where a child belongs, and could both start
-/// it.
+/// Nodes with different ring versions would disagree on which node should run a child. Two nodes
+/// could then start the same child.
 #[test]
 fn different_ring_version_is_refused() {
     let mut cluster = TestCluster::converged(3, 2);

@@ -21,7 +21,7 @@ impl Membership {
         self.outputs.pop_front()
     }
 
-    /// Iterates over all remembered incarnations, including retired ones.
+    /// Iterates over all incarnations that this node has a record of, including retired ones.
     pub(super) fn remembered(&self) -> impl Iterator<Item = &MemberId> {
         self.incarnations.values().map(|incarnation| &incarnation.member_id)
     }
@@ -55,7 +55,7 @@ impl TestCluster {
         self.of(number).own().unwrap().clone()
     }
 
-    /// Returns the time at which each node considered `member_id` down, in order.
+    /// Returns the time and the node of each `Down` output for `member_id`, oldest first.
     pub(super) fn downs(&self, member_id: &MemberId) -> Vec<(Time, usize)> {
         let is_down = |output: &MembershipOutput| {
             let MembershipOutput::Down { member_id: down, .. } = output else { return false };

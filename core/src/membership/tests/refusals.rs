@@ -97,8 +97,9 @@ fn next_greeting(peer: &mut Membership, now: Time) -> Hello {
     greeting.unwrap()
 }
 
-/// n2 joins through n1 and stops at once. Its successor joins through another member, which does
-/// not know of the stopped incarnation. Both incarnations therefore get the same counter.
+/// n2 joins through n1 and stops at once. The next incarnation of n2 joins through another member,
+/// which does not know of the stopped incarnation. Both incarnations therefore get the same
+/// counter.
 #[test]
 fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
     let mut cluster = TestCluster::converged(1, 1);
@@ -112,8 +113,8 @@ fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
     assert_eq!(next_greeting(peer, now).superseded, None);
 }
 
-/// A peer has a session first with the older node, then with the later one, then again with the
-/// older one.
+/// Two running nodes have the id n2. n1 connects to the older node, then to the newer node, and
+/// then to the older node again.
 #[test]
 fn older_of_two_nodes_with_one_id_stops() {
     let mut cluster = TestCluster::converged(1, 2);
@@ -138,8 +139,9 @@ fn older_of_two_nodes_with_one_id_stops() {
     );
 }
 
-/// The older node gets time to stop its children. No wait is needed if both nodes have the same
-/// address, because only one process can listen there.
+/// A node that replaces an older node with the same id waits for the older node to stop its
+/// children. The new node does not wait if both have the same address: only one process can listen
+/// there, so the older node has already stopped.
 #[test]
 fn node_waits_for_older_one_at_another_address() {
     for (older, waits) in [(1, false), (9, true)] {

@@ -101,7 +101,7 @@ fn hostile_frames_change_nothing() {
     let frame = call(&mut a, 1, 2);
     let call = accept(&mut b, 1, &frame);
 
-    // The peer answers a monitor as a call, and a call as a monitor.
+    // The peer sends the wrong types of answer: `Reply` to a monitor, and `Ended` to a call.
     let reply = b.encode_reply(monitor.key, Ok(b"x"));
     let ended = b.encode_ended(call.key, EndReason::Finished);
     for frame in [reply, ended] {
@@ -196,7 +196,7 @@ fn long_reasons_are_cut() {
 
 type Index = prop::sample::Index;
 
-/// A step of one of the two nodes. The index selects a tag, a call or a frame.
+/// An action of one of the two nodes. An `Index` selects the tag, call or frame to act on.
 #[derive(Clone, Debug)]
 enum Step {
     Call,
@@ -207,12 +207,12 @@ enum Step {
     Answer(Index),
     /// Reports the end of the process to a monitor of the other node.
     End(Index),
-    /// Delivers any frame in flight from this node.
+    /// Delivers one of the frames in flight from this node, possibly out of order.
     Deliver(Index),
     DeliverFirst,
     Lose(Index),
     Repeat(Index),
-    /// Replaces the session.
+    /// Ends the session, and starts a new one.
     Reconnect,
 }
 

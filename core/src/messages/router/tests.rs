@@ -116,7 +116,7 @@ impl Net {
     }
 }
 
-/// Returns the id of the only delivered call.
+/// Checks that the only output delivers a call on node `at`, and returns the id of the call.
 fn delivered(outputs: &[(usize, RouterOutput<u32>)], at: usize) -> CallId {
     let [(to, RouterOutput::Deliver { number: NUMBER, payload, call: Some(call) })] = outputs
     else {
@@ -241,7 +241,7 @@ fn monitors_report_one_end() {
         assert_eq!(net.handle(at, RouterInput::Started { number: NUMBER }), []);
     }
 
-    // A monitor continues in the next session, even if it started between the sessions.
+    // A monitor continues in the next session, even if the monitor was created without a session.
     assert_eq!(net.handle(0, monitor(4, 1)), []);
     assert_eq!(net.disconnect(), []);
     assert_eq!(net.handle(0, monitor(5, 1)), []);

@@ -10,7 +10,7 @@ use crate::spec::{Precedence, Voters};
 use crate::types::{Address, Blob, Incarnation, NodeId, ProcessId, Stamp};
 use crate::wire::message::ConflictNotice;
 
-/// A new voter grants no leases for this time.
+/// How long a new voter waits before it grants leases.
 const ABSTENTION: Duration = Duration::from_secs(6);
 
 /// A lease that is not renewed expires within this time.
@@ -127,7 +127,8 @@ fn many_names_are_granted_in_one_input() {
     assert!(request_ids.iter().all(|request_id| cluster.is_granted(*request_id)));
 }
 
-/// After a pause, a request can arrive before the node has noticed an expired lease.
+/// A lease expires while the node is paused. After the pause, a request arrives before the timer of
+/// the lease has fired.
 #[test]
 fn name_with_expired_lease_cannot_be_unregistered() {
     let mut cluster = SingleNode::new();
@@ -147,8 +148,9 @@ fn name_with_expired_lease_cannot_be_unregistered() {
     assert_eq!(cluster.stops, [(number, StopReason::NameLeaseExpired)]);
 }
 
-/// A process with a leased name loses a conflict over another name. The winner's node is
-/// unreachable, so the stopped loser waits for the winner to merge its state.
+/// A process with a leased name loses a conflict over another name. The loser stops, and waits for
+/// the winner to merge the loser's state. The merge does not happen, because the winner's node is
+/// unreachable.
 #[test]
 fn conflict_loser_gets_and_keeps_no_leased_names() {
     let mut cluster = SingleNode::new();
@@ -182,8 +184,8 @@ fn conflict_loser_gets_and_keeps_no_leased_names() {
     assert!(held(&cluster).is_none());
 }
 
-/// If the loser of a conflict has no claim, the winner cannot merge the loser's state. The loser
-/// must therefore not wait for the winner.
+/// The loser of a conflict unregisters the contested name, so the winner can no longer merge the
+/// loser's state. The loser must therefore not wait for the winner.
 #[test]
 fn conflict_loser_can_unregister_the_contested_name() {
     let mut cluster = SingleNode::new();

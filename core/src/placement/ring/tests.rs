@@ -62,8 +62,9 @@ fn repeated_member_has_its_last_weight() {
     assert_eq!(ring.points.len(), 14);
 }
 
-/// The busiest member has at most 3 % more keys than with random assignment. In the tested cases,
-/// random assignment gives the busiest member 1.006, 1.019 and 1.10 times its fair share.
+/// The busiest member has at most 3 % more keys than the busiest member would have if keys were
+/// assigned at random. In the tested cases, random assignment gives the busiest member 1.006, 1.019
+/// and 1.10 times its fair share.
 #[test]
 fn members_share_keys_evenly() {
     for (members, most) in [(3, 1.036), (16, 1.049), (128, 1.133)] {
@@ -193,7 +194,8 @@ proptest! {
         prop_assert_eq!(&other.starts, &ring.starts);
     }
 
-    /// If a member joins or leaves, the other members keep their order for every key.
+    /// If a member joins or leaves, the order of preference among the other members stays the same
+    /// for every key.
     #[test]
     fn joining_moves_no_keys_between_other_members(
         members in members(),

@@ -1,5 +1,5 @@
 //! Simulates nodes that write shared entries, receive each other's writes late, and remove obsolete
-//! writes early.
+//! writes as soon as possible.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -14,14 +14,15 @@ type WriteId = (SharedKey, Dot);
 
 type Entries = BTreeMap<Blob, (Version, Blob)>;
 
-/// A simulated node. Stores the history of the node's own journal, and the version of each copy on
-/// the node.
+/// A simulated node. Stores the history of the node's own journal, and the version up to which the
+/// node has copied each journal.
 struct Site {
     me: MemberId,
     entries: SharedEntries,
     history: Vec<Entries>,
     copies: [usize; SITES],
-    /// The version of each node's copy of each journal, as far as this node knows.
+    /// `acks[a][b]` is the version up to which node `a` has copied the journal of node `b`, as far
+    /// as this node knows.
     acks: [[usize; SITES]; SITES],
     received: BTreeSet<WriteId>,
     outdated: BTreeSet<WriteId>,
@@ -196,8 +197,9 @@ impl Simulation {
         values.max().map(|(_, value)| value)
     }
 
-    /// Checks that the given node hides each value for which it has received a superseding write.
-    /// The key with number 0 must keep a value once the node has received any write of that key.
+    /// Checks that the given node no longer shows a value after receiving a write that supersedes
+    /// the value. The key with number 0 must keep a value once the node has received any write of
+    /// that key.
     fn check(&self, at: usize, seed: u64) {
         let site = &self.sites[at];
         for (key, value) in site.entries.values() {

@@ -140,7 +140,8 @@ fn number_of_invented_journals_is_bounded() {
     let most = crate::types::limits::INCARNATIONS_MAX;
     assert_eq!(world.nodes[0].writers().count(), most);
 
-    // At each restart, the node drops a forged journal to make room for its previous journal.
+    // Each restart adds a journal for the new incarnation. The node drops another journal to stay
+    // within the limit.
     for of in 100_000..100_003 {
         world.nodes[0].begin_again(world.now, member_id(of));
         assert_eq!(world.nodes[0].writers().count(), most);

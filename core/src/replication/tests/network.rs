@@ -1,5 +1,5 @@
-//! Tests random network faults: copies show only states that the original journal has had, and all
-//! nodes converge.
+//! Tests replication under random network faults. A copy must show only states that the original
+//! journal has had, and all nodes must converge.
 
 use alloc::vec;
 

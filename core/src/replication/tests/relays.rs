@@ -144,8 +144,8 @@ fn writes_forged_by_relay_are_removed() {
     }
 }
 
-/// The cost of one write. `writer` describes the deltas that the writer sends, and `busiest` those
-/// of the busiest other node. Each pair is the number of deltas and their total size in bytes.
+/// The cost of one write. `writer` is the number and the total bytes of the deltas that the writer
+/// sends. `busiest` is the same pair for the relay that sends the most deltas.
 #[derive(Debug, Eq, PartialEq)]
 struct Cost {
     writer: (usize, usize),

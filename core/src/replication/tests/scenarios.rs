@@ -84,8 +84,9 @@ fn joiner_never_sees_partial_journal() {
     world.check();
 }
 
-/// A joining node loses its session while it receives a large journal. Another peer then sends only
-/// the missing entries. The owner also repeats up to one window of deltas.
+/// A joining node loses its session while it receives a large journal. If the node reconnects to
+/// another peer, that peer sends only the missing entries. If the node reconnects to the journal's
+/// owner, the owner may also repeat one send window of deltas.
 #[test]
 fn bootstrap_resumes_after_broken_session() {
     for owner_returns in [false, true] {
@@ -96,7 +97,7 @@ fn bootstrap_resumes_after_broken_session() {
         }
         world.run_until_idle();
 
-        // The journal takes more than one window, and the session ends in the middle.
+        // The journal is larger than the send window. The session ends during the transfer.
         world.connect(2, 0);
         for _ in 0..600 {
             world.deliver(0);
@@ -114,8 +115,8 @@ fn bootstrap_resumes_after_broken_session() {
         assert_eq!(world.nodes[2].closed_head(&member_id(0)), 2_000);
         let missing = usize::try_from(2_000 - need).expect("at most 2,000") / SMALL_BUDGET.entries;
         let again = world.deltas_sent - sent;
-        // The owner resends entries above the copy's last visible version, until the owner learns
-        // that these entries are staged.
+        // The head that n2 reports excludes the unfinished transfer. The owner therefore resends
+        // entries until n2 requests the missing ones.
         let window = if owner_returns { 256 } else { 0 };
         assert!(again <= missing + window + 10, "{again} deltas for {missing} missing ones");
         world.check();
@@ -144,7 +145,7 @@ fn next_push_repairs_lost_push() {
     world.flush(0);
     world.in_flight.clear();
 
-    // The next push reveals the missing delta, so no timeout is needed.
+    // The next delta shows n1 that an earlier delta is missing, so no timeout is needed.
     world.put(0, &blob("cask"), &blob("1"));
     world.run_until_idle();
     world.assert_converged();
@@ -386,7 +387,7 @@ fn full_journal_transfer_resumes_after_lost_session() {
     world.run_for(2 * SECOND);
     assert_eq!(world.nodes[0].journal(&member_id(0)).unwrap().floor(), 102);
 
-    // The journal takes more than one window, and the session ends in the middle.
+    // The journal is larger than the send window. The session ends during the transfer.
     world.connect(0, 1);
     for _ in 0..80 {
         world.deliver(0);
@@ -469,8 +470,8 @@ fn forged_writes_are_removed_when_owner_returns() {
     assert_eq!(value_on(&world, 1, 0, "c"), Some(blob("1")), "new writes are accepted again");
 }
 
-/// A late heartbeat of the owner reports a lower head than a copy has. The node must not fetch the
-/// copy again.
+/// A delayed heartbeat from a journal's owner reports a head below the head of n1's copy. n1 must
+/// not fetch the journal again.
 #[test]
 fn late_heartbeat_does_not_invalidate_newer_copy() {
     let mut world = World::connected(1, 3, DeltaLimits::default());
