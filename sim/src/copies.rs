@@ -106,7 +106,8 @@ impl World {
     /// Checks S49: the process starts from the last confirmed state, or from a later one.
     ///
     /// The promise does not apply if all holders may have ended, or if the node does not see a node
-    /// that runs. Without a lease, it also does not apply after a split.
+    /// that runs. Without a lease, it also does not apply after a split. It does not apply to a
+    /// child that has ended, which a node can start before it learns of the end.
     pub(crate) fn check_recovered_state(&mut self, host: Host, start: &Start) {
         let Some(&(save, members)) = self.copies.confirmed.get(&start.child) else { return };
         let later = &self.copies.states[&start.child][save.position..];
@@ -117,7 +118,12 @@ impl World {
         let visible: Vec<_> = self.node(host).into_iter().flat_map(|node| node.visible()).collect();
         let sees_all =
             self.nodes().filter_map(|(.., node)| node.member_id()).all(|id| visible.contains(&id));
-        if deaths <= members && sees_all && (start.lease.is_some() || !self.copies.has_split) {
+        let has_ended = self.nodes().any(|(.., node)| node.has_ended(start.scope, start.child));
+        if deaths <= members
+            && sees_all
+            && !has_ended
+            && (start.lease.is_some() || !self.copies.has_split)
+        {
             let (child, at) = (start.child, save.at);
             let reason = format!("{host} starts {child} without the state that was saved at {at}");
             self.violate(Class::Safety, "S49", reason);

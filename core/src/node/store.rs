@@ -18,8 +18,9 @@ use crate::api::{Config, Event, ExitReason, Output, Reply, RequestError, StoredV
 use crate::crdt::Version;
 use crate::membership::bootstrap::Bootstrap;
 use crate::node::Node;
+use crate::spec::Restart;
 use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Set, Time, hash64, quotient};
-use crate::wire::entry::{Entry as _, Key, Presence, SharedKey};
+use crate::wire::entry::{Entry as _, Key, Presence, SharedKey, SpecEntry};
 use crate::wire::message::Message;
 
 /// A node stops if its store confirms no change for this long.
@@ -83,6 +84,12 @@ fn outlives_run(key: &Key) -> bool {
         );
     }
     matches!(key, Key::Spec(..) | Key::Ended(..))
+}
+
+/// Returns whether the record specifies a temporary child, which ends with its node.
+fn is_temporary_child(key: &Blob, value: &Blob) -> bool {
+    matches!(Key::decode(key), Some(Key::Spec(..)))
+        && SpecEntry::decode(value).is_some_and(|entry| entry.spec.restart == Restart::Temporary)
 }
 
 /// Returns the error to send instead of `reply` if the node cannot store the change that `reply`
@@ -159,7 +166,10 @@ impl Node {
         }
         for (key, value) in loaded {
             if Key::decode(&key).as_ref().is_some_and(outlives_run) {
-                if !is_same_run && self.shared_value(&key).is_none() {
+                if !is_same_run
+                    && self.shared_value(&key).is_none()
+                    && !is_temporary_child(&key, &value)
+                {
                     self.replication.put(key.clone(), value);
                     self.store.restored_head = Some(self.replication.head());
                 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{Event, StartReason};
 use crate::effect::Effect;
+use crate::spec::Restart;
 use crate::supervisor::children::Child;
 use crate::supervisor::runs::RunPhase;
 use crate::supervisor::{Context, Supervisor};
@@ -258,7 +259,10 @@ impl Supervisor {
         let saved_at = recovery.chosen.as_ref().and_then(|source| source.saved_at);
         let age = saved_at.map(|at| now.as_millis().saturating_sub(at.as_millis()));
         let age = age.map(Duration::from_millis);
-        if instance.reason == StartReason::Fresh && recovery.chosen.is_some() {
+        // A temporary child never fails over. Its earlier process can still run on a member that
+        // this node has not seen, so the start continues like any first start.
+        let may_fail_over = instance.spec.restart != Restart::Temporary;
+        if instance.reason == StartReason::Fresh && recovery.chosen.is_some() && may_fail_over {
             // The state proves that the child has run before. The start looked like a first start
             // only because all nodes that knew of that run have stopped.
             (instance.reason, instance.has_run) = (StartReason::FailedOver, true);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ordu_core::{Blob, Command, Copies, Event, ExitReason, Replicas, Reply, RequestError};
+use ordu_core::{
+    Blob, ChildSpec, Command, Copies, Event, ExitReason, Replicas, Reply, RequestError, Restart,
+};
 use ordu_sim::{Host, N1, N2, N3, World, WorldBuilder, name, named, scope, seeds};
 
 use crate::copies::start_copied;
@@ -65,6 +67,18 @@ fn start_and_metadata_are_durable_when_they_are_acknowledged() {
         world.run_for(SHORT);
         let metadata: Vec<_> = world.node(N1).unwrap().metadata().collect();
         assert_eq!(metadata, [((scope(), name("key")), Blob::from("value"))]);
+    }
+}
+
+#[test]
+fn temporary_child_does_not_return_after_a_power_loss() {
+    for seed in seeds(2) {
+        let mut world = with_stores(seed, 1).joined();
+        let spec = ChildSpec { restart: Restart::Temporary, ..named("ok", "a") };
+        let child = world.start_child(N1, spec).unwrap().child;
+        world.restart(N1);
+        world.run_for(SHORT);
+        assert_eq!((world.runs_of(child).len(), world.children(N1).len()), (1, 0), "seed {seed}");
     }
 }
 
