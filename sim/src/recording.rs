@@ -77,6 +77,10 @@ impl Recording {
         if machine.node().is_none() {
             return self.replay_from_start(machine, maker);
         }
+        // The recorder is empty while the state of the node is too large for it.
+        if self.recorder.kept() == 0 && 0 < self.recorder.dropped() {
+            return Ok(());
+        }
         let dump = self.dump(machine)?;
         let (mut lived, mut is_same) = (self.outputs.iter(), true);
         let replayed = dump.replay_with(|_, _, outputs| {
@@ -127,7 +131,8 @@ impl Recording {
 impl World {
     /// Checks that the current incarnation of `host`'s node is deterministic: replaying its inputs
     /// must give the same outputs and the same final state. A long incarnation is replayed from its
-    /// oldest recorded state.
+    /// oldest recorded state. States above 512 KiB are not recorded. If that has left the recording
+    /// empty, this method checks nothing.
     ///
     /// # Panics
     ///

@@ -1,10 +1,11 @@
 //! Determinism: one seed always gives the same run.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use ordu_core::WriteError;
 use ordu_core::flight::Dump;
 use ordu_core::limits::VALUE_BYTES_MAX;
+use ordu_core::{Replicas, WriteError};
 use ordu_sim::{N1, N2, N3, Network, World, named, seeds};
 
 use crate::{SHORT, start_children};
@@ -85,4 +86,18 @@ fn long_recording_starts_from_a_snapshot() {
     let dump = world.dump(N1);
     assert!(dump.dropped > 0, "all {} inputs are kept", dump.count);
     assert!(longest < 5 << 20, "{longest}");
+}
+
+/// A backlog of deltas can make a state too large to record. That says nothing about determinism.
+#[test]
+fn state_that_is_too_large_to_record_breaks_no_promise() {
+    let mut world = World::new(1, 1);
+    let value = "x".repeat(VALUE_BYTES_MAX);
+    for number in 0..100 {
+        let key = format!("key/{}", number % 10);
+        world.write_meta(N1, &key, Some(&value), Replicas::One).unwrap();
+    }
+    world.assert_replays(N1);
+    let dump = catch_unwind(AssertUnwindSafe(|| world.dump(N1)));
+    assert!(dump.is_err(), "the recording must be empty");
 }

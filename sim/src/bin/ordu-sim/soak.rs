@@ -73,7 +73,11 @@ pub(crate) fn soak(args: &Args) -> Outcome {
 
 fn print_summary(args: &Args, summary: &SoakSummary, commit: &str) -> Result<(), CommandError> {
     let mut files = Vec::new();
-    for &seed in summary.failures.keys().take(FAILURES_KEPT) {
+    for (&seed, violation) in summary.failures.iter().take(FAILURES_KEPT) {
+        // Shrinking can take hours, so the failure must be known before.
+        if args.shrinks {
+            eprintln!("shrinking seed {seed} in up to 1,000 runs (see --no-shrink): {violation}");
+        }
         let plan = Plan::draw(seed, args.choice.profile(seed));
         let report = ordu_sim::run(&plan);
         if let Some(failure) = Failure::of(&plan, &report, commit) {
