@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::{env, fs, iter, thread};
 
 use ordu_tests::mutants::{Detector, Mutant, SWITCHED_ON, with_switches};
 use ordu_tests::root;
@@ -20,7 +21,8 @@ sim/mutants/run [--build] [--base-seed SEED] [--jobs N] [NAME...]
 Builds a copy of the repository with all mutants, and switches on each mutant of sim/mutants/bugs,
 or only those named. Then soaks until a seed fails that passes without the mutant, or runs the tests
 that must fail. Without names, also switches on each mutant of sim/mutants/checker: the mutant that
-it hides must then stay undetected. With --build, only builds the copy.
+it hides must then stay undetected. With --build, only builds the copy. --jobs mutants are
+tested at a time (default: 2).
 
 Exits with 1 if a mutant is not detected, or if a checker mutant hides nothing; with 2 on any other
 error.";
@@ -119,17 +121,16 @@ fn run(options: &Options) -> Result<bool, String> {
     if options.only_builds {
         return Ok(true);
     }
-    workspace.test_without_mutants(&chosen)?;
+    workspace.test_without_mutants(&chosen, options.jobs)?;
 
     let names = mutants.iter().chain(&checker_mutants).map(|mutant| mutant.name.len());
     let width = names.max().unwrap_or(0) + 24;
     print_line(&format!("{:width$} {:>11} {:10} {:>7}", "mutant", "seeds", "failure", "seconds"))?;
-    let mut all_expected = true;
-    for mutant in chosen {
+    let mut all_expected = check_all(chosen, options.jobs, |mutant| {
         let outcome = workspace.outcome(options, mutant, None)?;
         outcome.print(width, mutant)?;
-        all_expected &= outcome.is_expected;
-    }
+        Ok(outcome.is_expected)
+    })?;
     for checker_mutant in checker_mutants.iter().filter(|_| options.names.is_empty()) {
         let hidden = checker_mutant.hides.as_ref().expect("a checker mutant hides a mutant");
         let hidden = named(hidden)?;
@@ -140,6 +141,24 @@ fn run(options: &Options) -> Result<bool, String> {
         all_expected &= outcome.is_expected;
     }
     Ok(all_expected)
+}
+
+/// Runs `check` for all `items` on `jobs` threads. Returns whether all results are true.
+fn check_all<T: Send>(
+    items: Vec<T>,
+    jobs: usize,
+    check: impl Fn(T) -> Result<bool, String> + Sync,
+) -> Result<bool, String> {
+    let items = Mutex::new(items.into_iter());
+    let next = || items.lock().expect("no thread panics with the lock").next();
+    let work = || iter::from_fn(next).try_fold(true, |all, item| Ok(check(item)? && all));
+    thread::scope(|scope| {
+        let threads: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().try_fold(true, |all, thread| {
+            let passed: Result<bool, String> = thread.join().expect("no check panics");
+            Ok(passed? && all)
+        })
+    })
 }
 
 impl Workspace {
@@ -158,17 +177,8 @@ impl Workspace {
             .current_dir(&tree)
             .env("CARGO_TARGET_DIR", ours.join("build"))
             .args(["test", "--no-run", "--locked", "--quiet", "--message-format", "json"])
-            .args([
-                "-p",
-                "ordu-core",
-                "-p",
-                "ordu",
-                "-p",
-                "ordu-sim",
-                "--lib",
-                "--test",
-                "scenarios",
-            ])
+            .args(["-p", "ordu-core", "-p", "ordu", "-p", "ordu-sim", "--no-default-features"])
+            .args(["--lib", "--test", "scenarios"])
             .output()
             .map_err(|error| format!("cannot run cargo: {error}"))?;
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -237,11 +247,11 @@ impl Workspace {
         let end = options.base.saturating_add(seeds);
         let mut next = options.base;
         while next < end {
-            let failures = self.soak(switched_on, options.jobs, profile, next, end - next)?;
+            let failures = self.soak(switched_on, profile, next, end - next)?;
             let Some((seed, failure)) = failures.into_iter().next() else {
                 return Ok(Err(format!("undetected after {seeds} seeds")));
             };
-            if self.soak(clean, 1, profile, seed, 1)?.is_empty() {
+            if self.soak(clean, profile, seed, 1)?.is_empty() {
                 return Ok(Ok(Detection { seeds: Some(seed - options.base + 1), failure }));
             }
             next = seed + 1;
@@ -251,15 +261,14 @@ impl Workspace {
 
     /// Runs the tests for `mutants` with all mutants switched off: a test that fails anyway detects
     /// nothing.
-    fn test_without_mutants(&self, mutants: &[&Mutant]) -> Result<(), String> {
+    fn test_without_mutants(&self, mutants: &[&Mutant], jobs: usize) -> Result<(), String> {
         let suites: BTreeSet<_> =
             mutants.iter().filter_map(|mutant| suite(&mutant.detector)).collect();
-        for (suite, name) in suites {
-            if let Some(failure) = self.failing_test("", suite, name)? {
-                return Err(format!("{failure} fails without any mutant"));
-            }
-        }
-        Ok(())
+        let passes = |(suite, name)| match self.failing_test("", suite, name)? {
+            Some(failure) => Err(format!("{failure} fails without any mutant")),
+            None => Ok(true),
+        };
+        check_all(Vec::from_iter(suites), jobs, passes).map(drop)
     }
 
     /// Runs the tests of `suite` with `name` in their names; returns one that fails.
@@ -290,14 +299,13 @@ impl Workspace {
     fn soak(
         &self,
         switched_on: &str,
-        jobs: usize,
         profile: &str,
         base: u64,
         seeds: u64,
     ) -> Result<BTreeMap<u64, String>, String> {
         let mut command = self.command("ordu-sim", switched_on)?;
         command.args(["soak", "--failures-max", "1", "--no-shrink", "--json"]);
-        command.args(["--profile", profile, "--jobs", &jobs.to_string()]);
+        command.args(["--profile", profile, "--jobs", "1"]);
         command.args(["--base-seed", &base.to_string(), "--seeds", &seeds.to_string()]);
         command.arg("--failures").arg(&self.failures);
         let Some((text, errors)) = run_with_timeout(&mut command)? else {
