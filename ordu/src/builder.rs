@@ -27,6 +27,7 @@ pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::{RegistryConfig, SupervisorConfig};
 use crate::builder::thread::NodeThread;
 use crate::context::Context;
+use crate::counters::Counters;
 use crate::discovery::{Discovery, DiscoveryTask};
 use crate::disk::{self, Store, StoreWriter};
 use crate::effects::Effects;
@@ -46,6 +47,7 @@ use crate::process::{Process, Termination, kind_of};
 use crate::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::scopes::Scopes;
 use crate::store::{self, RecordSaver, RecordStore};
+use crate::symptoms::Symptoms;
 use crate::timeouts::Timeouts;
 use crate::transport_events::{forward_events, receive_messages};
 use crate::view::View;
@@ -68,6 +70,7 @@ pub struct NodeBuilder {
     messages_max: usize,
     registries: Scopes,
     groups: Scopes,
+    supervisors: Scopes,
     voter_store: Option<Arc<dyn RecordStore>>,
     /// The supervisors and registries with a configured mode, each with its description for errors.
     domains: BTreeMap<Domain, String>,
@@ -106,6 +109,7 @@ impl Node {
             messages_max: 1_024,
             registries: Scopes::default(),
             groups: Scopes::default(),
+            supervisors: Scopes::default(),
             voter_store: None,
             domains: BTreeMap::new(),
             watched: BTreeSet::new(),
@@ -457,18 +461,17 @@ impl NodeBuilder {
         self.tcp.node.clone_from(&self.config.id);
         let (transport, runtime) = self.bind().await?;
         let own_runtime = self.thread.as_ref().map_or(&runtime, |thread| &thread.runtime).clone();
-        let watchdog = self.watchdog(&runtime)?;
+        let (watchdog, domains) = (self.watchdog(&runtime)?, self.domains());
         let (mut config, address) = (self.config, transport.local_address());
-        let id = config.id.clone();
         config.address = address.clone();
+        let (id, symptoms) = (config.id.clone(), Symptoms::new(&config));
 
         let mut seed = [0; 8];
         runtime.fill_random(&mut seed);
         let seed = u64::from_le_bytes(seed);
         let created_at = runtime.now();
         let flight = self.flight.map(|make| make(&config, seed, created_at, Arc::clone(&runtime)));
-        let seeds = config.seeds.clone();
-        let conflict_grace = config.conflict_grace;
+        let (seeds, grace) = (config.seeds.clone(), config.conflict_grace);
         let core = ordu_core::Node::new(config, seed, created_at);
         let engine = Arc::new(Engine::new(Arc::clone(&own_runtime)));
         let messages = self.messages.clone().map(|messages| messages as Arc<dyn Transport>);
@@ -490,17 +493,15 @@ impl NodeBuilder {
                 dropped: AtomicU64::new(0),
                 registries: self.registries,
                 groups: self.groups,
+                domains,
+                counters: Counters::default(),
+                symptoms,
             }),
         };
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
-        let mut effects = Effects::new(
-            node.clone(),
-            Arc::clone(&transport),
-            self.kinds,
-            record_saver,
-            watchdog,
-            conflict_grace,
-        );
+        let (kinds, sessions) = (self.kinds, Arc::clone(&transport));
+        let mut effects =
+            Effects::new(node.clone(), sessions, kinds, record_saver, watchdog, grace);
         let records = store.as_mut().map(|store| std::mem::take(&mut store.records));
         effects.store_writer = store.map(|store| StoreWriter::new(store, node.clone()));
         let mut machine = Machine::new(node.clone(), core, flight, effects);

@@ -160,7 +160,7 @@ impl Node {
 
     /// Sends a call without waiting, and returns the future of the answer. The timeout starts at
     /// `began`.
-    fn begin_call(
+    pub(crate) fn begin_call(
         &self,
         to: &Recipient,
         message: Vec<u8>,
@@ -182,7 +182,7 @@ impl Node {
         let path = path_to(&process, began)?;
         if self.is_local(&process)? {
             let (reply, answered) = ReplyCell::local(Waiting { path, until: deadline, trace });
-            self.deliver(&process, Delivery::new(Message::Own(message), Some(reply)))?;
+            self.deliver(&process, Delivery::new(Message::Own(message), Some(reply)).since(began))?;
             let answer = self.shared.timeouts.limit(process.number, deadline, answered);
             return Ok(PendingAnswer::Local { process, timeout, answer });
         }
@@ -251,7 +251,7 @@ impl Node {
                 Some(process) if settings.waits_for_room => {
                     self.send_when_room(process, &message, deadline, timeout).await
                 }
-                Some(process) => self.send_to_process(process, &message, deadline, timeout).await,
+                Some(process) => self.send_to_process(process, &message, began, timeout).await,
             };
             match sent {
                 Err(error) if !settings.fails_fast => {
@@ -267,14 +267,15 @@ impl Node {
         &self,
         process: ProcessId,
         message: &Payload,
-        deadline: Time,
+        began: Time,
         timeout: Duration,
     ) -> Result<(), CallError> {
         if self.is_local(&process)? {
-            return self.deliver(&process, Delivery::new(Message::Shared(message.clone()), None));
+            let delivery = Delivery::new(Message::Shared(message.clone()), None);
+            return self.deliver(&process, delivery.since(began));
         }
         let link = self.link(&process)?;
-        self.with_room(deadline, timeout, || link.cast(&process, message)).await
+        self.with_room(began + timeout, timeout, || link.cast(&process, message)).await
     }
 
     /// Puts a message into the mailbox of a process on any node. Tries again while the mailbox is
@@ -407,7 +408,18 @@ impl<R> Future for Calling<R> {
     type Output = Result<R, CallError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { node, to, message, settings, timeout, attempt, read } = self.get_mut();
+        let this = self.get_mut();
+        let result = ready!(this.poll_result(context));
+        let (shared, began) = (&this.node.shared, this.attempt.as_ref().map(|(began, _)| *began));
+        let latency = || began.map_or(Duration::ZERO, |began| shared.runtime.now().since(began));
+        shared.counters.count_call(result.as_ref().err(), latency);
+        Poll::Ready(result)
+    }
+}
+
+impl<R> Calling<R> {
+    fn poll_result(&mut self, context: &mut Context<'_>) -> Poll<Result<R, CallError>> {
+        let Self { node, to, message, settings, timeout, attempt, read } = self;
         let to = to.as_ref().map_err(RequestError::clone)?;
         let (began, answer) = attempt.get_or_insert_with(|| {
             let is_last = settings.fails_fast || matches!(to, Recipient::Process(_));
@@ -438,7 +450,7 @@ impl<R> Future for Calling<R> {
 }
 
 /// The future of the answer to a call.
-enum PendingAnswer {
+pub(crate) enum PendingAnswer {
     /// The process runs on this node.
     Local { process: ProcessId, timeout: Duration, answer: Limited<oneshot::Receiver<Answer>> },
     /// The process runs on another node, or the call must wait.

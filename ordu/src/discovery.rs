@@ -173,6 +173,8 @@ impl DiscoveryTask {
         // order.
         let mut lists = self.seed_lists.lock().await;
         let mut has_changed = false;
+        let symptoms = &self.node.shared.symptoms;
+        symptoms.set_discovery(self.list_index, answer.as_ref().err().map(ToString::to_string));
         match answer {
             Ok(addresses) => {
                 has_changed = addresses != lists[self.list_index];
@@ -196,7 +198,8 @@ impl DiscoveryTask {
         let is_due = self.last_sent.is_none_or(|sent_at| Self::REFRESH <= now.since(sent_at));
         if has_changed || is_due {
             self.last_sent = Some(now);
-            let all = lists.iter().flatten().cloned().collect();
+            let all: Vec<Address> = lists.iter().flatten().cloned().collect();
+            symptoms.set_seeds(&all);
             self.node.shared.engine.send(Mail::Input(Input::Seeds(all))).await;
         }
     }

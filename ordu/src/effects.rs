@@ -14,6 +14,7 @@ use ordu_core::{
     Start, StopReason, Time, ViewChange,
 };
 use tokio::sync::oneshot;
+use tracing::Span;
 
 use crate::disk::StoreWriter;
 use crate::events::add_conflict;
@@ -23,6 +24,7 @@ use crate::node::Node;
 use crate::node::instance::Instance;
 use crate::node::mail::ProcessFnOnce;
 use crate::runner::Kinds;
+use crate::spans;
 use crate::store::RecordSaver;
 use crate::watchdog::Watchdog;
 
@@ -37,6 +39,8 @@ pub(crate) struct Effects {
     transport: Arc<dyn Transport>,
     kinds: Kinds,
     leased: BTreeSet<u64>,
+    /// The enabled spans of the processes that stop for a move.
+    moves: BTreeMap<u64, Span>,
     /// Watches the processes of supervisors with `OnLeaseExpiry::Abort`.
     watchdog: Option<Watchdog>,
     /// Grace period of a process that has lost a name.
@@ -75,6 +79,7 @@ impl Effects {
             transport,
             kinds,
             leased: BTreeSet::new(),
+            moves: BTreeMap::new(),
             watchdog,
             conflict_grace,
             pending: BTreeMap::new(),
@@ -107,6 +112,7 @@ impl Effects {
             let is_first = self.node.shared.processes.remove(number);
             assert!(is_first, "process {number} has not ended before");
             self.leased.remove(&number);
+            self.moves.remove(&number);
         }
     }
 
@@ -119,6 +125,7 @@ impl Effects {
             Output::Start(start) => self.start(start),
             Output::Stop { number, reason, grace } => {
                 if let Some(instance) = self.node.shared.processes.get(number) {
+                    self.trace_move(&instance, &reason);
                     instance.stop(reason, now + grace);
                 }
             }
@@ -145,8 +152,19 @@ impl Effects {
             }
             Output::Reply { request_id, reply } => self.reply(request_id, reply),
             Output::View(change) => self.apply(change),
-            Output::Event(event) => self.publish_event(event),
+            Output::Event(event) => self.publish_event(now, event),
             Output::Exit(reason) => self.exit = Some(reason),
+        }
+    }
+
+    /// Opens a span if the process stops because its child moves.
+    fn trace_move(&mut self, instance: &Instance, reason: &StopReason) {
+        let number = instance.process.number;
+        if let (Some(start), StopReason::Moving | StopReason::Leaving) = (&instance.start, reason)
+            && !self.moves.contains_key(&number)
+        {
+            let span = spans::moving(&instance.process, start, reason);
+            self.moves.extend((!span.is_disabled()).then_some((number, span)));
         }
     }
 
@@ -157,7 +175,7 @@ impl Effects {
             _ => Blob::from(encode_frame(&envelope)),
         };
         match self.transport.send(to, lane, frame.clone()) {
-            Ok(()) => (),
+            Ok(()) => self.node.shared.links.count_sent(to, frame.len()),
             Err(error @ SendError::TooLong { .. }) => {
                 tracing::error!(%error, "a frame was dropped")
             }
@@ -168,6 +186,7 @@ impl Effects {
 
     fn start(&mut self, start: Start) {
         let number = start.number;
+        self.node.shared.counters.count_start(start.reason);
         let Some((kind, begin)) = self.kinds.get(&start.kind).cloned() else {
             let reason = format!("this node has no code for kind {:?}", start.kind);
             let event = ProcessEvent::StartFailed { reason };
@@ -243,7 +262,9 @@ impl Effects {
         }
     }
 
-    fn publish_event(&mut self, event: Event) {
+    fn publish_event(&mut self, now: Time, event: Event) {
+        self.node.shared.counters.count_event(&event);
+        self.node.shared.symptoms.handle_event(now, &event);
         if let Event::Joined { member_id } = &event {
             self.node.shared.me.store(member_id.key().0, Ordering::Release);
             self.member_id = Some(member_id.clone());

@@ -145,6 +145,13 @@ impl<M> Engine<M> {
         false
     }
 
+    /// Like [`Engine::submit`], but never runs the state machine on this thread.
+    pub(crate) fn post(&self, mail: M) {
+        if self.push(mail) {
+            self.keeper.notify_one();
+        }
+    }
+
     /// Handles the queue unless another thread does so. Returns whether mails are left to another
     /// thread.
     fn serve(&self) -> bool {

@@ -5,6 +5,7 @@
 //!   [`Process`], an async task with a mailbox.
 //! * A [`Registry`] finds processes by name on any node.
 //! * [`Groups`] publish messages to all processes that share a name.
+//! * [`Node::health`] and [`Node::stats`] show how a node is doing.
 //!
 //! If a node leaves, its children continue on other nodes with their [state](Process::state). If a
 //! node fails, other nodes restart its children, from [`Copies`] of their state if they have any. A
@@ -94,6 +95,7 @@ mod builder;
 mod call;
 mod context;
 mod copies;
+mod counters;
 mod current;
 mod discovery;
 mod disk;
@@ -107,6 +109,8 @@ mod flight;
 #[path = "no_flight.rs"]
 mod flight;
 mod groups;
+mod health;
+mod inspect;
 mod kind;
 mod later;
 mod lifecycle;
@@ -119,16 +123,20 @@ mod monitor;
 mod node;
 mod operation;
 mod panics;
+mod problem;
 mod process;
 mod recipient;
 mod registry;
 mod request;
 mod runner;
 mod scopes;
+mod spans;
 mod spawn;
 mod state;
+mod stats;
 mod store;
 mod supervisor;
+mod symptoms;
 #[cfg(test)]
 mod testing;
 mod timeouts;
@@ -171,6 +179,7 @@ pub use crate::ask::{AnyReply, Returns};
 pub use crate::builder::{NodeBuilder, RegistryConfig, StartNodeError, SupervisorConfig};
 pub use crate::call::{Call, CallSettings, SendMessage, SendSettings};
 pub use crate::context::{Clock, Context};
+pub use crate::counters::{Histogram, MachineStats, Totals, Traffic};
 #[cfg(feature = "dns")]
 pub use crate::discovery::DnsSeeds;
 pub use crate::discovery::{DiscoverError, Discovery, SeedFile};
@@ -180,18 +189,23 @@ pub use crate::events::{Events, Missed};
 #[cfg(feature = "flight")]
 pub use crate::flight::{DumpFlightError, FlightRecorder};
 pub use crate::groups::{GroupMember, Groups, JoinGroup};
+pub use crate::health::Health;
+pub use crate::inspect::Inspection;
 pub use crate::kind::Replaces;
 pub use crate::later::{PendingReply, Timer};
 pub use crate::membership::Evict;
 pub use crate::monitor::ProcessEnd;
 pub use crate::node::Node;
+pub use crate::node::instance::inspection::NoState;
 pub use crate::node::instance::{Incoming, Request};
 pub use crate::operation::{Operation, Write};
+pub use crate::problem::{Problem, Seed, SeedFailure};
 pub use crate::process::{Messages, Process, StartError, Termination};
 pub use crate::recipient::Recipient;
 pub use crate::registry::{NameEvent, Register, Registry, Select, Subscription, ValueChange};
 pub use crate::spawn::Spawn;
 pub use crate::state::{SavedState, State, WrongType};
+pub use crate::stats::{ChildCounts, Metric, MetricKind, MetricUnit, ProcessStats, Sample, Stats};
 pub use crate::store::{FileStore, RecordStore};
 pub use crate::supervisor::{Child, ChildSpec, PlanMoves, StartChild, Supervisor};
 pub use crate::waits::{ReadyError, StopError};

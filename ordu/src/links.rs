@@ -15,6 +15,7 @@ use ordu_core::{
 };
 use tokio::sync::oneshot;
 
+use crate::counters::{FrameCounter, Traffic};
 use crate::locks::{lock, read, write};
 use crate::typed_message::Answer;
 
@@ -46,9 +47,25 @@ impl Links {
         }
         let new = || {
             let (node, transport) = (node.clone(), Arc::clone(&self.transport));
-            Arc::new(Link { node, transport, state: Mutex::default() })
+            let (state, sent, received) = Default::default();
+            Arc::new(Link { node, transport, state, sent, received })
         };
         Arc::clone(write(&self.links).entry(node.clone()).or_insert_with(new))
+    }
+
+    /// Counts a frame of the state machine. A link counts the frames of processes itself.
+    pub(crate) fn count_sent(&self, to: &NodeId, bytes: usize) {
+        read(&self.links).get(to).into_iter().for_each(|link| link.sent.add(bytes));
+    }
+
+    /// Like [`Links::count_sent`], for a frame that has arrived.
+    pub(crate) fn count_received(&self, from: &NodeId, bytes: usize) {
+        read(&self.links).get(from).into_iter().for_each(|link| link.received.add(bytes));
+    }
+
+    pub(crate) fn traffic(&self) -> BTreeMap<NodeId, Traffic> {
+        let traffic = |link: &Arc<Link>| Traffic::new(&link.sent, &link.received);
+        read(&self.links).iter().map(|(node, link)| (node.clone(), traffic(link))).collect()
     }
 
     pub(crate) fn handle_connected(&self, peer: &NodeId) {
@@ -122,6 +139,8 @@ pub(crate) struct Link {
     transport: Arc<dyn Transport>,
     /// Frames are sent while the state is locked, because they must keep their order.
     state: Mutex<LinkState>,
+    sent: FrameCounter,
+    received: FrameCounter,
 }
 
 #[derive(Default)]
@@ -310,6 +329,7 @@ impl Link {
         me: MemberKey,
         frame: &Blob,
     ) -> Result<Arrival<Waiter>, WireError> {
+        self.received.add(frame.len());
         let mut state = lock(&self.state);
         let arrival = state.peer.handle_frame(me, frame)?;
         if let Arrival::Refuse(frame) = arrival {
@@ -349,8 +369,12 @@ impl Link {
 
     /// Sends a frame. The caller must have locked the state since the frame was created.
     fn send(&self, frame: Blob) -> Sent<()> {
+        let bytes = frame.len();
         match self.transport.send(&self.node, Lane::Bulk, frame) {
-            Ok(()) => Ok(Some(())),
+            Ok(()) => {
+                self.sent.add(bytes);
+                Ok(Some(()))
+            }
             Err(SendError::QueueFull { .. }) => Ok(None),
             Err(error) => {
                 tracing::debug!(%error, "a message was not sent");

@@ -1,10 +1,12 @@
 //! The state machine of a node, with its clocks, its flight recorder and its effects.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, Event, Input, Output, StoredValue, Time, WallTime};
 
+use crate::counters::Peak;
 use crate::effects::Effects;
 use crate::engine::Handler;
 use crate::flight::Flight;
@@ -26,6 +28,7 @@ pub(crate) struct Machine {
     /// Whether the core has received an input after the last [`Input::Flush`].
     is_unflushed: bool,
     is_aborted: bool,
+    longest_input: Peak,
 }
 
 impl Machine {
@@ -43,7 +46,8 @@ impl Machine {
     ) -> Self {
         let now = node.shared.runtime.now();
         let (wall, is_unflushed, is_aborted) = (None, false, false);
-        Self { node, core, flight, effects, now, wall, is_unflushed, is_aborted }
+        let longest_input = Peak::default();
+        Self { node, core, flight, effects, now, wall, is_unflushed, is_aborted, longest_input }
     }
 
     /// Passes the records of the node's store to the core. Call this before any other input.
@@ -108,6 +112,14 @@ impl Machine {
         }
     }
 
+    /// Records the time since [`Machine::read_clocks`] as the duration of an input.
+    fn time_input(&mut self) {
+        let (shared, began) = (&self.node.shared, self.now);
+        let now = shared.runtime.now();
+        let longest = self.longest_input.add(now, now.since(began));
+        shared.counters.longest_input.store(longest.as_micros() as u64, Ordering::Relaxed);
+    }
+
     fn update_phase(&self) {
         if !self.has_ended() {
             let is_alone = self.core.is_alone();
@@ -145,6 +157,7 @@ impl Handler<Mail> for Machine {
             }
         }
         self.update_phase();
+        self.time_input();
     }
 
     fn keep(&mut self) {
@@ -154,6 +167,7 @@ impl Handler<Mail> for Machine {
         }
         self.flush();
         self.update_phase();
+        self.time_input();
     }
 
     fn wants_flush(&self) -> bool {

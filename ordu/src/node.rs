@@ -21,7 +21,9 @@ use ordu_core::{
 use tokio::select;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
+use tracing::Instrument as _;
 
+use crate::counters::Counters;
 use crate::engine::Engine;
 use crate::events::{Broadcast, Events};
 #[cfg(feature = "flight")]
@@ -33,7 +35,9 @@ use crate::log;
 use crate::node::mail::{Mail, ProcessFnOnce};
 use crate::node::processes::Processes;
 use crate::request::RequestResult;
-use crate::scopes::Scopes;
+use crate::scopes::{Domains, Scopes};
+use crate::spans;
+use crate::symptoms::Symptoms;
 use crate::timeouts::Timeouts;
 use crate::view::View;
 
@@ -71,6 +75,9 @@ pub(crate) struct Shared {
     pub(crate) dropped: AtomicU64,
     pub(crate) registries: Scopes,
     pub(crate) groups: Scopes,
+    pub(crate) domains: Domains,
+    pub(crate) counters: Counters,
+    pub(crate) symptoms: Symptoms,
 }
 
 /// How often a caller looks for an answer that another thread is about to give. This takes a few
@@ -225,10 +232,14 @@ impl Node {
         timeout: Duration,
     ) -> Option<Reply> {
         let deadline = self.shared.runtime.now() + timeout;
-        if !works_while_joining(&command) {
-            self.ready_by(deadline).await?;
-        }
-        self.send_mail(|answer| Mail::Request { command, deadline, code, answer }).await
+        let span = spans::request(self.id(), &command);
+        let request = async move {
+            if !works_while_joining(&command) {
+                self.ready_by(deadline).await?;
+            }
+            self.send_mail(|answer| Mail::Request { command, deadline, code, answer }).await
+        };
+        request.instrument(span).await
     }
 
     /// Sends `command` to the state machine, and returns the receiver of the reply.

@@ -124,6 +124,17 @@ pub trait Process: Sized + Send + 'static {
         State::NONE
     }
 
+    /// Returns JSON text that shows the process to operators, in
+    /// [`Node::inspect_process`](crate::Node::inspect_process). By default, a process shows
+    /// nothing.
+    ///
+    /// A typical body is `serde_json::to_string(&self.items).ok()`. Every member of the cluster can
+    /// read the text, so leave out secrets. The method runs between two messages. A text of more
+    /// than 64 KiB is not sent.
+    fn inspect(&self) -> Option<String> {
+        None
+    }
+
     /// Declares the older kinds that this type replaces. By default, it replaces none.
     ///
     /// A node with this type runs the children of these kinds, and converts their arguments, states

@@ -11,15 +11,18 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::wire::{WireError, decode, decode_first_text};
 use ordu_core::{Blob, CopyTrigger, ProcessEvent, StopReason, Time};
 use tokio::select;
+use tracing::Instrument as _;
 
 use crate::context::Context;
 use crate::copies::SAVE_TIMEOUT;
 use crate::current::{Caller, run_as};
 use crate::kind::Kind;
 use crate::node::instance::delivery::{Delivery, Progress};
+use crate::node::instance::inspection::show_state;
 use crate::node::instance::{Incoming, Instance, Request};
 use crate::panics::Contained;
 use crate::process::{Process, Termination};
+use crate::spans;
 
 /// Creates the future of a process, which returns how the process ended. User code only runs once
 /// the future is polled.
@@ -50,15 +53,14 @@ where
 }
 
 pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob) -> ProcessEvent {
-    let old = instance.start.as_ref().and_then(|start| instance.kind.old(&start.kind));
-    let args = old.map_or(Some(args.clone()), |old| old.args.apply(&args).map(Blob::from));
-    let Some(Ok(args)) = args.map(|args| decode::<P::Args>(&args)) else {
+    let Some(args) = decode_args::<P>(&instance, &args) else {
         let reason = "its arguments are of another type than expected".into();
         return ProcessEvent::StartFailed { reason };
     };
     let mut context = Context::new(Arc::clone(&instance));
     let caller = || Caller::new(&instance.process, None);
-    let started = run_as(caller(), pin!(P::start(args, &mut context))).await;
+    let span = spans::start(&instance.process, P::KIND, instance.start.as_ref());
+    let started = run_as(caller(), pin!(P::start(args, &mut context).instrument(span))).await;
     let mut process = match started {
         // A panic in a method drops the process while the panic unwinds, so use `Contained`.
         Ok(process) => Contained::new(process),
@@ -71,6 +73,7 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
         let reason = "the state of the child is of another type than expected".into();
         return ProcessEvent::StartFailed { reason };
     }
+    instance.accept_questions();
     instance.report_started().await;
 
     let trigger = instance.start.as_ref().and_then(|start| start.copies).map(|of| of.trigger);
@@ -90,14 +93,11 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
                 next
             }
         };
-        let delay = match (&next, trigger) {
-            (_, Some(CopyTrigger::Every(interval))) => Some(interval),
-            // `handle` saves the state after a message.
-            (Ok(Incoming::Merge(_)), Some(CopyTrigger::BeforeEachReply)) => Some(Duration::ZERO),
-            (_, _) => None,
-        };
-        save_at = save_at.or_else(|| delay.map(|delay| context.now() + delay));
+        save_at = save_at.or_else(|| save_delay(&next, trigger).map(|delay| context.now() + delay));
         match next {
+            Ok(Incoming::Message(request)) if request.0.is_question() => {
+                show_state(request, || process.inspect());
+            }
             Ok(Incoming::Message(request)) => {
                 if instance.is_moving() {
                     // The node passes on this state if the message outlasts the grace period.
@@ -140,6 +140,27 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
     }
 }
 
+/// Decodes the arguments. Converts them first if they are for an older kind.
+fn decode_args<P: Process>(instance: &Instance, args: &Blob) -> Option<P::Args> {
+    let old = instance.start.as_ref().and_then(|start| instance.kind.old(&start.kind));
+    let args = old.map_or(Some(args.clone()), |old| old.args.apply(args).map(Blob::from));
+    decode(&args?).ok()
+}
+
+/// Returns how long after `next` the state must be saved in its copies, if at all.
+fn save_delay(
+    next: &Result<Incoming, ProcessEvent>,
+    trigger: Option<CopyTrigger>,
+) -> Option<Duration> {
+    match (next, trigger?) {
+        (Ok(Incoming::Message(request)), _) if request.0.is_question() => None,
+        (_, CopyTrigger::Every(interval)) => Some(interval),
+        // `handle` saves the state after a message.
+        (Ok(Incoming::Merge(_)), CopyTrigger::BeforeEachReply) => Some(Duration::ZERO),
+        (_, _) => None,
+    }
+}
+
 /// Waits for the next message or instruction. Returns `None` from the time `limit` on.
 async fn next_before(instance: &Instance, limit: Time) -> Option<Result<Incoming, ProcessEvent>> {
     if limit <= instance.node.shared.runtime.now() {
@@ -172,7 +193,7 @@ async fn handle<P: Process>(
 ) {
     let message = decode_message::<P>(&instance.kind, &mut request);
     let bytes = request.payload().len();
-    let Delivery { payload, offset: _, mut reply, handled } = request.0;
+    let Delivery { payload, mut reply, handled, .. } = request.0;
     let buffer = payload.into_buffer();
     match message {
         Ok(message) => {

@@ -2,8 +2,11 @@
 //! registries and namespaces fail, which detects misspelt names.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 
-use ordu_core::{Scope, UnknownRegistry};
+use ordu_core::{Domain, Mode, Scope, UnknownRegistry};
+
+use crate::locks::lock;
 
 /// The name of the registry and of the namespace of groups that exist without a declaration.
 const DEFAULT: &str = "default";
@@ -31,10 +34,53 @@ impl Scopes {
         Err(UnknownRegistry { name: name.to_owned(), declared })
     }
 
-    /// Returns the scope called `name`. The name need not be declared, but is then hashed each
-    /// time.
-    pub(crate) fn named(&self, name: &str) -> Scope {
-        self.0.get(name).copied().unwrap_or_else(|| Scope::named(name))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, Scope)> {
+        self.0.iter().map(|(name, scope)| (name.as_str(), *scope))
+    }
+}
+
+/// The names and modes that tools show. The state machine knows names only by their hashes.
+#[derive(Debug, Default)]
+pub(crate) struct Domains {
+    pub(crate) cluster: String,
+    pub(crate) modes: BTreeMap<Domain, Mode>,
+    /// The configured supervisors.
+    pub(crate) supervisors: Scopes,
+    /// The names of other supervisors that this node has used.
+    pub(crate) used: Mutex<BTreeMap<Scope, String>>,
+}
+
+impl Domains {
+    /// The maximum number of names in `used`.
+    const USED_MAX: usize = 1_024;
+
+    pub(crate) fn mode(&self, domain: Domain) -> Mode {
+        self.modes.get(&domain).copied().unwrap_or_default()
+    }
+
+    /// Returns the scope of the supervisor `name`, and remembers the name.
+    pub(crate) fn supervisor(&self, name: &str) -> Scope {
+        if let Some(scope) = self.supervisors.0.get(name) {
+            return *scope;
+        }
+        let digits = name.strip_prefix('#').filter(|digits| digits.len() == 16);
+        if let Some(hash) = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
+            return Scope::from_bytes(hash.to_be_bytes());
+        }
+        let scope = Scope::named(name);
+        let mut used = lock(&self.used);
+        if used.len() < Self::USED_MAX {
+            used.entry(scope).or_insert_with(|| name.to_owned());
+        }
+        scope
+    }
+
+    /// Returns a name for which [`Domains::supervisor`] returns `scope`.
+    pub(crate) fn supervisor_name(&self, scope: Scope) -> String {
+        let declared = self.supervisors.iter().find(|(_, declared)| *declared == scope);
+        let name = declared.map(|(name, _)| name.to_owned());
+        let name = name.or_else(|| lock(&self.used).get(&scope).cloned());
+        name.unwrap_or_else(|| format!("#{:016x}", u64::from_be_bytes(scope.to_bytes())))
     }
 }
 
@@ -49,8 +95,6 @@ mod tests {
         declared.declare("carts");
         assert_eq!(declared.scope("carts"), Ok(Scope::named("carts")));
         assert_eq!(declared.scope("default"), Ok(Scope::named("default")));
-        assert_eq!(declared.named("carts"), Scope::named("carts"));
-        assert_eq!(declared.named("crats"), Scope::named("crats"));
         let error = declared.scope("crats").unwrap_err();
         let text = "\"crats\" is not declared on this node; declared are carts, default";
         assert_eq!(error.to_string(), text);

@@ -38,9 +38,9 @@ pub struct Supervisor {
 
 impl Node {
     /// Returns the supervisor called `name`. Supervisors need no declaration, and exist on every
-    /// node.
+    /// node. A name of `#` and 16 hexadecimal digits is a hash from [`Node::supervisors`].
     pub fn supervisor(&self, name: &str) -> Supervisor {
-        Supervisor { node: self.clone(), scope: self.shared.registries.named(name) }
+        Supervisor { node: self.clone(), scope: self.shared.domains.supervisor(name) }
     }
 }
 

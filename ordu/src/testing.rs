@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ordu_core::Address;
 use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
+use ordu_core::{Address, Config};
 use ordu_core::{
     Blob, ChildId, Holder, Incarnation, MemberId, NodeId, ProcessId, Scope, Start, StartReason,
     Time, WallTime,
@@ -14,6 +14,7 @@ use ordu_core::{
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use crate::counters::Counters;
 use crate::engine::Engine;
 use crate::events::Broadcast;
 use crate::lifecycle::Lifecycle;
@@ -23,7 +24,8 @@ use crate::node::instance::Instance;
 use crate::node::mail::Mail;
 use crate::node::processes::Processes;
 use crate::node::{Node, Shared};
-use crate::scopes::Scopes;
+use crate::scopes::{Domains, Scopes};
+use crate::symptoms::Symptoms;
 use crate::timeouts::Timeouts;
 use crate::view::View;
 
@@ -206,10 +208,12 @@ fn test_node_on(
     registries.declare("bank");
     let engine = Arc::new(Engine::new(Arc::clone(&runtime)));
     let mails = Mails(Arc::clone(&engine));
+    let config = Config::new(NodeId::new("a").unwrap(), Address::new("test:1").unwrap());
     let node = Node {
         shared: Arc::new(Shared {
-            id: NodeId::new("a").unwrap(),
-            address: Address::new("test:1").unwrap(),
+            symptoms: Symptoms::new(&config),
+            id: config.id,
+            address: config.address,
             timeouts: Timeouts::new(Arc::clone(&runtime)),
             runtime,
             engine,
@@ -224,6 +228,8 @@ fn test_node_on(
             dropped: AtomicU64::new(0),
             registries,
             groups: Scopes::default(),
+            domains: Domains::default(),
+            counters: Counters::default(),
         }),
     };
     TestNode { node, mails }

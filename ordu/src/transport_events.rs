@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 
+use ordu_core::message::{Envelope, Message};
 use ordu_core::transport::{Transport, TransportEvent};
 use ordu_core::wire::{Plane, WireError, decode_frame, plane_of};
-use ordu_core::{Blob, Input, NodeId};
+use ordu_core::{Blob, Input, MemberId, NodeId};
 use ordu_transport_tcp::{Tcp, TokioNet};
 
 use crate::node::Node;
@@ -82,6 +83,7 @@ fn input_of(
     event: TransportEvent,
 ) -> Option<Input> {
     let links = &node.shared.links;
+    node.shared.symptoms.handle_transport(&*node.shared.runtime, &event);
     match event {
         TransportEvent::Connected { peer } => {
             if links.are_shared {
@@ -123,7 +125,14 @@ fn handle_frame(node: &Node, peer: &NodeId, frame: &Blob) -> Result<Option<Input
     if plane_of(frame) == Plane::Data {
         return node.handle_frame(peer, frame).map(|_| None);
     }
+    node.shared.links.count_received(peer, frame.len());
     let envelope = decode_frame(frame)?;
+    if let Some(Envelope { incarnation, message: Message::Hello(hello), .. }) = &envelope {
+        let known = node.shared.view.read().members.get(peer).map(|member| member.incarnation);
+        let (from, is_outdated) =
+            (MemberId::new(peer.clone(), *incarnation), Some(*incarnation) < known);
+        node.shared.symptoms.handle_hello(&*node.shared.runtime, &from, is_outdated, hello);
+    }
     if envelope.is_none() {
         tracing::debug!(%peer, "skipped a message of an unknown type");
     }
@@ -133,7 +142,6 @@ fn handle_frame(node: &Node, peer: &NodeId, frame: &Blob) -> Result<Option<Input
 #[cfg(test)]
 mod tests {
     use ordu_core::Incarnation;
-    use ordu_core::message::{Envelope, Message};
     use ordu_core::wire::encode_frame;
 
     use super::*;

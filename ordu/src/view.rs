@@ -4,6 +4,7 @@ mod location;
 mod scope;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, RwLock, RwLockReadGuard};
 
 use ordu_core::{
@@ -31,6 +32,8 @@ pub(crate) struct View {
     /// sees a consistent state, which is not older than the result of an earlier lookup.
     tables: RwLock<Tables>,
     pub(crate) name_changes: Broadcast<NameChange>,
+    /// The number of completed changes of any kind.
+    changes: AtomicU64,
 }
 
 /// The part of the view that is read under a lock: all data except for the holders of names.
@@ -49,6 +52,15 @@ impl Tables {
     pub(crate) fn scope(&self, scope: Scope) -> &ScopeView {
         static EMPTY: LazyLock<ScopeView> = LazyLock::new(ScopeView::default);
         self.scopes.get(&scope).unwrap_or(&EMPTY)
+    }
+
+    pub(crate) fn scopes(&self) -> impl Iterator<Item = &ScopeView> {
+        self.scopes.values()
+    }
+
+    /// Iterates over the scopes that have children.
+    pub(crate) fn supervisors(&self) -> impl Iterator<Item = Scope> {
+        self.scopes.iter().filter(|(_, view)| !view.children.is_empty()).map(|(scope, _)| *scope)
     }
 
     /// Changes the view of a scope. Empty scopes are removed.
@@ -123,7 +135,12 @@ impl View {
     pub(crate) fn new() -> Self {
         // The default hasher has a random seed, which protects against names that are chosen to
         // collide. The order of this map is never visible to users.
-        Self { names: HashMap::new(), tables: RwLock::default(), name_changes: Broadcast::new() }
+        let (names, tables) = (HashMap::new(), RwLock::default());
+        Self { names, tables, name_changes: Broadcast::new(), changes: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
     }
 
     /// Locks the tables for reading. The state machine is blocked at the next change until the
@@ -165,6 +182,7 @@ impl View {
             }
             ViewChange::MemberList { listed } => tables.member_list = listed,
         }
+        self.changes.fetch_add(1, Ordering::Release);
     }
 
     /// Returns the holder of `name`. Takes no lock.
@@ -217,12 +235,13 @@ impl View {
         let mut tables = write(&self.tables);
         *tables = Tables { version: tables.version, ..Tables::default() };
         self.names.pin().clear();
+        self.changes.fetch_add(1, Ordering::Release);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::AtomicBool;
 
     use super::*;
     use crate::testing::{holder, process};

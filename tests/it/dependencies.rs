@@ -55,7 +55,8 @@ fn core_dependencies_are_allowed() {
 #[test]
 fn only_simulator_depends_on_madsim() {
     let metadata = metadata();
-    for user_facing in ["ordu", "ordu-core", "ordu-transport-tcp", "ordu-transport-mem"] {
+    let crates = ["ordu", "ordu-console", "ordu-core", "ordu-transport-tcp", "ordu-transport-mem"];
+    for user_facing in crates {
         let tree = metadata.tree(user_facing);
         assert!(!tree.contains("madsim"), "{user_facing} must not depend on madsim");
     }

@@ -5,6 +5,7 @@
 
 mod behaviours;
 mod dependencies;
+mod deploy;
 mod discovery;
 mod embedding;
 mod fuzz;

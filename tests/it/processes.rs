@@ -75,6 +75,7 @@ fn tour_loses_and_duplicates_no_children() {
     let (out, errors) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}\n{out}\n{errors}", output.status);
+    assert!(errors.contains("watch the cluster at http://127.0.0.1:"), "{errors}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["children"], 200);
     assert_eq!(report["lost"], 0);

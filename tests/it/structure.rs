@@ -114,7 +114,7 @@ fn node_has_few_fields() {
 /// A search for the name of a type must find one definition. Tests can define their own types.
 #[test]
 fn types_of_a_crate_have_distinct_names() {
-    for package in ["core", "ordu", "sim", "transport-mem", "transport-tcp"] {
+    for package in ["console", "core", "ordu", "sim", "transport-mem", "transport-tcp"] {
         let (directory, mut types) = (root().join(package).join("src"), BTreeMap::new());
         for path in sources(&directory, &["rs"]) {
             let file = path.strip_prefix(&directory).unwrap().to_owned();

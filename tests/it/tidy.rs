@@ -18,7 +18,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport-tcp", &["ordu-core"]),
     ("transport-mem", &["ordu-core"]),
     ("ordu", &["ordu-core", "ordu-transport-tcp"]),
-    ("sim", &["ordu", "ordu-core", "ordu-transport-mem", "ordu-transport-tcp"]),
+    ("console", &["ordu", "ordu-core"]),
+    ("sim", &["ordu", "ordu-console", "ordu-core", "ordu-transport-mem", "ordu-transport-tcp"]),
 ];
 
 /// The files that may read clocks and spawn tasks directly: the runtime, and the time limit of a
@@ -117,7 +118,7 @@ fn sources_contain_no_unfinished_code() {
 /// of `ordu-core`.
 #[test]
 fn crates_reexport_only_their_own_items() {
-    for package in ["core", "ordu", "transport-tcp", "transport-mem", "sim"] {
+    for package in ["console", "core", "ordu", "transport-tcp", "transport-mem", "sim"] {
         let face = read(&root().join(package).join("src/lib.rs"));
         for line in face.lines().filter(|line| line.starts_with("pub use ")) {
             assert!(!line.contains("::*"), "{package} must re-export items by name: {line}");

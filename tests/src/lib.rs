@@ -23,6 +23,12 @@ mod documents {
     #[doc = include_str!("../../docs/src/kubernetes.md")]
     pub struct Kubernetes;
 
+    #[doc = include_str!("../../docs/src/monitoring.md")]
+    pub struct Monitoring;
+
+    #[doc = include_str!("../../docs/src/console.md")]
+    pub struct Console;
+
     #[doc = include_str!("../../docs/src/consistency.md")]
     pub struct Consistency;
 

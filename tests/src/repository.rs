@@ -13,8 +13,8 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package has a parent").to_owned()
 }
 
-/// Returns the files below `directory` with one of `extensions`, sorted. Skips hidden directories
-/// and build output.
+/// Returns the files below `directory` with one of `extensions`, sorted. Skips hidden directories,
+/// build output and the packages of npm.
 ///
 /// # Panics
 ///
@@ -26,7 +26,7 @@ pub fn sources(directory: &Path, extensions: &[&str]) -> Vec<PathBuf> {
         let path = entry.expect("the directory can be read").path();
         let hidden = path.file_name().and_then(OsStr::to_str).is_some_and(|n| n.starts_with('.'));
         if path.is_dir() {
-            if !hidden && !path.ends_with("target") {
+            if !hidden && !path.ends_with("target") && !path.ends_with("node_modules") {
                 found.extend(sources(&path, extensions));
             }
         } else if path.extension().and_then(OsStr::to_str).is_some_and(|e| extensions.contains(&e))

@@ -16,8 +16,8 @@
 
 use std::sync::Arc;
 
-use ordu_core::NodeId;
 use ordu_core::wire::{self, Greeting, GreetingError};
+use ordu_core::{NodeId, hash64};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,10 @@ const LENGTH_BYTES: usize = 2;
 
 const KIND_STEP: u8 = 1;
 const KIND_ALERT: u8 = 2;
+
+/// The alerts from this value on mean that the authentication has failed. Their other 7 bits are a
+/// hash of the name of the cluster, so that the peer can usually tell which setting differs.
+const ALERT_NOT_AUTHENTICATED: u8 = 0x80;
 
 /// The nonce of the first record. The handshake uses lower nonces.
 pub(crate) const FIRST_RECORD_NONCE: u64 = 1;
@@ -81,6 +85,10 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
+    fn authentication_alert(&self) -> u8 {
+        ALERT_NOT_AUTHENTICATED | hash64(self.greeting.cluster.as_bytes()) as u8
+    }
+
     fn key_exchange(&self, dialer: bool, entropy: Entropy) -> KeyExchange {
         let mut prologue = Vec::from(preamble(self.key.is_some()));
         prologue.extend_from_slice(self.greeting.cluster.as_bytes());
@@ -353,6 +361,11 @@ impl Handshake {
         self.input.drain(..LENGTH_BYTES + length);
         match (kind, message.as_slice()) {
             (KIND_STEP, _) => Ok(Some(message)),
+            (KIND_ALERT, &[alert @ ALERT_NOT_AUTHENTICATED..=u8::MAX])
+                if alert != self.identity.authentication_alert() =>
+            {
+                Err(HandshakeError::OtherCluster)
+            }
             (KIND_ALERT, &[_]) => Err(HandshakeError::Alerted),
             (_, _) => Err(HandshakeError::Malformed),
         }
@@ -373,18 +386,19 @@ impl Handshake {
     }
 
     /// Sends an alert if the peer may not detect the error itself. A peer with the same handshake
-    /// version reads only alert 3, because the preamble reveals the other errors.
+    /// version reads only a failed authentication, because the preamble reveals the other errors.
     fn fail(&mut self, error: &HandshakeError) {
         let alert = match error {
             HandshakeError::PeerHasNoSecret => 1,
             HandshakeError::PeerHasSecret => 2,
-            HandshakeError::NotAuthenticated => 3,
+            HandshakeError::NotAuthenticated => self.identity.authentication_alert(),
             HandshakeError::OtherVersion { .. } => 4,
             HandshakeError::NotOrdu
             | HandshakeError::Malformed
             | HandshakeError::Greeting(_)
             | HandshakeError::OwnAddress
             | HandshakeError::NoSecond
+            | HandshakeError::OtherCluster
             | HandshakeError::Alerted => return,
         };
         self.write_preamble();
@@ -447,8 +461,11 @@ pub(crate) enum HandshakeError {
     #[error("the peer has a second transport, but this node does not; use the same on both")]
     NoSecond,
     /// The peer has rejected the first message of this node.
-    #[error("the peer has another secret, cluster name or version; use the same on both nodes")]
+    #[error("the peer has another secret, or rarely another cluster name; use the same on both")]
     Alerted,
+    /// The peer has rejected the first message of this node, and has another name of the cluster.
+    #[error("the peer belongs to another cluster")]
+    OtherCluster,
 }
 
 #[cfg(any(test, fuzzing))]

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::iter;
 
 use crate::api::{ConfigError, Input, Output};
-use crate::codec::decode_large;
+use crate::codec::{decode_large, encode};
 use crate::flight::dump::{Dump, DumpReason};
 use crate::node::Node;
 use crate::types::Time;
@@ -59,12 +59,33 @@ impl Dump {
         }
     }
 
-    /// Creates a node in the state before the first input.
-    fn initial_node(&self) -> Result<Node, ReplayError> {
+    /// Creates a node in the state before the first input, for a replay of [`Dump::inputs`] in
+    /// steps.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration or the recorded state is invalid.
+    pub fn initial_node(&self) -> Result<Node, ReplayError> {
         self.config.check().map_err(|source| ReplayError::Config { source })?;
         let Some(state) = &self.state else {
             return Ok(Node::new(self.config.clone(), self.seed, self.created_at));
         };
+        self.restore_node(state)
+    }
+
+    /// Encodes a node during a replay, so that [`Dump::restore_node`] can return to this point.
+    /// Only this version of the crate can read the result.
+    pub fn save_node(node: &Node) -> Vec<u8> {
+        encode(node)
+    }
+
+    /// Creates a node from the result of [`Dump::save_node`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, or if `state` does not encode a node that fits it.
+    pub fn restore_node(&self, state: &[u8]) -> Result<Node, ReplayError> {
+        self.config.check().map_err(|source| ReplayError::Config { source })?;
         let decoded = decode_large::<Node>(state);
         let (mut node, used) = decoded.or(Err(ReplayError::MalformedState))?;
         if used != state.len() || !node.supply_code(&self.config) {

@@ -69,8 +69,12 @@ impl Node {
     /// the cluster.
     pub fn moves(&self, scope: Scope, without: Option<&NodeId>) -> MovePlan {
         let moves = self.supervisor.plan(scope, &self.view.candidates, &self.config, without);
-        let paused = self.view.shared_entries.has_value(&SharedKey::MovesPaused(scope));
-        MovePlan { paused, moves }
+        MovePlan { paused: self.are_moves_paused(scope), moves }
+    }
+
+    /// Returns whether an operator has paused the moves of the supervisor `scope`.
+    pub fn are_moves_paused(&self, scope: Scope) -> bool {
+        self.view.shared_entries.has_value(&SharedKey::MovesPaused(scope))
     }
 
     /// Stops restarting a child on this node. `number` identifies the child's process. `reason`

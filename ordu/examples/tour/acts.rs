@@ -47,16 +47,18 @@ impl Measurements {
     }
 }
 
-/// Runs all acts in sequence, and calls `on_act_end` after each.
+/// Runs all acts in sequence. Waits for `pause` before each, and calls `on_act_end` after each.
 pub(crate) async fn run_all(
     cluster: &mut Cluster,
     children: usize,
+    pause: Duration,
     on_act_end: &mut dyn FnMut(&Act),
 ) -> Result<Vec<Act>, Failure> {
     // Give each child a state before the first fault.
     cluster.census().await?;
     let mut acts = Vec::new();
     for act in 0..ACTS {
+        tokio::time::sleep(pause).await;
         let measurements = match act {
             0 => kill(cluster).await?,
             1 => restart(cluster, children).await?,

@@ -9,11 +9,14 @@ use crate::NODES;
 pub(crate) const HELP: &str = "\
 Keeps named children alive on five processes through a kill, a restart, a freeze, a cut and a leave.
 
-usage: tour [--json] [--port PORT] [FILE]
+usage: tour [--json] [--port PORT] [--fast] [--stay] [--dumps DIR] [FILE]
 
   FILE         names of the children, one per line, 1 to 512 bytes each; default: 5,000 names
   --json       print one JSON object instead of lines
   --port PORT  listen on PORT and the next four ports; default: any free ports
+  --fast       do not pause before each act; the tour pauses only for people at a terminal
+  --stay       keep the cluster and its page running after the last act, until Ctrl-C
+  --dumps DIR  write a flight dump of each remaining node into DIR after the last act
 
 exit status: 0 if no child was lost or duplicated, 1 if one was, 2 if the input is invalid
 ";
@@ -27,6 +30,12 @@ pub(crate) struct Arguments {
     pub json: bool,
     /// The port of the first node. Default: any free ports.
     pub port: Option<u16>,
+    /// Whether to omit the pauses before the acts.
+    pub fast: bool,
+    /// Whether to keep the cluster running after the last act.
+    pub stay: bool,
+    /// The directory for flight dumps. Default: the nodes record nothing.
+    pub dumps: Option<PathBuf>,
     /// Whether to print the help and exit.
     pub help: bool,
 }
@@ -43,6 +52,12 @@ impl Arguments {
         while let Some(word) = words.next() {
             match word.to_str() {
                 Some("--json") => arguments.json = true,
+                Some("--fast") => arguments.fast = true,
+                Some("--stay") => arguments.stay = true,
+                Some("--dumps") => {
+                    let directory = words.next().ok_or(ArgumentsError::NoDirectory)?;
+                    arguments.dumps = Some(directory.into());
+                }
                 Some("--help" | "-h") => arguments.help = true,
                 Some("--port") => {
                     let port = words.next().unwrap_or_default();
@@ -98,6 +113,8 @@ pub(crate) enum ArgumentsError {
     UnknownOption { word: OsString },
     #[error("unexpected argument {word:?}; only one file of names is allowed")]
     MultipleFiles { word: OsString },
+    #[error("--dumps takes a directory")]
+    NoDirectory,
     /// The port is not a number in the valid range.
     #[error("--port takes a number from 1 to {last}, not {word:?}")]
     InvalidPort { word: OsString, last: u16 },
@@ -122,8 +139,8 @@ mod tests {
 
     #[test]
     fn file_and_options_come_in_any_order() {
-        let all =
-            Arguments { file: Some("names".into()), json: true, port: Some(7000), help: false };
+        let (file, port) = (Some("names".into()), Some(7000));
+        let all = Arguments { file, json: true, port, ..Arguments::default() };
         assert_eq!(read(&["names", "--json", "--port", "7000"]).as_ref(), Ok(&all));
         assert_eq!(read(&["--port", "7000", "--json", "names"]).as_ref(), Ok(&all));
     }
@@ -132,6 +149,7 @@ mod tests {
     fn invalid_arguments_are_reported() {
         let refusal = |words: &[&str]| read(words).unwrap_err().to_string();
         assert!(refusal(&["--jsno"]).contains("--jsno"));
+        assert!(refusal(&["--dumps"]).contains("directory"));
         assert!(refusal(&["a", "b"]).contains("\"b\""));
         for port in [&["--port"][..], &["--port", "0"], &["--port", "65532"], &["--port", "x"]] {
             assert!(refusal(port).starts_with("--port takes a number from 1 to 65531"));

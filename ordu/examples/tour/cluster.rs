@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -19,6 +20,7 @@ const CALL_PATIENCE: Duration = Duration::from_secs(20);
 pub(crate) struct Cluster {
     names: Vec<String>,
     secret: Vec<u8>,
+    dumps: Option<PathBuf>,
     nodes: Vec<Option<NodeProcess>>,
     /// The number of the last round of calls, and the number of answered calls in all rounds.
     round: Cell<u64>,
@@ -36,12 +38,16 @@ pub(crate) struct Census {
 
 impl Cluster {
     /// Starts all node processes, and waits until each sees all others.
-    pub(crate) async fn start(names: Vec<String>, ports: [u16; NODES]) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        names: Vec<String>,
+        ports: [u16; NODES],
+        dumps: Option<PathBuf>,
+    ) -> Result<Self, Failure> {
         let mut secret = vec![0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no random bytes: {error}"))?;
         let nodes = (0..NODES).map(|_| None).collect();
         let mut cluster =
-            Self { names, secret, nodes, round: Cell::new(0), answered: Cell::new(0) };
+            Self { names, secret, dumps, nodes, round: Cell::new(0), answered: Cell::new(0) };
         for (index, port) in ports.into_iter().enumerate() {
             cluster.start_node(index, port).await?;
         }
@@ -58,6 +64,7 @@ impl Cluster {
             seeds: self.all().map(|node| node.address.clone()).collect(),
             secret: self.secret.clone(),
             names: self.names.clone(),
+            dumps: self.dumps.clone(),
         };
         let node = with_timeout(PATIENCE, "starting a node", NodeProcess::start(&setup)).await?;
         self.nodes[index] = Some(node);
@@ -80,6 +87,16 @@ impl Cluster {
         });
         try_join_all(starts).await?;
         Ok(())
+    }
+
+    /// Serves the console on the first node, which no act stops. Returns the URL of its page.
+    pub(crate) async fn serve_console(&self) -> Result<String, Failure> {
+        location(self.node(0), Request::ServeConsole).await
+    }
+
+    /// Writes a flight dump of each running node, and returns the paths.
+    pub(crate) async fn dump(&self) -> Result<Vec<String>, Failure> {
+        try_join_all(self.all().map(|node| location(node, Request::Dump))).await
     }
 
     /// Returns the indices of all nodes.
@@ -108,7 +125,9 @@ impl Cluster {
         let running = self.node(index).send_request(Request::Running);
         match with_timeout(PATIENCE, "counting children", running).await? {
             Answer::Running(children) => Ok(children),
-            Answer::Done | Answer::Called(_) => Err("unexpected answer from a node".into()),
+            Answer::Done | Answer::Called(_) | Answer::Location(_) => {
+                Err("unexpected answer from a node".into())
+            }
         }
     }
 
@@ -155,7 +174,7 @@ impl Cluster {
             let names = children.to_vec();
             match node.send_request(Request::Call { names, round, within_ms }).await? {
                 Answer::Called(processes) => Ok(processes),
-                Answer::Done | Answer::Running(_) => {
+                Answer::Done | Answer::Running(_) | Answer::Location(_) => {
                     Err(Failure::from("unexpected answer from a node"))
                 }
             }
@@ -258,6 +277,16 @@ impl Cluster {
     /// Returns the running nodes among `nodes`.
     fn live(&self, nodes: &[usize]) -> impl Iterator<Item = &NodeProcess> {
         nodes.iter().filter_map(|&index| self.nodes[index].as_ref())
+    }
+}
+
+/// Sends a request that returns a URL or a path.
+async fn location(node: &NodeProcess, request: Request) -> Result<String, Failure> {
+    match with_timeout(PATIENCE, "a request to a node", node.send_request(request)).await? {
+        Answer::Location(location) => Ok(location),
+        Answer::Done | Answer::Called(_) | Answer::Running(_) => {
+            Err("unexpected answer from a node".into())
+        }
     }
 }
 

@@ -6,9 +6,12 @@
 //! every node calls every child by name, and every process counts the children that run in it.
 //! Each child counts its calls in its state, and the sum of all counters must match the calls.
 //!
+//! The tour prints the address of a web page, on which the first node shows the cluster.
+//!
 //! ```sh
 //! cargo run --release -p ordu --example tour
 //! cargo run --release -p ordu --example tour -- --json my-names.txt
+//! cargo run --release -p ordu --example tour -- --stay --dumps target/tour
 //! ```
 //!
 //! [`node`] shows how a program uses Ordu, and [`acts`] contains the faults.
@@ -26,7 +29,9 @@ mod progress;
 mod protocol;
 mod report;
 
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use crate::arguments::{Arguments, HELP};
 use crate::cluster::Cluster;
@@ -35,6 +40,8 @@ use crate::report::{Act, Report};
 
 /// The number of node processes.
 const NODES: usize = 5;
+/// The time before each act, in which a person can open the page and read it.
+const PAUSE: Duration = Duration::from_secs(5);
 /// The argument that starts this program as a node process.
 const NODE_FLAG: &str = "--node-of-a-tour";
 /// Exit status if a child was lost or duplicated, or if the tour could not continue.
@@ -72,11 +79,16 @@ fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(Failure::from).and_then(|runtime| {
         runtime.block_on(async {
-            tokio::select! {
+            let (report, _cluster) = tokio::select! {
                 biased;
                 _ = tokio::signal::ctrl_c() => Err(Failure::from("interrupted")),
-                report = tour(&arguments, names, ports) => report,
+                result = tour(&arguments, names, ports) => result,
+            }?;
+            if arguments.stay {
+                eprintln!("the cluster keeps running; press Ctrl-C to stop it");
+                tokio::signal::ctrl_c().await?;
             }
+            Ok(report)
         })
     });
     match result {
@@ -94,16 +106,17 @@ fn refuse(reason: &str) -> ExitCode {
     ExitCode::from(INVALID_INPUT)
 }
 
-/// Starts the cluster, runs the acts and prints their results.
+/// Starts the cluster, runs the acts and prints their results. Returns the running cluster.
 async fn tour(
     arguments: &Arguments,
     names: Vec<String>,
     ports: [u16; NODES],
-) -> Result<Report, Failure> {
+) -> Result<(Report, Cluster), Failure> {
     let children = names.len();
     let progress = Progress::new();
     progress.begin(&format!("starting {NODES} processes"));
-    let mut cluster = Cluster::start(names, ports).await?;
+    let mut cluster = Cluster::start(names, ports, arguments.dumps.clone()).await?;
+    progress.note(&format!("watch the cluster at {}", cluster.serve_console().await?));
 
     let bar = progress.count(&format!("starting {children} children"), children);
     cluster.start_children(|started| bar.advance(started)).await?;
@@ -120,10 +133,15 @@ async fn tour(
             progress.print(&act.line());
         }
     };
-    let acts = acts::run_all(&mut cluster, children, &mut on_act_end).await?;
+    let is_watched = io::stdout().is_terminal() && !arguments.json && !arguments.fast;
+    let pause = if is_watched { PAUSE } else { Duration::ZERO };
+    let acts = acts::run_all(&mut cluster, children, pause, &mut on_act_end).await?;
+    if arguments.dumps.is_some() {
+        progress.note(&format!("flight dumps: {}", cluster.dump().await?.join(" ")));
+    }
 
     let report = Report::new(children, acts);
     progress.end();
     println!("{}", if arguments.json { report.json() } else { report.summary() });
-    Ok(report)
+    Ok((report, cluster))
 }

@@ -8,7 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ordu::placement::Rebalance;
-use ordu::{ChildSpec, Context, Copies, MemberStatus, Node, NodeId, Process, StartError, State};
+use ordu::{
+    ChildSpec, Context, Copies, FlightRecorder, MemberStatus, Node, NodeId, Process, StartError,
+    State,
+};
+use ordu_console::Console;
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Secret, Tcp, TokioNet};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, Stdin, Stdout};
@@ -28,6 +32,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// How often the process checks its members for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The memory of the flight recorder.
+const RECORDED_BYTES: usize = 96 << 20;
 
 /// Identifies a call to a child: the calling node, and the number of the tour's request.
 type CallId = (String, u64);
@@ -59,6 +65,11 @@ impl Process for Child {
     /// Adds the calls that the other side of a network partition has counted.
     fn state(&mut self) -> State<'_> {
         State::with_merge(&mut self.calls, |calls, other| calls.extend(other))
+    }
+
+    /// Shows the counter in the console.
+    fn inspect(&self) -> Option<String> {
+        Some(serde_json::json!({ "calls": self.calls.len() }).to_string())
     }
 }
 
@@ -141,15 +152,17 @@ async fn start(setup: &Setup) -> Result<(Node, FaultControl), Failure> {
     let transport = Faulty::new(Tcp::bind(Arc::clone(&net), config).await?);
     let cut = transport.control();
 
-    let node = Node::builder(&setup.node)
+    let mut builder = Node::builder(&setup.node)
         .cluster(CLUSTER)
         .kind::<Child>()
         .rebalance(Rebalance::Active { at_once: 500, stable_for: Duration::from_secs(1) })
         .seeds(setup.seeds.clone())
         .transport(Arc::new(transport))
-        .runtime(net)
-        .start()
-        .await?;
+        .runtime(net);
+    if let Some(directory) = &setup.dumps {
+        builder = builder.flight_recorder(FlightRecorder::new(directory).bytes_max(RECORDED_BYTES));
+    }
+    let node = builder.start().await?;
     node.wait_ready().timeout(Duration::from_secs(30)).await?;
     Ok((node, cut))
 }
@@ -201,6 +214,13 @@ impl NodeService {
             Request::Heal => self.cut.heal(),
             Request::Leave { within_ms } => {
                 self.node.leave().timeout(Duration::from_millis(within_ms)).await?;
+            }
+            Request::ServeConsole => {
+                let server = Console::new(self.node.clone()).serve("127.0.0.1:0").await?;
+                return Ok(Answer::Location(server.url()));
+            }
+            Request::Dump => {
+                return Ok(Answer::Location(self.node.dump_flight().await?.display().to_string()));
             }
         }
         Ok(Answer::Done)

@@ -51,6 +51,14 @@ impl Progress {
         }
     }
 
+    /// Prints a line that is not a result, and that stays on the screen.
+    pub(crate) fn note(&self, line: &str) {
+        match &self.spinner {
+            Some(spinner) => spinner.suspend(|| eprintln!("{line}")),
+            None => eprintln!("{line}"),
+        }
+    }
+
     /// Removes the spinner.
     pub(crate) fn end(&self) {
         if let Some(spinner) = &self.spinner {

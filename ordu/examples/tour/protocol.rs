@@ -1,6 +1,7 @@
 //! The protocol between the tour and its node processes: one JSON value per line.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,8 @@ pub(crate) struct Setup {
     pub secret: Vec<u8>,
     /// The names of all children.
     pub names: Vec<String>,
+    /// The directory for flight dumps. With `None`, the node records nothing.
+    pub dumps: Option<PathBuf>,
 }
 
 /// A request from the tour to a node process.
@@ -38,6 +41,10 @@ pub(crate) enum Request {
     Heal,
     /// Leaves the cluster permanently.
     Leave { within_ms: u64 },
+    /// Serves the console on a free port.
+    ServeConsole,
+    /// Writes a flight dump.
+    Dump,
 }
 
 /// A request with its id.
@@ -80,6 +87,8 @@ pub(crate) enum Answer {
     Called(Vec<Option<Called>>),
     /// The indices of the children that run in this process, repeated for each instance.
     Running(Vec<usize>),
+    /// The URL of the console, or the path of a dump.
+    Location(String),
 }
 
 /// The reply of a child.

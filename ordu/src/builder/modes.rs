@@ -1,11 +1,12 @@
 //! The modes of registries and supervisors, and the voters that grant leases.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use ordu_core::transport::Runtime;
 use ordu_core::{Domain, Mode, Name, Quorum, Scope, Voters, VotersError};
 
 use crate::builder::{NodeBuilder, StartNodeError};
+use crate::scopes::Domains;
 use crate::store::RecordStore;
 use crate::watchdog::{OnLeaseExpiry, Watchdog};
 
@@ -28,6 +29,7 @@ impl NodeBuilder {
     pub fn supervisor(mut self, supervisor: SupervisorConfig) -> Self {
         let SupervisorConfig { name, mode, on_lease_expiry } = supervisor;
         let scope = Scope::named(&name);
+        self.supervisors.declare(&name);
         self.set_mode("supervisor", &name, Domain::Supervisor(scope), mode);
         if on_lease_expiry == OnLeaseExpiry::Stop {
             self.watched.remove(&scope);
@@ -81,6 +83,15 @@ impl NodeBuilder {
         self.valid(format!("{what} name {name:?}"), Name::new(name));
         self.config.modes.insert(domain, mode);
         self.domains.insert(domain, format!("{what} {name:?}"));
+    }
+
+    pub(super) fn domains(&self) -> Domains {
+        Domains {
+            cluster: self.tcp.cluster.clone(),
+            modes: self.config.modes.iter().map(|(domain, mode)| (*domain, *mode)).collect(),
+            supervisors: self.supervisors.clone(),
+            used: Mutex::default(),
+        }
     }
 
     /// Checks that there are voters if a supervisor or registry is exclusive.

@@ -2,6 +2,7 @@
 
 pub(crate) mod delivery;
 mod incoming;
+pub(crate) mod inspection;
 mod lease_guard;
 pub(crate) mod watchers;
 
@@ -89,6 +90,8 @@ struct InstanceState {
     /// States of losers of conflicts, which this process has not merged yet.
     loser_states: VecDeque<Blob>,
     messages: VecDeque<Delivery>,
+    /// Inspections that wait for the state; `None` if the process does not answer them.
+    questions: Option<VecDeque<Delivery>>,
     /// The task that waits for the next message or instruction.
     reader: Option<Waker>,
     /// Whether the process must not receive further messages, because it reads no more of them, or
@@ -271,9 +274,14 @@ impl Instance {
     /// or if the process has ended or no longer receives messages.
     pub(crate) fn deliver(&self, mut delivery: Delivery) -> Result<bool, Rejected> {
         let failure = match message_offset(&self.kind, &delivery.payload) {
+            Err(_) if delivery.is_question() => {
+                self.ask(delivery);
+                return Ok(false);
+            }
             Err(failure) => failure,
             Ok(offset) => {
                 delivery.offset = offset;
+                delivery.since.get_or_insert_with(|| self.runtime().now());
                 let mut state = lock(&self.state);
                 if state.phase == ProcessPhase::Ended || state.rejects_messages {
                     CallFailure::NoProcess
@@ -433,6 +441,8 @@ impl Instance {
             Incoming::Merge(SavedState(Some(loser)))
         } else if let Some(reason) = state.stop.take_if(|_| !is_draining) {
             Incoming::Stop(reason)
+        } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
+            Incoming::Message(Request(question))
         } else if let Some(mut delivery) = state.messages.pop_front() {
             if let Some(reply) = &mut delivery.reply {
                 reply.progress = Progress::Taken;

@@ -32,15 +32,16 @@ impl Node {
                     return Ok(self.receive(number, Delivery::new(payload, None)));
                 };
                 let CallInfo { remaining, path, trace } = info;
-                let until = self.shared.runtime.now() + remaining;
-                let waiting = Waiting { path, until, trace };
+                let now = self.shared.runtime.now();
+                let waiting = Waiting { path, until: now + remaining, trace };
                 let reply = ReplyCell::remote(link, call, waiting);
                 match when {
                     AnswerWhen::Handled => {
-                        is_filling = self.receive(number, Delivery::new(payload, Some(reply)));
+                        let delivery = Delivery::new(payload, Some(reply)).since(now);
+                        is_filling = self.receive(number, delivery);
                     }
                     AnswerWhen::Delivered => {
-                        let delivery = Delivery::new(payload, None);
+                        let delivery = Delivery::new(payload, None).since(now);
                         match self.shared.processes.deliver(number, delivery) {
                             Ok(filling) => {
                                 is_filling = filling;

@@ -11,6 +11,8 @@ mod cluster;
 mod copies;
 mod flight;
 mod groups;
+mod health;
+mod inspection;
 mod invalid_config;
 mod isolated;
 mod kinds;
@@ -28,5 +30,7 @@ mod queries;
 mod refusals;
 #[cfg(unix)]
 mod signals;
+mod stats;
 mod threads;
 mod upgrades;
+mod virtual_cluster;

@@ -2,6 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[cfg(feature = "console")]
+mod console;
+mod saved_incident;
+mod saved_play;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

@@ -90,7 +90,10 @@ impl HandshakeSetup {
             [None, Some(_)] => {
                 Some([HandshakeError::PeerHasSecret, HandshakeError::PeerHasNoSecret])
             }
-            [Some(ours), Some(theirs)] if ours != theirs || has_other_cluster => {
+            [Some(_), Some(_)] if has_other_cluster => {
+                Some([HandshakeError::OtherCluster, HandshakeError::NotAuthenticated])
+            }
+            [Some(ours), Some(theirs)] if ours != theirs => {
                 Some([HandshakeError::Alerted, HandshakeError::NotAuthenticated])
             }
             [Some(_), Some(_)] | [None, None] => self.greeting_errors(),

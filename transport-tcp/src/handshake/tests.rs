@@ -108,14 +108,16 @@ fn equal_entropy_gives_equal_messages() {
 
 #[test]
 fn other_secret_or_cluster_is_rejected_with_alert() {
-    let strangers =
-        [identity("shop", "a", Some(secret(1))), identity("shed", "a", Some(secret(0)))];
-    for stranger in strangers {
+    let strangers = [
+        (identity("shop", "a", Some(secret(1))), HandshakeError::Alerted),
+        (identity("shed", "a", Some(secret(0))), HandshakeError::OtherCluster),
+    ];
+    for (stranger, expected) in strangers {
         let Err((at_stranger, at_us)) = run_handshake(stranger, member("bb"), 100) else {
             panic!("a node with another secret or cluster was accepted");
         };
         assert_eq!(at_us, Some(HandshakeError::NotAuthenticated));
-        assert_eq!(at_stranger, Some(HandshakeError::Alerted));
+        assert_eq!(at_stranger, Some(expected));
     }
 }
 

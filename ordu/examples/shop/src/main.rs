@@ -6,6 +6,7 @@
 //! ```
 //!
 //! [`cart`] and [`server`] are the shop. The other modules play its operator and its customers.
+//! Each process serves the console under `/ordu/`.
 
 #![allow(clippy::print_stdout, reason = "the example prints its results")]
 #![allow(clippy::disallowed_methods, reason = "examples do not run under simulation")]

@@ -7,6 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use ordu::{CallError, ChildSpec, Event, MemberStatus, Node, Process};
+use ordu_console::Console;
 use tokio::net::TcpListener;
 
 use crate::{Failure, Options};
@@ -33,7 +34,10 @@ where
     let leave = node.leave_on_signal()?;
     tokio::spawn(print_pauses(node.clone()));
 
+    // The shop listens only on loopback. A public server would set a token.
+    let console = Console::new(node.clone()).without_token().router()?;
     let routes = Router::new()
+        .nest_service("/ordu", console)
         .route("/", get(status::<P>))
         .route("/carts/{cart}", get(|node, Path(cart)| call::<P, I>(node, cart, None)))
         .route(

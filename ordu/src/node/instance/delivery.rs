@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ordu_core::Time;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::message::CallFailure;
 use ordu_core::messages::RemoteCall;
@@ -26,11 +27,18 @@ pub(crate) struct Delivery {
     pub(crate) reply: Option<ReplyCell>,
     /// Dropped when the process has handled the message, which informs the timer that has sent it.
     pub(crate) handled: Option<oneshot::Sender<()>>,
+    /// When the message began to wait. If this is `None`, the mailbox reads the clock.
+    pub(crate) since: Option<Time>,
 }
 
 impl Delivery {
     pub(crate) fn new(payload: Message, reply: Option<ReplyCell>) -> Self {
-        Self { payload, offset: 0, reply, handled: None }
+        Self { payload, offset: 0, reply, handled: None, since: None }
+    }
+
+    /// Sets when the message began to wait, which saves a reading of the clock.
+    pub(crate) fn since(self, time: Time) -> Self {
+        Self { since: Some(time), ..self }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The command-line arguments.
 
+use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,6 +20,9 @@ ordu-sim replay FILE [--trace FILE] [--keep DIR] [--json]
 ordu-sim explain [FILE | --seed SEED] (--name NAME | --child ID)
 ordu-sim shrink FILE [--json]
 ordu-sim list [--json]
+ordu-sim play [--seed SEED] [--nodes N] [--children N] [--mode eventual|minority|exclusive]
+              [--listen ADDRESS]
+ordu-sim open DUMP... [--supervisor NAME]... [--registry NAME]... [--listen ADDRESS]
 
 soak     runs many seeds. Default of --base-seed: derived from the commit. --summary saves the
          progress in a file, and resumes from there. It stops early after --minutes, or after
@@ -33,6 +37,10 @@ explain  prints the history of one name or child on each machine.
 shrink   makes a failure file smaller, in place.
 list     prints the profiles (besides `any`, the default, and `directed`, which runs all directed
          ones in turn), the network presets, the promises and the marks.
+play     serves a web page on which you cause faults in a simulated cluster. Defaults: seed 1,
+         5 nodes (at most 9), 40 children (at most 1000), a free port on loopback.
+open     serves a web page that replays the flight dumps of one cluster. A dump contains only hashes
+         of the names of supervisors and registries; --supervisor and --registry supply the names.
 
 Exit codes: 0 if all promises held; 127 after a panic; 128 if an expected state was not reached;
 129 if a forbidden state was reached; 130 if two runs of one seed differed; 131 if a limit was
@@ -61,6 +69,19 @@ pub(crate) struct Args {
     pub(crate) pairs: bool,
     pub(crate) shrinks: bool,
     pub(crate) json: bool,
+    pub(crate) page: PageArgs,
+}
+
+/// The options of `play` and `open`.
+#[derive(Debug, Default)]
+#[cfg_attr(not(feature = "console"), allow(dead_code, reason = "only the page reads them"))]
+pub(crate) struct PageArgs {
+    pub(crate) listen: Option<SocketAddr>,
+    pub(crate) nodes: Option<u16>,
+    pub(crate) children: Option<u16>,
+    pub(crate) mode: Option<String>,
+    pub(crate) supervisors: Vec<String>,
+    pub(crate) registries: Vec<String>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -73,6 +94,8 @@ pub(crate) enum Task {
     Replay(PathBuf),
     Explain(Option<PathBuf>),
     Shrink(PathBuf),
+    Play,
+    Open(Vec<PathBuf>),
 }
 
 impl Args {
@@ -96,6 +119,7 @@ impl Args {
             pairs: false,
             shrinks: true,
             json: false,
+            page: PageArgs::default(),
         };
         let mut words = Vec::new();
         while let Some(argument) = parser.next()? {
@@ -125,6 +149,12 @@ impl Args {
                 Long("pairs") => args.pairs = true,
                 Long("no-shrink") => args.shrinks = false,
                 Long("json") => args.json = true,
+                Long("listen") => args.page.listen = Some(parser.value()?.parse()?),
+                Long("nodes") => args.page.nodes = Some(parser.value()?.parse()?),
+                Long("children") => args.page.children = Some(parser.value()?.parse()?),
+                Long("mode") => args.page.mode = Some(parser.value()?.string()?),
+                Long("supervisor") => args.page.supervisors.push(parser.value()?.string()?),
+                Long("registry") => args.page.registries.push(parser.value()?.string()?),
                 Short(_) | Long(_) => return Err(argument.unexpected()),
             }
         }
@@ -137,6 +167,10 @@ fn task(words: Vec<PathBuf>) -> Result<Task, lexopt::Error> {
     let mut words = words.into_iter();
     let Some(command) = words.next() else { return Err("missing command".into()) };
     let file = words.next();
+    if command.as_os_str() == "open" {
+        let first = file.ok_or("open needs a file")?;
+        return Ok(Task::Open([first].into_iter().chain(words).collect()));
+    }
     if let Some(more) = words.next() {
         return Err(format!("unexpected argument {more:?}").into());
     }
@@ -146,11 +180,12 @@ fn task(words: Vec<PathBuf>) -> Result<Task, lexopt::Error> {
         ("soak", None) => Ok(Task::Soak),
         ("enumerate", None) => Ok(Task::Enumerate),
         ("run", None) => Ok(Task::Run),
+        ("play", None) => Ok(Task::Play),
         ("replay", Some(file)) => Ok(Task::Replay(file)),
         ("explain", file) => Ok(Task::Explain(file)),
         ("shrink", Some(file)) => Ok(Task::Shrink(file)),
         ("replay" | "shrink", None) => Err(format!("{command} needs a file").into()),
-        ("list" | "soak" | "enumerate" | "run", Some(file)) => {
+        ("list" | "soak" | "enumerate" | "run" | "play", Some(file)) => {
             Err(format!("{command} takes no file: unexpected argument {file:?}").into())
         }
         (command, _) => Err(format!("unknown command {command:?}").into()),

@@ -2,6 +2,8 @@
 
 mod args;
 mod commit;
+#[cfg(feature = "console")]
+mod console;
 mod enumerate;
 mod explain;
 mod junit;
@@ -34,6 +36,14 @@ fn main() -> ExitCode {
         Task::Replay(file) => replay::replay(&args, file),
         Task::Explain(file) => explain::explain(&args, file.as_deref()),
         Task::Shrink(file) => shrink::shrink(&args, file),
+        #[cfg(feature = "console")]
+        Task::Play => console::play(&args),
+        #[cfg(feature = "console")]
+        Task::Open(files) => console::open(&args, files),
+        #[cfg(not(feature = "console"))]
+        Task::Play | Task::Open(_) => {
+            Err(CommandError::Usage("this command needs the feature `console` of ordu-sim"))
+        }
     };
     match result {
         Ok(code) => code,

@@ -22,6 +22,9 @@ pub(crate) enum CommandError {
     Usage(&'static str),
     #[error("cannot replay {path}: {reason}", path = path.display())]
     Dump { path: PathBuf, reason: String },
+    #[cfg(feature = "console")]
+    #[error("cannot show the page: {0}")]
+    Page(String),
 }
 
 impl CommandError {

@@ -1,0 +1,160 @@
+//! A node as a service: the program that the files in `deploy/` run. It keeps twelve carts alive,
+//! and adds an item to one of them every second.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `SHOP_NODE` | The name of the node. Required. |
+//! | `SHOP_LISTEN` | The address for peers. Default: `127.0.0.1:4000`. |
+//! | `SHOP_ADVERTISE` | The host name or IP address at which peers reach the node. |
+//! | `SHOP_SEEDS` | Addresses of members, separated by commas. |
+//! | `SHOP_DNS` | A DNS name for all members, which listen on the same port. |
+//! | `SHOP_FIRST` | The only node that may start a cluster alone. Default: any node. |
+//! | `SHOP_SECRET`, `SHOP_SECRET_FILE` | The secret of the cluster, or a file that contains it. |
+//! | `SHOP_DATA` | A directory for the stores. Default: no stores. |
+//! | `SHOP_DUMPS` | A directory for flight dumps. Default: no flight recorder. |
+//! | `SHOP_VOTERS` | Names of the voters, separated by commas. Makes the carts exclusive. |
+//! | `SHOP_CONSOLE` | The address of the console. Default: `127.0.0.1:8080`. |
+//! | `SHOP_TOKEN` | The token of the console. Required beyond loopback. |
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+use std::{env, fs, io, iter};
+
+use ordu::{
+    ChildSpec, Context, Copies, DnsSeeds, ExitReason, FileStore, FlightRecorder, Node, NodeBuilder,
+    Process, StartError, State, SupervisorConfig,
+};
+use ordu_console::Console;
+use tracing::{error, info, warn};
+
+type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
+
+/// The number of items in a cart.
+struct Cart(u64);
+
+impl Process for Cart {
+    const KIND: &'static str = "cart";
+    const COPIES: Option<Copies> = Some(Copies::BEFORE_EACH_REPLY);
+    type Args = ();
+    type Message = u64;
+    type Reply = u64;
+
+    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self(0))
+    }
+
+    async fn handle(&mut self, items: u64, _: &mut Context<Self>) -> u64 {
+        self.0 += items;
+        self.0
+    }
+
+    fn state(&mut self) -> State<'_> {
+        State::new(&mut self.0)
+    }
+
+    fn inspect(&self) -> Option<String> {
+        Some(serde_json::json!({ "items": self.0 }).to_string())
+    }
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_ansi(false).with_writer(io::stderr).init();
+    let Err(error) = run().await else { return ExitCode::SUCCESS };
+    let causes = iter::successors(Some(&*error), |&error| error.source());
+    error!("{}", causes.map(ToString::to_string).collect::<Vec<_>>().join(": "));
+    ExitCode::FAILURE
+}
+
+async fn run() -> Result<()> {
+    let node = configure()?.start().await?;
+    let leave = node.leave_on_signal()?;
+
+    // The probes must answer while the node joins, so nothing waits until it is ready.
+    let mut console = Console::new(node.clone());
+    if let Some(token) = variable("SHOP_TOKEN") {
+        console = console.token(token);
+    }
+    let _console = console.serve(address("SHOP_CONSOLE", "127.0.0.1:8080")?).await?;
+
+    tokio::select! {
+        left = leave => left?,
+        () = fill_carts(&node) => {}
+    }
+    // After a failure status, systemd and Compose restart the program.
+    match node.wait_stopped().await? {
+        Some(ExitReason::Left | ExitReason::Evicted) => Ok(()),
+        Some(reason) => Err(format!("the node has stopped: {reason}").into()),
+        None => Err("the node has panicked".into()),
+    }
+}
+
+fn configure() -> Result<NodeBuilder> {
+    let name = variable("SHOP_NODE").ok_or("set SHOP_NODE to the name of this node")?;
+    let listen = address("SHOP_LISTEN", "127.0.0.1:4000")?;
+    let mut builder = Node::builder(&name)
+        .cluster("shop")
+        .kind::<Cart>()
+        .listen(listen)
+        .may_create_cluster(variable("SHOP_FIRST").is_none_or(|first| first == name));
+    if let Some(host) = variable("SHOP_ADVERTISE") {
+        builder = builder.advertise(host);
+    }
+    if let Some(seeds) = variable("SHOP_SEEDS") {
+        builder = builder.seeds(seeds.split(',').map(str::trim));
+    }
+    if let Some(service) = variable("SHOP_DNS") {
+        builder = builder.discover(DnsSeeds::new(service, listen.port()));
+    }
+    let secret = match variable("SHOP_SECRET_FILE") {
+        Some(path) => Some(
+            fs::read_to_string(&path).map_err(|error| format!("cannot read {path}: {error}"))?,
+        ),
+        None => variable("SHOP_SECRET"),
+    };
+    if let Some(secret) = secret {
+        builder = builder.secret(secret.parse()?);
+    }
+    if let Some(directory) = variable("SHOP_DATA") {
+        let file = |name| Path::new(&directory).join(name);
+        builder = builder.store(file("store")).voter_store(FileStore::new(file("voter")));
+    }
+    if let Some(directory) = variable("SHOP_DUMPS") {
+        builder = builder.flight_recorder(FlightRecorder::new(directory));
+    }
+    if let Some(voters) = variable("SHOP_VOTERS") {
+        let voters: Vec<&str> = voters.split(',').map(str::trim).collect();
+        builder = builder.voters(voters).supervisor(SupervisorConfig::exclusive("default"));
+    }
+    Ok(builder)
+}
+
+/// Stands for the requests of customers. Never returns.
+async fn fill_carts(node: &Node) {
+    for number in (0..12).cycle() {
+        let name = format!("cart/{number}");
+        match add_item(node, &name).await {
+            Ok(items) => info!(name, items, "added an item"),
+            Err(error) => warn!(name, %error, "cannot add an item"),
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn add_item(node: &Node, name: &str) -> Result<u64> {
+    let cart = node.supervisor("default").ensure(name, ChildSpec::new::<Cart>(&())).await?;
+    Ok(cart.call(&1).await?)
+}
+
+/// An empty variable counts as not set.
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn address(name: &str, default: &str) -> Result<SocketAddr> {
+    let text = variable(name).unwrap_or_else(|| default.to_owned());
+    text.parse().map_err(|_| format!("{name} is {text:?}; use an address such as {default}").into())
+}

@@ -1,0 +1,275 @@
+// Tests the page against real programs. The tests of one source share a page, and run in order.
+
+import assert from "node:assert/strict";
+import { mkdtemp, readFile, readdir, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, afterEach, before, describe, test } from "node:test";
+import { addressOf, freeAddresses, launch, start, stopAll, until } from "./harness.js";
+
+const TOKEN = "a-token+for/the-page";
+const dumps = await mkdtemp(join(tmpdir(), "ordu-page-"));
+const { browser, page, errors } = await launch();
+
+after(() => Promise.all([browser.close(), stopAll(), rm(dumps, { recursive: true })]));
+afterEach(() => assert.deepEqual(errors.splice(0), []));
+
+const button = (name, within = page) => within.getByRole("button", { name, exact: true });
+const member = (id) => page.locator(`.member[data-node="${id}"]`);
+const sees = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+const focuses = (selector, hasText) => sees(`${selector}:focus`, hasText);
+const shows = (id, word) => sees(`.member[data-node="${id}"][aria-label*="${word}"]`);
+
+async function press(...keys) {
+  for (const key of keys) await page.keyboard.press(key);
+}
+
+/** Presses a button of the panel, and agrees in the dialog. */
+async function act(verb) {
+  await button(verb, page.locator("#panel")).press("Enter");
+  await button(verb, page.locator("#confirm")).press("Enter");
+}
+
+async function open(id) {
+  await member(id).press("Enter");
+  await focuses("#panel-title", id);
+}
+
+/** Returns the number of painted pixels of the resting dots within a member. */
+function ink(id) {
+  return member(id).evaluate(({ offsetLeft, offsetTop, offsetWidth }) => {
+    const context = document.getElementById("resting").getContext("2d");
+    const { data } = context.getImageData(offsetLeft, offsetTop, offsetWidth, offsetWidth);
+    return data.filter((value, index) => index % 4 === 3 && value > 0).length;
+  });
+}
+
+async function savedTest() {
+  const [download] = await Promise.all([
+    page.waitForEvent("download"),
+    button("Save as test").press("Enter"),
+  ]);
+  assert.match(download.suggestedFilename(), /\.rs$/);
+  return readFile(await download.path(), "utf8");
+}
+
+describe("live", () => {
+  let url, urlB, startA;
+
+  before(async () => {
+    const [peersA, peersB, consoleA, consoleB] = await freeAddresses(4);
+    const shared = { SHOP_TOKEN: TOKEN, SHOP_FIRST: "a", SHOP_DUMPS: dumps };
+    const service = (variables) => start("examples/service", [], { ...shared, ...variables });
+    startA = () => service({ SHOP_NODE: "a", SHOP_LISTEN: peersA, SHOP_CONSOLE: consoleA });
+    startA();
+    service({ SHOP_NODE: "b", SHOP_LISTEN: peersB, SHOP_CONSOLE: consoleB, SHOP_SEEDS: peersA });
+    [url, urlB] = [`http://${consoleA}/`, `http://${consoleB}/`];
+    await until("the console", () => fetch(`${url}readyz`).then(({ ok }) => ok, () => false));
+  });
+  after(stopAll);
+
+  test("a wrong token leaves the address, and the page asks for another", async () => {
+    await page.goto(`${url}#token=wrong`);
+    await sees("#login[open]", "The token is wrong");
+    assert.equal(page.url(), url);
+    await page.keyboard.type(`${TOKEN}\n`);
+    await shows("a", "alive");
+    await shows("b", "alive");
+    await until("two links", async () => (await page.locator("g.link.open").count()) === 2);
+  });
+
+  test("the keyboard finds a child, and restarts it only after a confirmation", async () => {
+    await press("/");
+    await page.keyboard.type("cart/0");
+    await sees(".results button", /cart\/0\s+on /);
+    await press("Enter");
+    await focuses(".results button");
+    await press("Enter");
+    await focuses("#panel-title", "cart/0");
+    await sees("#panel pre", /"items": \d+/);
+    await sees("#panel", /The child runs on [ab]\.[^]*Mailbox\s*\d+ message[^]*Candidates/);
+
+    const actions = [];
+    page.on("request", (sent) => sent.url().endsWith("/action") && actions.push(sent));
+    await press("Tab", "Tab", "Enter");
+    await focuses("#confirm button", "Cancel");
+    await press("Enter");
+    await focuses("#panel button", "Restart");
+    await press("Enter");
+    await focuses("#confirm button", "Cancel");
+    await press("Tab", "Enter");
+    await sees("#panel .events", /restart/);
+    assert.equal(actions.length, 1);
+  });
+
+  test("markup in names and states stays text", async (t) => {
+    t.after(() => page.unrouteAll({ behavior: "wait" }));
+    const markup = "<img src=x><b id=injected>";
+    await page.route("**/api/child?*", async (route) => {
+      const json = await (await route.fetch()).json();
+      Object.assign(json, { state: markup, state_note: null, sentences: [markup] });
+      await route.fulfill({ json });
+    });
+    await sees("#panel pre", markup);
+    assert.equal(await page.locator("#panel img, #injected").count(), 0);
+  });
+
+  test("the page fits a phone, and follows the colour scheme", async () => {
+    const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+    const [light, wide] = [await background(), page.viewportSize()];
+    await page.emulateMedia({ colorScheme: "dark" });
+    await page.setViewportSize({ width: 360, height: 700 });
+    await page.waitForFunction(() => document.documentElement.scrollWidth <= 360);
+    assert.notEqual(await background(), light);
+    await page.setViewportSize(wide);
+    await press("Escape", "Escape");
+    await sees("#panel-title", "Cluster");
+  });
+
+  test("a drain moves the dots to the other member", async () => {
+    await until("dots on a", () => ink("a"));
+    await open("a");
+    await act("Drain");
+    await shows("a", "drained");
+    await until("dots only on b", async () => (await ink("a")) === 0 && (await ink("b")) > 0);
+    await sees("#timeline", /moved from a to b/);
+  });
+
+  test("both nodes write the dumps for the recorded source", async () => {
+    const headers = { authorization: `Bearer ${TOKEN}`, "content-type": "application/json" };
+    const body = JSON.stringify({ action: "dump" });
+    assert.ok((await fetch(`${urlB}api/action`, { method: "POST", headers, body })).ok);
+    await act("Dump");
+    await sees("#notice", dumps);
+  });
+
+  test("moves pause and resume", async () => {
+    await press("Escape");
+    await act("Pause moves");
+    await sees("#panel .badge", "moves paused");
+    await act("Resume moves");
+    await button("Pause moves").waitFor();
+  });
+
+  test("the page says that it is stale, and reconnects", async () => {
+    await stopAll();
+    await sees(".stale #health", /Reconnecting.*This is the cluster at/);
+    startA();
+    await sees("body:not(.stale) #panel", /1 of 1\s+members up/);
+  });
+});
+
+describe("recorded", () => {
+  before(async () => {
+    const files = (await readdir(dumps)).map((name) => join(dumps, name));
+    await page.goto(await addressOf(start("ordu-sim", ["open", ...files])));
+  });
+  after(stopAll);
+
+  test("the slider goes through the incident, and explains a child at each moment", async () => {
+    await sees(".source", "recorded");
+    await page.getByLabel("Observer").selectOption("a");
+    const slider = page.getByRole("slider");
+    await slider.press("Home");
+    await sees("#legend", /\b0 running/);
+    await slider.press("End");
+    await shows("a", "drained");
+    await page.getByRole("searchbox").fill("cart/0");
+    await page.locator(".results button").press("Enter");
+    await sees("#panel", "The child runs on b.");
+    assert.equal(await button("Restart").count(), 0);
+    await slider.press("Home");
+    await sees("#panel", "does not exist at this moment");
+    await slider.press("End");
+    await sees("#panel", "The child runs on b.");
+  });
+
+  test("another dump gives another observer", async () => {
+    await sees('.member[data-node="a"]', "observer");
+    await page.getByLabel("Observer").selectOption("b");
+    await sees('.member[data-node="b"]', "observer");
+  });
+
+  test("the incident becomes a Rust test", async () => {
+    assert.match(await savedTest(), /#\[test\]/);
+  });
+});
+
+describe("simulated", () => {
+  let url, ids;
+  const snapshot = async (at = url) => (await fetch(`${at}api/snapshot`)).json();
+  const cuts = (amount) =>
+    until(`${amount} cuts`, async () => (await page.locator("g.cut").count()) === amount);
+
+  async function drag(from, to) {
+    await member(from).hover();
+    await page.mouse.down();
+    await member(to).hover();
+    await page.mouse.up();
+  }
+
+  before(async () => {
+    url = await addressOf(start("ordu-sim", ["play", "--seed", "7", "--children", "12"]));
+    await page.goto(url);
+    await page.getByLabel("Speed").selectOption("2");
+    ids = await until("the members", async () => {
+      const { members, controls, children } = await snapshot();
+      const isUp = members.length > 3 && children.length > 0 && controls.speed === 2;
+      return isUp && members.map(({ id }) => id);
+    });
+  });
+
+  test("a drag cuts and heals a link, and so does the keyboard", async () => {
+    await drag(ids[0], ids[1]);
+    await cuts(2);
+    await drag(ids[1], ids[0]);
+    await cuts(0);
+    await open(ids[1]);
+    await button(`One way: cut only to ${ids[2]}`).press("Enter");
+    await cuts(1);
+    assert.deepEqual((await snapshot()).controls.cut, [[ids[1], ids[2]]]);
+  });
+
+  test("a node freezes, resumes, dies and restarts", async () => {
+    const id = ids.at(-1);
+    await open(id);
+    await button("Freeze").press("Enter");
+    await shows(id, "frozen");
+    await button("Resume").press("Enter");
+    await shows(id, "alive");
+    await button("Kill").press("Enter");
+    await shows(id, "killed, down");
+    await sees("#timeline", `${id} is down`);
+    await button("Restart node").press("Enter");
+    await shows(id, "alive");
+  });
+
+  test("time pauses and steps back", async () => {
+    await button("Pause").press("Enter");
+    await button("Play").waitFor();
+    const { time_ms } = await snapshot();
+    await button("Step back").press("Enter");
+    await until("an earlier time", async () => (await snapshot()).time_ms < time_ms);
+  });
+
+  test("the run becomes a Rust test", async () => {
+    assert.match(await savedTest(), /#\[test\]/);
+  });
+
+  test("the copied link repeats the run in another simulator", async () => {
+    const original = await snapshot();
+    const slider = page.getByRole("slider");
+    await until("the time", async () => Number(await slider.inputValue()) === original.time_ms);
+    await button("Copy link").press("Enter");
+    await sees("#notice", "Copied");
+    const { hash } = new URL(await page.evaluate(() => navigator.clipboard.readText()));
+
+    const other = await addressOf(start("ordu-sim", ["play", "--seed", "8", "--children", "1"]));
+    await page.goto(other + hash);
+    await sees("#controls", "seed 7");
+    const repeated = await snapshot(other);
+    for (const field of ["time_ms", "members", "links", "children"]) {
+      assert.deepEqual(repeated[field], original[field], field);
+    }
+  });
+});

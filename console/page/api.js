@@ -1,0 +1,99 @@
+// Requests to the console. All URLs are relative, so the page works under any prefix.
+
+const TOKEN_KEY = `ordu-token:${new URL(".", location.href).pathname}`;
+/** The longest silence of a working stream. A live source sends its time every second. */
+const SILENCE_MS = { live: 10_000, other: 25_000 };
+const RETRY_MS = { first: 500, last: 5_000 };
+
+let token = null;
+try {
+  token = sessionStorage.getItem(TOKEN_KEY);
+} catch {
+  // The browser forbids storage.
+}
+
+/** Sets the token, and keeps it until the tab closes. */
+export function setToken(value) {
+  token = value;
+  try {
+    sessionStorage.setItem(TOKEN_KEY, value);
+  } catch {
+    // Without storage, the page asks again after a reload.
+  }
+}
+
+async function send(path, options = {}) {
+  const headers = { ...options.headers };
+  // `fetch` throws on other characters, and no token contains them.
+  if (/^[ -~]+$/.test(token ?? "")) headers.authorization = `Bearer ${token}`;
+  const response = await fetch(`api/${path}`, { ...options, headers }).catch(() => {
+    throw new Error("the console does not answer");
+  });
+  if (response.ok) return response;
+  const body = await response.json().catch(() => ({}));
+  const error = new Error(body.message ?? `the console has answered ${response.status}`);
+  throw Object.assign(error, { code: body.code });
+}
+
+export async function get(path, query) {
+  return (await send(`${path}?${new URLSearchParams(query)}`)).json();
+}
+
+export async function post(path, body) {
+  const headers = { "content-type": "application/json" };
+  return (await send(path, { method: "POST", headers, body: JSON.stringify(body) })).json();
+}
+
+/** Yields the name and the data of each server-sent event. Calls `onBytes` for each chunk. */
+async function* readEvents(response, onBytes) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let line = "";
+  let name = "";
+  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+    onBytes();
+    const parts = chunk.value.split("\n");
+    const rest = parts.pop();
+    for (const part of parts) {
+      line += part;
+      if (line.startsWith("event: ")) name = line.slice(7);
+      if (line.startsWith("data: ")) yield [name, JSON.parse(line.slice(6))];
+      line = "";
+    }
+    line += rest;
+  }
+}
+
+/** Reads the stream forever. Opens it again after each failure or long silence. */
+export async function follow({ onEvent, onLost, askToken }) {
+  let retryMs = RETRY_MS.first;
+  for (;;) {
+    const abort = new AbortController();
+    let silenceMs = SILENCE_MS.other;
+    let timer;
+    const watch = () => {
+      clearTimeout(timer);
+      timer = setTimeout(() => abort.abort(), silenceMs);
+    };
+    let failure = new Error("the stream has ended");
+    try {
+      watch();
+      const response = await send("stream", { signal: abort.signal });
+      for await (const [name, data] of readEvents(response, watch)) {
+        if (data.source === "live") silenceMs = SILENCE_MS.live;
+        retryMs = RETRY_MS.first;
+        onEvent(name, data);
+      }
+    } catch (error) {
+      failure = abort.signal.aborted ? new Error("the console does not answer") : error;
+    }
+    clearTimeout(timer);
+    abort.abort();
+    onLost(failure.message);
+    if (failure.code === "unauthorized") {
+      setToken(await askToken(token !== null));
+    } else {
+      await new Promise((resolve) => setTimeout(resolve, retryMs));
+      retryMs = Math.min(retryMs * 2, RETRY_MS.last);
+    }
+  }
+}

@@ -1,0 +1,147 @@
+// The parts around the ring: header, health, legend, controls of time, and timeline.
+
+import { html, nothing } from "./vendor/lit-html.js";
+import { copyLink, saveTest, search, seek, select, steer } from "./commands.js";
+import { badge, count, mark, number, seconds, sentence, time } from "./format.js";
+import { can, changed, nodes, state } from "./state.js";
+
+const SPEEDS = [0.1, 0.25, 0.5, 1, 2, 5, 10];
+const STATES = ["running", "waiting", "stranded", "quarantined"];
+const EVENTS_PER_PAGE = 50;
+
+export function header() {
+  const { cluster, lost, query } = state;
+  const enter = (event) => {
+    if (event.key !== "Enter") return;
+    requestAnimationFrame(() => document.querySelector("#panel .results button")?.focus());
+  };
+  return html`
+    <img src="page/icon.svg" alt="Ordu" width="24" height="24">
+    <h1>${cluster?.cluster ?? "Ordu"}</h1>
+    ${cluster ? html`<span class="source">${lost ? badge("stale") : cluster.source}</span>` : ""}
+    ${cluster ? observer(cluster) : ""}
+    <input id="search" type="search" placeholder="Search by name  ( / )" aria-label="Search by name"
+      autocomplete="off" spellcheck="false" .value=${query}
+      @input=${(event) => search(event.target.value)} @keydown=${enter}>`;
+}
+
+function observer({ observer, controls }) {
+  if (!can("observe")) return html`<span class="quiet">as ${observer} sees it</span>`;
+  const choose = (event) => steer({ control: "observe", node: event.target.value });
+  const option = (id) => html`<option .value=${id} .selected=${id === observer}>${id}</option>`;
+  const all = [...new Set([...controls.observers, observer])];
+  return html`<label class="quiet">
+    Observer <select @change=${choose}>${all.map(option)}</select>
+  </label>`;
+}
+
+export function health() {
+  const { cluster, lost } = state;
+  const line = (severity, text) =>
+    html`<p class="problem ${severity}">${mark(severity)}<span>${text}</span></p>`;
+  if (!cluster) return line("info", lost ? `Connecting: ${sentence(lost)}` : "Connecting…");
+  if (lost) {
+    const age = `This is the cluster at ${time(cluster.time_ms)}.`;
+    return line("warning", `Reconnecting: ${sentence(lost)} ${age}`);
+  }
+  const { ready, problems } = cluster.health;
+  const down = cluster.members.filter(({ status }) => status === "down").map(({ id }) => id);
+  if (ready && problems.length === 0) {
+    const healthy = `${cluster.observer} reports no problems.`;
+    if (down.length === 0) {
+      return html`<p class="problem"><i class="mark good"></i><span>${healthy}</span></p>`;
+    }
+    const verb = down.length === 1 ? "is" : "are";
+    return line("info", `${down.join(", ")} ${verb} down. Otherwise, ${healthy}`);
+  }
+  return [
+    ready ? nothing : line("warning", `${cluster.observer || "The node"} is not ready.`),
+    problems.map(({ severity, text }) => line(severity, sentence(text))),
+  ];
+}
+
+export function legend() {
+  const entry = (word) =>
+    html`<button class="plain" @click=${() => search(`state:${word}`)}>
+      ${badge(word, `${number(state.counts[word] ?? 0)} ${word}`)}
+    </button>`;
+  return html`${STATES.map(entry)}
+    ${can("cut")
+      ? html`<p class="quiet">Drag between members to cut or heal a link.</p>`
+      : ""}`;
+}
+
+export function controls() {
+  const { controls, time_ms } = state.cluster;
+  if (!controls) return nothing;
+  const { paused, speed, start_ms, end_ms, seed, script } = controls;
+  const now = state.seeking ?? time_ms;
+  const position = `${seconds(now - start_ms)} of ${seconds(end_ms - start_ms)}`;
+  const button = (name, text, click) =>
+    can(name) ? html`<button class=${name} @click=${click}>${text}</button>` : nothing;
+  const speeds = [...new Set([...SPEEDS, speed])].sort((a, b) => a - b);
+  const option = (value) =>
+    html`<option .value=${value} .selected=${value === speed}>${value}×</option>`;
+  const setSpeed = (event) => steer({ control: "speed", speed: Number(event.target.value) });
+  return html`
+    <div class="slider">
+      <input type="range" aria-label="Time" aria-valuetext=${position} ?disabled=${!can("seek")}
+        step="any" min=${start_ms} max=${end_ms} .value=${now}
+        @input=${(event) => seek(event.target.valueAsNumber)}>
+      <span class="time">${position}</span>
+    </div>
+    <div class="buttons">
+      ${button("pause", paused ? "Play" : "Pause", () =>
+        steer({ control: "pause", paused: !paused }),
+      )}
+      ${button("step_back", "Step back", () => steer({ control: "step_back" }))}
+      ${can("speed")
+        ? html`<select aria-label="Speed" @change=${setSpeed}>${speeds.map(option)}</select>`
+        : ""}
+      <span class="quiet grow">${seed === null ? `at ${time(now)}` : `seed ${seed}`}</span>
+      ${script === null ? "" : button("load", "Copy link", copyLink)}
+      ${button("save_test", "Save as test", saveTest)}
+    </div>`;
+}
+
+let events = [];
+let eventLimit = EVENTS_PER_PAGE;
+let onlyFaults = false;
+
+export function timeline() {
+  // The list stands still while the keyboard is in it, so that the focus stays on its entry.
+  const isHeld = document.querySelector("#timeline li :focus-visible") !== null;
+  if (!isHeld) events = [...state.cluster.events.values()].sort((a, b) => b.id - a.id);
+  const shown = events.filter((event) => !onlyFaults || event.severity !== "info");
+  const members = new Set(nodes().map((node) => node.id));
+  const subject = ({ child, member }) => (child ? { child } : members.has(member) && { member });
+  const filter = (event) => {
+    onlyFaults = event.target.checked;
+    changed();
+  };
+  const more = () => {
+    eventLimit += EVENTS_PER_PAGE;
+    changed();
+  };
+  const older = shown.length - eventLimit;
+  return html`
+    <div class="title">
+      <h2>Timeline</h2>
+      <label class="quiet"><input type="checkbox" @change=${filter}> Only faults</label>
+    </div>
+    <ol class="events" @focusout=${() => changed()}>
+      ${shown.slice(0, eventLimit).map((event) => eventRow(event, subject(event)))}
+    </ol>
+    ${shown.length === 0 ? html`<p class="quiet">No events yet.</p>` : ""}
+    ${older > 0 ? html`<button @click=${more}>${count(older, "older event")}</button>` : ""}`;
+}
+
+/** Returns an entry of a list of events. With a `subject`, it is a button that selects that. */
+export function eventRow({ time_ms, severity, text }, subject) {
+  return html`<li>
+    <span class="time">${time(time_ms)}</span>${mark(severity)}
+    ${subject
+      ? html`<button class="plain" @click=${() => select(subject)}>${text}</button>`
+      : html`<span>${text}</span>`}
+  </li>`;
+}

@@ -1,0 +1,147 @@
+// What the operator can do: select, search, act on the cluster, and control time and faults.
+
+import { get, post } from "./api.js";
+import { confirm, notify } from "./dialogs.js";
+import { changed, isCut, state } from "./state.js";
+
+/** The pause between two requests of one kind. A request for details reads all children. */
+const DETAIL_PAUSE_MS = 700;
+const NAMES_PAUSE_MS = 200;
+/** The time after a seek in which its result arrives on the stream. */
+const SEEK_SETTLES_MS = 800;
+const NAMES_MAX = 20;
+
+const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** Returns a function that runs `task`. Calls during a run or its pause cause one more run. */
+function coalesce(task, pauseMs) {
+  let isRunning = false;
+  let isWanted = false;
+  return async () => {
+    isWanted = true;
+    if (isRunning) return;
+    isRunning = true;
+    while (isWanted) {
+      isWanted = false;
+      await task();
+      await pause(pauseMs);
+    }
+    isRunning = false;
+  };
+}
+
+let detailRequests = 0;
+
+async function loadDetail() {
+  const id = state.selected?.child;
+  if (!id) return;
+  const request = ++detailRequests;
+  const detail = state.cluster.children.has(id)
+    ? await get("child", { id }).catch((error) => ({ error: error.message }))
+    : { error: "This child does not exist at this moment" };
+  if (request === detailRequests && id === state.selected?.child) changed({ detail });
+}
+
+export const refreshDetail = coalesce(loadDetail, DETAIL_PAUSE_MS);
+
+let opener = null;
+
+/** Shows a child or a member, and moves the focus there. `null` returns the focus. */
+export function select(selected) {
+  if (!document.activeElement.closest("#panel")) opener = document.activeElement;
+  changed({ selected, detail: null });
+  loadDetail();
+  requestAnimationFrame(() => {
+    const canReturn = !selected && opener?.isConnected && opener !== document.body;
+    (canReturn ? opener : document.getElementById("panel-title")).focus();
+  });
+}
+
+const loadNames = coalesce(async () => {
+  const prefix = state.query.trim();
+  if (!prefix || !state.cluster) return;
+  const pages = state.cluster.registries.map((registry) =>
+    get("names", { registry, prefix, limit: NAMES_MAX }).catch(() => ({ names: [] })),
+  );
+  const names = (await Promise.all(pages)).flatMap((page) => page.names);
+  if (prefix === state.query.trim()) changed({ names });
+}, NAMES_PAUSE_MS);
+
+export function search(query) {
+  changed({ query, names: [], selected: null });
+  loadNames();
+}
+
+/** Sends a request, and reports its failure. Returns the outcome, or `null`. */
+async function request(path, body) {
+  try {
+    return await post(path, body);
+  } catch (error) {
+    notify(error.message, true);
+    return null;
+  }
+}
+
+/** Asks `question`, and then carries out the action. */
+export async function act(action, question) {
+  if (!(await confirm(question))) return;
+  const outcome = await request("action", action);
+  if (outcome) notify(outcome.text);
+}
+
+/** Changes time or the observer. The page shows the result, so there is no notice. */
+export function steer(control) {
+  return request("control", control);
+}
+
+/** Changes the faults or the run, and reports the result. */
+export async function control(body) {
+  const outcome = await steer(body);
+  if (outcome) notify(outcome.text);
+  return outcome;
+}
+
+/** Heals a link that is cut in any direction, and cuts any other. */
+export function toggleLink(from, to, isOneWay) {
+  if (isCut(from, to) || isCut(to, from)) return control({ control: "heal", from, to });
+  return control({ control: "cut", from, to, one_way: isOneWay });
+}
+
+let seekTimer;
+const sendSeek = coalesce(async () => {
+  const time_ms = state.seeking;
+  if (time_ms === null) return;
+  await steer({ control: "seek", time_ms });
+  if (time_ms !== state.seeking) return;
+  clearTimeout(seekTimer);
+  seekTimer = setTimeout(() => changed({ seeking: null }), SEEK_SETTLES_MS);
+}, 0);
+
+export function seek(timeMs) {
+  clearTimeout(seekTimer);
+  changed({ seeking: Math.round(timeMs) });
+  sendSeek();
+}
+
+export async function saveTest() {
+  const file = (await control({ control: "save_test" }))?.file;
+  if (!file) return;
+  const href = URL.createObjectURL(new Blob([file.content], { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), { href, download: file.name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
+
+/** Copies an address that repeats the run. It never contains the token. */
+export async function copyLink() {
+  const { seed, script } = state.cluster.controls;
+  const url = new URL(location.href);
+  url.hash = new URLSearchParams({ seed, script });
+  try {
+    await navigator.clipboard.writeText(url.href);
+    notify("Copied a link that repeats this run.");
+  } catch {
+    // Browsers offer the clipboard only on loopback and with TLS.
+    history.replaceState(null, "", url);
+    notify("The address of this page now repeats this run. Copy it from the address bar.");
+  }
+}

@@ -1,0 +1,65 @@
+// Questions and notices.
+
+import { html, nothing, render } from "./vendor/lit-html.js";
+import { badge } from "./format.js";
+
+const NOTICE_MS = 6_000;
+let noticeTimer;
+
+/** Shows the result of a request. An error stays until the next notice, or until it is closed. */
+export function notify(text, isError = false) {
+  const notice = document.getElementById("notice");
+  const close = () => render(nothing, notice);
+  clearTimeout(noticeTimer);
+  if (!isError) noticeTimer = setTimeout(close, NOTICE_MS);
+  render(
+    isError
+      ? html`<p>${badge("error", "Failed")} ${text} <button @click=${close}>Close</button></p>`
+      : html`<p>${text}</p>`,
+    notice,
+  );
+}
+
+/** Returns whether the operator agrees. The focus starts on the button that cancels. */
+export function confirm({ title, text, verb }) {
+  const dialog = document.getElementById("confirm");
+  render(
+    html`<h2 id="confirm-title">${title}</h2>
+      <p id="confirm-text">${text}</p>
+      <div class="buttons">
+        <button autofocus @click=${() => dialog.close()}>Cancel</button>
+        <button class="primary" @click=${() => dialog.close("yes")}>${verb}</button>
+      </div>`,
+    dialog,
+  );
+  dialog.returnValue = "";
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.onclose = () => resolve(dialog.returnValue === "yes");
+  });
+}
+
+export function askToken(wasWrong) {
+  const dialog = document.getElementById("login");
+  return new Promise((resolve) => {
+    const submit = (event) => {
+      event.preventDefault();
+      resolve(event.target.elements.token.value.trim());
+      event.target.reset();
+      dialog.onclose = null;
+      dialog.close();
+    };
+    render(
+      html`<form @submit=${submit}>
+        <h2 id="login-title">This console needs a token</h2>
+        <p>${wasWrong ? badge("error", "The token is wrong.") : "Only this tab keeps it."}</p>
+        <label>Token <input name="token" type="password" autocomplete="off" required></label>
+        <div class="buttons"><button class="primary">Connect</button></div>
+      </form>`,
+      dialog,
+    );
+    // The page has no data without a token. A late `close` event can find the dialog open.
+    dialog.onclose = () => dialog.open || dialog.showModal();
+    dialog.showModal();
+  });
+}

@@ -1,0 +1,61 @@
+// Numbers, times and statuses as text. Templates insert all values as text, never as HTML.
+
+import { html } from "./vendor/lit-html.js";
+
+/** A time above this value counts from 1970, and any other from the start of a run. */
+const WALL_CLOCK_MS = 1e11;
+
+export const number = new Intl.NumberFormat("en").format;
+
+export function count(amount, one, many = `${one}s`) {
+  return `${number(amount)} ${amount === 1 ? one : many}`;
+}
+
+export function seconds(ms) {
+  return `${(ms / 1000).toFixed(1)} s`;
+}
+
+export function time(ms) {
+  return ms < WALL_CLOCK_MS ? seconds(ms) : new Date(ms).toTimeString().slice(0, 8);
+}
+
+export function words(snakeCase) {
+  return snakeCase.replaceAll("_", " ");
+}
+
+export function sentence(text) {
+  return /[.!?]$/.test(text) ? text : `${text}.`;
+}
+
+export function childName(child) {
+  return child.name ?? `${child.kind} ${child.id.slice(0, 8)}`;
+}
+
+const TONES = new Map([
+  ...["alive", "running", "open"].map((word) => [word, "good"]),
+  ...["suspect", "frozen", "stranded", "warning", "stale"].map((word) => [word, "warning"]),
+  ...["down", "killed", "quarantined", "error", "broken", "refused", "cut"].map((word) => [
+    word,
+    "error",
+  ]),
+]);
+
+/** Returns `good`, `info`, `warning` or `error`. Each tone has a colour and a shape. */
+export function tone(word) {
+  return TONES.get(word) ?? "info";
+}
+
+export function badge(word, text = word) {
+  return html`<span class="badge ${tone(word)}"><i class="mark"></i>${text}</span>`;
+}
+
+/** Returns the shape of a severity, with its name for screen readers. */
+export function mark(severity) {
+  return html`<i class="mark ${tone(severity)}" role="img" aria-label=${severity}></i>`;
+}
+
+/** Returns the words that set a node apart from a healthy one. */
+export function conditions(node) {
+  const status = node.status === "alive" ? null : node.status;
+  return [node.fault, status, node.cordon, node.full && "full"].filter(Boolean);
+}

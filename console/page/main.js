@@ -1,0 +1,68 @@
+// Connects the stream to the state, and the state to the parts of the page.
+
+import { render } from "./vendor/lit-html.js";
+import { follow, setToken } from "./api.js";
+import { controls, header, health, legend, timeline } from "./bars.js";
+import { control, refreshDetail, search, select } from "./commands.js";
+import { askToken } from "./dialogs.js";
+import { panel } from "./panel.js";
+import { drawRing } from "./ring.js";
+import { apply, changed, onChange, state } from "./state.js";
+
+/** The script of a shared link, until the stream is open. */
+let script = null;
+
+/** Takes the token and the script out of the address, so that no bookmark or reload has them. */
+function readAddress() {
+  // A token can contain a plus sign, which must not become a space.
+  const token = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B")).get("token");
+  if (token) setToken(token);
+  script = new URLSearchParams(location.hash.slice(1)).get("script");
+  history.replaceState(null, "", location.pathname + location.search);
+  loadScript();
+}
+
+function loadScript() {
+  if (script === null || !state.cluster || state.lost) return;
+  control({ control: "load", script });
+  script = null;
+}
+
+onChange(() => {
+  const parts = state.cluster ? { legend, controls, panel, timeline } : {};
+  for (const [id, part] of Object.entries({ header, health, ...parts })) {
+    render(part(), document.getElementById(id));
+  }
+  if (!state.cluster) return;
+  document.body.classList.toggle("stale", state.lost !== null);
+  const title = `${state.cluster.cluster} · Ordu`;
+  if (document.title !== title) document.title = title;
+  drawRing();
+});
+
+addEventListener("keydown", (event) => {
+  if (document.querySelector("dialog[open]") || event.ctrlKey || event.metaKey) return;
+  if (event.key === "/" && event.target.id !== "search") {
+    event.preventDefault();
+    document.getElementById("search").select();
+    document.getElementById("search").focus();
+  } else if (event.key === "Escape") {
+    // Otherwise the browser also clears the search.
+    event.preventDefault();
+    if (state.selected) select(null);
+    else search("");
+  }
+});
+addEventListener("hashchange", readAddress);
+
+readAddress();
+changed();
+follow({
+  onEvent(name, data) {
+    apply(name, data);
+    loadScript();
+    refreshDetail();
+  },
+  onLost: (lost) => changed({ lost }),
+  askToken,
+});

@@ -1,0 +1,309 @@
+// The panel beside the ring: the cluster, the results of a search, a member, or a child.
+
+import { html, nothing } from "./vendor/lit-html.js";
+import { eventRow } from "./bars.js";
+import { act, control, search, select, toggleLink } from "./commands.js";
+import { badge, childName, count, number, seconds, sentence, time, words } from "./format.js";
+import { can, compare, isBroken, isCut, nodes, state } from "./state.js";
+
+const RESULTS_MAX = 50;
+/** The browser takes seconds to lay out megabytes of text. */
+const STATE_CHARACTERS_MAX = 50_000;
+
+export function panel() {
+  const { selected, query } = state;
+  if (selected?.child) return child(selected.child);
+  if (selected) return member(selected.member);
+  return query.trim() ? results(query.trim()) : overview();
+}
+
+function title(text, close) {
+  return html`<div class="title">
+    <h2 id="panel-title" tabindex="-1">${text}</h2>
+    ${close ? html`<button @click=${close}>Close</button>` : ""}
+  </div>`;
+}
+
+/** Returns a list of terms and values, without the terms that have no value. */
+function facts(entries) {
+  const known = Object.entries(entries).filter(([, value]) => (value ?? "") !== "");
+  return html`<dl>${known.map(([term, value]) => html`<dt>${term}</dt><dd>${value}</dd>`)}</dl>`;
+}
+
+function table(heading, columns, rows) {
+  if (rows.length === 0) return nothing;
+  return html`<h3>${heading}</h3>
+    <table aria-label=${heading}>
+      <thead><tr>${columns.map((column) => html`<th scope="col">${column}</th>`)}</tr></thead>
+      <tbody>${rows.map((row) => html`<tr>${row.map((cell) => html`<td>${cell}</td>`)}</tr>`)}
+      </tbody>
+    </table>`;
+}
+
+function memberLink(id) {
+  return id && html`<button class="link" @click=${() => select({ member: id })}>${id}</button>`;
+}
+
+/** Returns a button that asks before it acts, if the source supports the action. */
+function action(body, verb, subject, text) {
+  if (!can(body.action)) return nothing;
+  const question = { title: `${verb} ${subject}?`, text, verb };
+  return html`<button @click=${() => act(body, question)}>${verb}</button>`;
+}
+
+function overview() {
+  const { members, links, children, supervisors } = state.cluster;
+  const up = members.filter(({ status }) => status !== "down").length;
+  const broken = links.filter(isBroken);
+  const figure = (value, text) => html`<p><b>${value}</b> ${text}</p>`;
+  return html`${title("Cluster")}
+    <div class="figures">
+      ${figure(`${up} of ${members.length}`, "members up")}
+      ${figure(number(children.size), children.size === 1 ? "child" : "children")}
+      ${figure(number(broken.length), broken.length === 1 ? "broken link" : "broken links")}
+    </div>
+    ${supervisors.map(supervisor)}
+    ${table(
+      "Broken links",
+      ["From", "To", "State"],
+      broken.slice(0, RESULTS_MAX).map((link) => [
+        memberLink(link.from),
+        memberLink(link.to),
+        linkState(link.from, link.to),
+      ]),
+    )}`;
+}
+
+function supervisor({ name, mode, has_quorum, up, of, moves_paused, children }) {
+  const [verb, kind, text] = moves_paused
+    ? ["Resume moves", "resume_moves", "Children move to the members where they belong."]
+    : ["Pause moves", "pause_moves", "Rebalancing stops. Children still fail over."];
+  return html`<div class="supervisor">
+    <p>
+      Supervisor <b>${name}</b><br>
+      <span class="quiet">${mode}, ${count(children, "child", "children")}</span>
+      ${has_quorum ? "" : badge("error", `no quorum: ${up} of ${of}`)}
+      ${moves_paused ? badge("info", "moves paused") : ""}
+    </p>
+    ${action({ action: kind, supervisor: name }, verb, `of ${name}`, text)}
+  </div>`;
+}
+
+let found = { key: null };
+
+/** Returns the number of matching children, and the first ones. Repeats no search. */
+function find(query) {
+  const key = `${state.childrenVersion} ${query}`;
+  if (found.key === key) return found;
+  const [, field, value] = /^(state|node|kind):(.+)$/.exec(query) ?? [];
+  const text = query.toLowerCase();
+  const matches = field
+    ? (child) => child[field] === value
+    : ({ name, id }) => name?.toLowerCase().includes(text) || (text[3] && id.startsWith(text));
+  const all = [...state.cluster.children.values()].filter(matches);
+  // The shortest names are the closest matches.
+  const length = (child) => child.name?.length ?? Number.MAX_SAFE_INTEGER;
+  all.sort((a, b) => length(a) - length(b) || (a.name < b.name ? -1 : 1));
+  found = { key, total: all.length, first: all.slice(0, RESULTS_MAX) };
+  found.first.sort((a, b) => length(a) - length(b) || compare(childName(a), childName(b)));
+  return found;
+}
+
+function results(query) {
+  const { total, first } = find(query);
+  const close = () => {
+    search("");
+    document.getElementById("search").focus();
+  };
+  const row = (child) =>
+    html`<li>
+      <button class="plain" @click=${() => select({ child: child.id })}>
+        <span>${childName(child)}</span>
+        ${badge(child.state, child.node ? `on ${child.node}` : child.state)}
+      </button>
+    </li>`;
+  const names = state.names.filter((entry) => entry.child === null);
+  return html`${title(count(total, "child", "children"), close)}
+    <ul class="results">${first.map(row)}</ul>
+    ${total > first.length ? html`<p class="quiet">These are the first ${first.length}.</p>` : ""}
+    ${total === 0
+      ? html`<p class="quiet">Type a part of a name, the start of an id, or a filter such as
+          <code>state:waiting</code>, <code>node:a</code> or <code>kind:cart</code>.</p>`
+      : ""}
+    ${table(
+      "Other registered names",
+      ["Name", "Node", "Process"],
+      names.map(({ name, node, process }) => [name, memberLink(node), process]),
+    )}`;
+}
+
+function linkState(from, to) {
+  if (isCut(from, to)) return badge("cut");
+  const link = state.cluster.links.find((link) => link.from === from && link.to === to);
+  if (!link) return html`<span class="quiet">unknown</span>`;
+  if (link.broken) return badge("broken", `silent for ${seconds(link.silent_ms)}`);
+  return badge(link.session);
+}
+
+function member(id) {
+  const heading = title(id, () => select(null));
+  const all = nodes();
+  const node = all.find((node) => node.id === id);
+  if (!node) return html`${heading}<p class="quiet">This node is not a member at this moment.</p>`;
+  const labels = Object.entries(node.labels ?? {}).map((pair) => pair.join("="));
+  const list = () => {
+    search(`node:${id}`);
+    select(null);
+  };
+  const linkRow = ({ id: peer }) => [
+    memberLink(peer),
+    linkState(id, peer),
+    linkState(peer, id),
+    ...(can("cut") ? [linkButtons(id, peer)] : []),
+  ];
+  return html`${heading}
+    <p class="badges">
+      ${[node.fault, node.status, node.cordon, node.full && "full"].map((w) => (w ? badge(w) : ""))}
+    </p>
+    <div class="buttons" role="group" aria-label="Faults">${faultButtons(node)}</div>
+    <div class="buttons" role="group" aria-label="Actions">${memberActions(node)}</div>
+    ${facts({
+      Children: html`<button class="link" aria-label="List the children" @click=${list}>
+        ${number(node.children)}</button>`,
+      Role: node.voter ? `${node.role}, voter` : node.role,
+      Address: node.address,
+      Incarnation: node.incarnation,
+      Kinds: node.kinds?.join(", "),
+      Labels: labels.join(", "),
+      Weight: node.weight,
+    })}
+    ${table(
+      "Links",
+      ["Peer", "To it", "From it", ...(can("cut") ? ["Fault"] : [])],
+      all.filter((peer) => peer.id !== id).map(linkRow),
+    )}`;
+}
+
+function memberActions({ id, status, cordon, children }) {
+  if (status === "down" || status === "unknown") return nothing;
+  const button = (name, verb, text) => action({ action: name, node: id }, verb, id, text);
+  const moving = count(children, "child moves", "children move");
+  return [
+    button("drain", "Drain", `${moving} to other members, and ${id} accepts no new ones.`),
+    cordon
+      ? button("uncordon", "Uncordon", `${id} accepts children again, and a drain stops.`)
+      : button("cordon", "Cordon", `${id} keeps its children, and accepts no new ones.`),
+    id === state.cluster.observer
+      ? action({ action: "dump" }, "Dump", id, `${id} writes a flight dump on its machine.`)
+      : nothing,
+  ];
+}
+
+/** A button changes into its opposite, so that it keeps the focus. */
+function faultButtons({ id, fault }) {
+  const button = (name, text) =>
+    can(name)
+      ? html`<button @click=${() => control({ control: name, node: id })}>${text}</button>`
+      : nothing;
+  if (fault === "killed") return [button("restart_node", "Restart node")];
+  return [
+    button("kill", "Kill"),
+    fault === "frozen" ? button("resume", "Resume") : button("freeze", "Freeze"),
+    button("restart_node", "Restart node"),
+  ];
+}
+
+function linkButtons(from, to) {
+  const hasCut = isCut(from, to) || isCut(to, from);
+  const verb = hasCut ? "Heal" : "Cut";
+  return html`<span class="buttons small">
+    <button aria-label="${verb} the link to ${to}" @click=${() => toggleLink(from, to, false)}>
+      ${verb}
+    </button>
+    <button aria-label="One way: cut only to ${to}" aria-disabled=${hasCut}
+      @click=${() => hasCut || toggleLink(from, to, true)}>One way</button>
+  </span>`;
+}
+
+function child(id) {
+  const { detail, cluster } = state;
+  const row = cluster.children.get(id) ?? detail?.child;
+  const name = row ? childName(row) : id.slice(0, 8);
+  let body = html`<p class="quiet">${detail?.error ? sentence(detail.error) : "Loading…"}</p>`;
+  if (detail?.child) body = childDetail(detail, name);
+  return html`${title(name, () => select(null))}${body}`;
+}
+
+function childDetail(detail, name) {
+  const { child, explanation, mailbox, history } = detail;
+  const button = (kind, verb, text) => action({ action: kind, child: child.id }, verb, name, text);
+  const age = mailbox?.oldest_ms ? `, the oldest for ${seconds(mailbox.oldest_ms)}` : "";
+  return html`
+    <p class="badges">${badge(child.state)}</p>
+    <p>${detail.sentences.join(" ")}</p>
+    <div class="buttons">
+      ${child.state === "quarantined"
+        ? button("release", "Release", "The child leaves the quarantine, and starts again.")
+        : button("restart", "Restart", "Its process stops, and a new one starts.")}
+    </div>
+    ${facts({
+      Node: memberLink(child.node),
+      Kind: child.kind,
+      Supervisor: child.supervisor,
+      Mailbox: mailbox && count(mailbox.length, "message") + age,
+    })}
+    <h3>State</h3>
+    ${processState(detail)}
+    <h3>History</h3>
+    <ol class="events">${history.toReversed().map((event) => eventRow(event, null))}</ol>
+    ${history.length === 0 ? html`<p class="quiet">The observer has seen no events.</p>` : ""}
+    ${placement(explanation)}
+    <h3>Identity</h3>
+    ${facts({
+      Id: html`<code>${child.id}</code>`,
+      Process: detail.process && html`<code>${detail.process}</code>`,
+      Parent:
+        detail.parent &&
+        html`<button class="link" @click=${() => select({ child: detail.parent })}>
+          ${detail.parent}</button>`,
+    })}`;
+}
+
+function processState({ state: value, state_note }) {
+  if (state_note) return html`<p class="quiet">Not available: ${sentence(state_note)}</p>`;
+  const json = JSON.stringify(value, null, 2);
+  const rest = json.length - STATE_CHARACTERS_MAX;
+  const text = json.slice(0, STATE_CHARACTERS_MAX);
+  return html`<pre tabindex="0" role="group" aria-label="State as JSON">${text}</pre>
+    ${rest > 0 ? html`<p class="quiet">${count(rest, "more character")} not shown.</p>` : ""}`;
+}
+
+function placement(of) {
+  const claim = ({ node, running, visible, epoch, takeovers, moves, ballot, wall_ms }) => [
+    memberLink(node),
+    visible ? badge(running ? "running" : "waiting") : badge("down"),
+    `epoch ${epoch}, ${count(takeovers, "takeover")}, ${count(moves, "move")}` +
+      (ballot === null ? "" : `, ballot ${ballot}`),
+    time(wall_ms),
+  ];
+  const candidate = ({ node, exclusion, children, with_same_key }) => [
+    memberLink(node),
+    exclusion ?? "can run it",
+    number(children),
+    number(with_same_key),
+  ];
+  const failure = ({ node, failures, reason }) => [memberLink(node), failures, reason];
+  const move = ({ wall_ms, from, to, cause }) => [time(wall_ms), from, to, words(cause)];
+  return html`<h3>Placement</h3>
+    ${facts({
+      Strategy: of.strategy,
+      Key: html`<code>${of.placement_key}</code>`,
+      Owner: memberLink(of.owner),
+      Preferred: memberLink(of.preferred_node),
+      Delay: of.delay && words(of.delay),
+    })}
+    ${table("Claims", ["Node", "State", "Rank", "Since"], of.claims.map(claim))}
+    ${table("Candidates", ["Node", "Fit", "Children", "Same key"], of.candidates.map(candidate))}
+    ${table("Failures", ["Node", "Count", "Last reason"], of.given_up.map(failure))}
+    ${table("Moves", ["Time", "From", "To", "Cause"], of.moves.map(move))}`;
+}

@@ -1,0 +1,94 @@
+// All that the page shows. After a change, `changed` draws it once in the next frame.
+
+export const state = {
+  /** The snapshot, with `children` and `events` as maps by id; `null` before the first one. */
+  cluster: null,
+  /** The number of children in each state. */
+  counts: {},
+  /** A number that grows when the children change. */
+  childrenVersion: 0,
+  /** Why the stream is closed; `null` while it is open. */
+  lost: null,
+  /** `{child}`, `{member}` or `null`. */
+  selected: null,
+  /** The details of the selected child, or `{error}`. */
+  detail: null,
+  query: "",
+  /** The registered names that begin with the query. */
+  names: [],
+  /** The position of the slider while a seek is under way. */
+  seeking: null,
+};
+
+let draw = () => {};
+let isScheduled = false;
+
+export function onChange(callback) {
+  draw = callback;
+}
+
+/** Sets `fields` of the state, and schedules a frame. */
+export function changed(fields = {}) {
+  Object.assign(state, fields);
+  if (isScheduled) return;
+  isScheduled = true;
+  requestAnimationFrame(() => {
+    isScheduled = false;
+    draw();
+  });
+}
+
+/** Applies an event of the stream. */
+export function apply(name, { children, events, ...fields }) {
+  if (name === "snapshot") {
+    const byId = (list) => new Map(list.map((entry) => [entry.id, entry]));
+    state.cluster = { ...fields, children: byId(children), events: byId(events) };
+  } else if (name === "update") {
+    Object.assign(state.cluster, fields);
+    patch(state.cluster.children, children);
+    patch(state.cluster.events, events);
+  } else {
+    return;
+  }
+  if (children) {
+    const counts = {};
+    for (const child of state.cluster.children.values()) {
+      counts[child.state] = (counts[child.state] ?? 0) + 1;
+    }
+    changed({ counts, childrenVersion: state.childrenVersion + 1 });
+  }
+  changed({ lost: null });
+}
+
+function patch(map, changes) {
+  for (const entry of changes?.set ?? []) map.set(entry.id, entry);
+  for (const id of changes?.removed ?? []) map.delete(id);
+}
+
+/** Returns whether the source supports an action or a control. */
+export function can(name) {
+  return state.cluster.can.includes(name);
+}
+
+export function isBroken(link) {
+  return link.broken || link.session === "refused";
+}
+
+export function isCut(from, to) {
+  return state.cluster.controls?.cut.some((cut) => cut[0] === from && cut[1] === to) ?? false;
+}
+
+/** Returns the members with their simulated `fault`, and the faulty nodes that are not members. */
+export function nodes() {
+  const { members, controls } = state.cluster;
+  const all = new Map(members.map((member) => [member.id, member]));
+  for (const fault of ["frozen", "killed"]) {
+    for (const id of controls?.[fault] ?? []) {
+      all.set(id, { id, status: "unknown", children: 0, ...all.get(id), fault });
+    }
+  }
+  return [...all.values()].sort((a, b) => compare(a.id, b.id));
+}
+
+/** Compares texts so that `n2` comes before `n10`. */
+export const compare = new Intl.Collator("en", { numeric: true }).compare;

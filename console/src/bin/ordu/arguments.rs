@@ -1,0 +1,94 @@
+//! The commands and their options.
+
+use clap::builder::PossibleValuesParser;
+use clap::{Arg, ArgAction, Command, value_parser};
+use clap_complete::Shell;
+
+const ENVIRONMENT: &str = "\
+Environment:
+  ORDU_TOKEN  The token of the console, if it has one
+
+Exit status:
+  0  Success
+  1  The node has refused the request, is not healthy, or has not finished in time
+  2  The command line is invalid
+  3  The console cannot be reached, or does not accept the token
+  4  The child, member, supervisor or registry does not exist";
+
+pub(crate) fn command() -> Command {
+    let url = option("url", "URL", "The address of a console, with its path prefix");
+    Command::new("ordu")
+        .version(env!("CARGO_PKG_VERSION"))
+        .about("Inspects and operates an Ordu cluster through the console of any node")
+        .after_help(ENVIRONMENT)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .arg(url.env("ORDU_URL").default_value("http://127.0.0.1:8080").global(true))
+        .arg(flag("json", "Print JSON instead of tables").global(true))
+        .subcommands(queries())
+        .subcommands(actions())
+        .subcommand(
+            Command::new("completion")
+                .about("Print the completion script for a shell")
+                .arg(Arg::new("shell").required(true).value_parser(value_parser!(Shell))),
+        )
+}
+
+fn queries() -> [Command; 7] {
+    let prefix = || Arg::new("prefix").help("Only names that begin with this text");
+    let states = PossibleValuesParser::new(["running", "waiting", "stranded", "quarantined"]);
+    let count = option("count", "N", "Exit after N screens; default: 1, or no limit on a terminal");
+    [
+        Command::new("health").about("List the problems of the node; fail if one is an error"),
+        Command::new("members").about("List the members"),
+        Command::new("children").about("List the children").args([
+            prefix(),
+            option("supervisor", "NAME", "Only children of this supervisor"),
+            option("node", "NODE", "Only children that run on this member"),
+            option("state", "STATE", "Only children in this state").value_parser(states),
+        ]),
+        Command::new("names")
+            .about("List the names in a registry")
+            .args([prefix(), option("registry", "NAME", "The registry").default_value("default")]),
+        Command::new("explain")
+            .about("Explain where a child runs, or why it does not")
+            .arg(child()),
+        Command::new("plan").about("List the moves of a rebalance, without moving").args([
+            option("supervisor", "NAME", "The supervisor").default_value("default"),
+            option("without", "NODE", "Plan as if this member had left"),
+        ]),
+        Command::new("top")
+            .about("Show the members, problems and latest events every second")
+            .arg(count.value_parser(value_parser!(u64).range(1..))),
+    ]
+}
+
+fn actions() -> [Command; 8] {
+    let node = || Arg::new("node").required(true).help("The id of a member");
+    let supervisor = || Arg::new("supervisor").default_value("default").help("The supervisor");
+    let timeout = option("timeout", "SECONDS", "How long to wait; the drain continues after that");
+    [
+        Command::new("restart").about("Restart the process of a child").arg(child()),
+        Command::new("release").about("Release a child from quarantine").arg(child()),
+        Command::new("drain")
+            .about("Move all children away from a member, and wait until it is empty")
+            .args([node(), timeout.value_parser(value_parser!(u64)).default_value("300")]),
+        Command::new("cordon").about("Close a member to further children").arg(node()),
+        Command::new("uncordon").about("Remove a cordon, and cancel a drain").arg(node()),
+        Command::new("pause-moves").about("Pause rebalancing").arg(supervisor()),
+        Command::new("resume-moves").about("Resume rebalancing").arg(supervisor()),
+        Command::new("dump").about("Write a flight dump on the machine of the node"),
+    ]
+}
+
+fn child() -> Arg {
+    Arg::new("child").required(true).help("The name of a child, its id, or 8 or more digits of it")
+}
+
+fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(value).help(help)
+}
+
+fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}

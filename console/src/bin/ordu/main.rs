@@ -1,0 +1,225 @@
+//! The command line `ordu`, a client of the console's JSON API.
+
+mod arguments;
+mod client;
+mod text;
+
+use std::io::{self, IsTerminal, Write};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use clap::ArgMatches;
+use clap_complete::Shell;
+use ordu_console::model::{
+    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Names, Outcome, Plan, Severity,
+    Snapshot,
+};
+use serde::Serialize;
+
+use crate::client::{Client, Failure};
+
+/// How often `drain` looks at the member, and how often `top` draws.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
+const TOP_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum number of digits that identify a child.
+const ID_DIGITS_MIN: usize = 8;
+
+fn main() -> ExitCode {
+    let matches = arguments::command().get_matches();
+    let (name, options) = matches.subcommand().expect("clap requires a command");
+    match run(name, options) {
+        Ok(()) => ExitCode::SUCCESS,
+        // The reader has all that it wants, as in `ordu children | head`.
+        Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+            ExitCode::SUCCESS
+        }
+        Err(failure) => {
+            eprint!("ordu: {}", text::line(&failure.to_string()));
+            ExitCode::from(failure.exit_status())
+        }
+    }
+}
+
+fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
+    if name == "completion" {
+        let shell = *options.get_one::<Shell>("shell").expect("clap requires a shell");
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut arguments::command(), "ordu", &mut script);
+        return Ok(io::stdout().write_all(&script)?);
+    }
+    let url = options.get_one::<String>("url").expect("the URL has a default");
+    let run = Run { client: Client::new(url, env::var("ORDU_TOKEN").ok())?, options };
+    match name {
+        "health" => run.health(),
+        "members" => {
+            let members = run.overview()?.members;
+            run.print(&members, || text::members(&members))
+        }
+        "children" => run.children(),
+        "names" => run.names(),
+        "explain" => {
+            let detail: ChildDetail = run.client.get("child", &[("id", Some(&run.child()?))])?;
+            run.print(&detail, || text::detail(&detail))
+        }
+        "plan" => {
+            let parameters = ["supervisor", "without"].map(|name| (name, run.option(name)));
+            let plan: Plan = run.client.get("plan", &parameters)?;
+            run.print(&plan, || text::plan(&plan))
+        }
+        "top" => run.top(),
+        "drain" => run.drain(),
+        "restart" => run.act(&Action::Restart { child: run.child()? }),
+        "release" => run.act(&Action::Release { child: run.child()? }),
+        "cordon" => run.act(&Action::Cordon { node: run.value("node") }),
+        "uncordon" => run.act(&Action::Uncordon { node: run.value("node") }),
+        "pause-moves" => run.act(&Action::PauseMoves { supervisor: run.value("supervisor") }),
+        "resume-moves" => run.act(&Action::ResumeMoves { supervisor: run.value("supervisor") }),
+        "dump" => run.act(&Action::Dump),
+        _ => unreachable!("clap accepts no command {name}"),
+    }
+}
+
+/// One run of a command.
+struct Run<'a> {
+    client: Client,
+    options: &'a ArgMatches,
+}
+
+impl Run<'_> {
+    fn health(&self) -> Result<(), Failure> {
+        let health: Health = self.client.get("health", &[])?;
+        let printed = self.print(&health, || text::health(&health));
+        if !health.ready || health.problems.iter().any(|of| of.severity == Severity::Error) {
+            return Err(Failure::Unmet("the node is not healthy".to_owned()));
+        }
+        printed
+    }
+
+    fn children(&self) -> Result<(), Failure> {
+        let snapshot: Snapshot = self.client.get("snapshot", &[])?;
+        let [prefix, supervisor, node, state] =
+            ["prefix", "supervisor", "node", "state"].map(|name| self.option(name));
+        if let Some(node) = node.filter(|id| snapshot.members.iter().all(|of| of.id != *id)) {
+            return Err(not_found(format!("{node} is not a member")));
+        }
+        let is_unknown = |name: &&str| snapshot.supervisors.iter().all(|of| of.name != *name);
+        if let Some(name) = supervisor.filter(is_unknown) {
+            return Err(not_found(format!("unknown supervisor {name:?}")));
+        }
+        let is_wanted = |child: &&Child| {
+            prefix.is_none_or(|prefix| child.name.as_deref().unwrap_or("").starts_with(prefix))
+                && supervisor.is_none_or(|name| child.supervisor == name)
+                && node.is_none_or(|node| child.node.as_deref() == Some(node))
+                && state.is_none_or(|state| child.state.as_str() == state)
+        };
+        let mut children: Vec<&Child> = snapshot.children.iter().filter(is_wanted).collect();
+        children.sort_by(|a, b| a.name.cmp(&b.name));
+        self.print(&children, || text::children(&children))
+    }
+
+    fn names(&self) -> Result<(), Failure> {
+        let [registry, prefix] = ["registry", "prefix"].map(|name| (name, self.option(name)));
+        let (mut names, mut after) = (Vec::new(), None);
+        loop {
+            let parameters = [registry, prefix, ("after", after.as_deref())];
+            let page: Names = self.client.get("names", &parameters)?;
+            names.extend(page.names);
+            after = page.next;
+            if after.is_none() {
+                return self.print(&names, || text::names(&names));
+            }
+        }
+    }
+
+    fn top(&self) -> Result<(), Failure> {
+        let is_screen = io::stdout().is_terminal() && !self.options.get_flag("json");
+        let default = if is_screen { u64::MAX } else { 1 };
+        let clear = if is_screen { "\x1b[H\x1b[2J" } else { "" };
+        for screen in 0..self.options.get_one("count").copied().unwrap_or(default) {
+            if 0 < screen {
+                thread::sleep(TOP_INTERVAL);
+            }
+            let overview = self.overview()?;
+            self.print(&overview, || format!("{clear}{}", text::top(&overview)))?;
+        }
+        Ok(())
+    }
+
+    fn drain(&self) -> Result<(), Failure> {
+        let (node, began) = (self.value("node"), Instant::now());
+        let seconds = *self.options.get_one("timeout").expect("the timeout has a default");
+        self.client.act(&Action::Drain { node: node.clone() })?;
+        loop {
+            let member = self.overview()?.members.into_iter().find(|member| member.id == node);
+            // A member that has left runs no children.
+            let (cordon, left) = member
+                .map_or((Some("drained".to_owned()), 0), |member| (member.cordon, member.children));
+            let message = match cordon.as_deref() {
+                Some("drained") => break,
+                Some("draining") if began.elapsed() < Duration::from_secs(seconds) => {
+                    thread::sleep(DRAIN_INTERVAL);
+                    continue;
+                }
+                Some("draining") => format!(
+                    "the drain continues; children on {node}: {left}; \
+                     check with `ordu explain` whether another member can run them"
+                ),
+                Some(_) | None => format!("the drain of {node} was cancelled"),
+            };
+            return Err(Failure::Unmet(message));
+        }
+        self.report(&Outcome::new(format!("{node} is drained")))
+    }
+
+    fn act(&self, action: &Action) -> Result<(), Failure> {
+        self.report(&self.client.act(action)?)
+    }
+
+    fn report(&self, outcome: &Outcome) -> Result<(), Failure> {
+        self.print(outcome, || text::line(&outcome.text))
+    }
+
+    /// Returns the id of the child that the command line names.
+    fn child(&self) -> Result<String, Failure> {
+        let wanted = self.value("child");
+        let Snapshot { children, .. } = self.client.get("snapshot", &[])?;
+        let named = children.iter().filter(|child| child.name.as_ref() == Some(&wanted));
+        let mut ids: Vec<&str> = named.map(|child| child.id.as_str()).collect();
+        if ids.is_empty() && ID_DIGITS_MIN <= wanted.len() {
+            let all = children.iter().map(|child| child.id.as_str());
+            ids.extend(all.filter(|id| id.starts_with(&wanted)));
+        }
+        match ids.as_slice() {
+            [id] => Ok((*id).to_owned()),
+            [] => Err(not_found(format!("no child has the name or id {wanted:?}"))),
+            _ => Err(Failure::Usage(format!("{wanted:?} is ambiguous; use {}", ids.join(" or ")))),
+        }
+    }
+
+    fn overview(&self) -> Result<Snapshot, Failure> {
+        self.client.get("overview", &[])
+    }
+
+    fn option(&self, name: &str) -> Option<&str> {
+        self.options.get_one::<String>(name).map(String::as_str)
+    }
+
+    fn value(&self, name: &str) -> String {
+        self.option(name).expect("the argument is required, or has a default").to_owned()
+    }
+
+    /// Prints `value` as one line of JSON, or else its `text`.
+    fn print(&self, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), Failure> {
+        let output = if self.options.get_flag("json") {
+            serde_json::to_string(value).expect("all keys of the model are strings") + "\n"
+        } else {
+            text()
+        };
+        Ok(io::stdout().write_all(output.as_bytes())?)
+    }
+}
+
+fn not_found(message: String) -> Failure {
+    ApiError::new(ErrorCode::NotFound, message).into()
+}

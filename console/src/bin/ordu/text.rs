@@ -1,0 +1,150 @@
+//! The output for people.
+
+use ordu_console::model::{Child, ChildDetail, Event, Health, Member, NameEntry, Plan, Snapshot};
+
+/// The number of events in `top`.
+const EVENTS_SHOWN: usize = 10;
+
+pub(crate) fn members(members: &[Member]) -> String {
+    let row = |member: &Member| {
+        let labels = member.labels.iter().map(|(key, value)| format!("{key}={value}"));
+        [
+            member.id.clone(),
+            member.status.clone(),
+            if member.voter { format!("{},voter", member.role) } else { member.role.clone() },
+            member.children.to_string(),
+            member.cordon.clone().unwrap_or_default(),
+            member.address.clone().unwrap_or_default(),
+            member.kinds.join(","),
+            labels.collect::<Vec<_>>().join(","),
+        ]
+    };
+    let headings = ["NODE", "STATUS", "ROLE", "CHILDREN", "CORDON", "ADDRESS", "KINDS", "LABELS"];
+    table(headings, members.iter().map(row))
+}
+
+pub(crate) fn children(children: &[&Child]) -> String {
+    let row = |child: &&Child| {
+        [
+            child.name.clone().unwrap_or_default(),
+            child.state.as_str().to_owned(),
+            child.node.clone().unwrap_or_default(),
+            child.kind.clone(),
+            child.supervisor.clone(),
+            short(&child.id),
+        ]
+    };
+    table(["NAME", "STATE", "NODE", "KIND", "SUPERVISOR", "ID"], children.iter().map(row))
+}
+
+pub(crate) fn names(names: &[NameEntry]) -> String {
+    let row = |entry: &NameEntry| {
+        let child = entry.child.as_deref().map(short).unwrap_or_default();
+        [entry.name.clone(), entry.node.clone(), entry.process.clone(), child]
+    };
+    table(["NAME", "NODE", "PROCESS", "CHILD"], names.iter().map(row))
+}
+
+pub(crate) fn plan(plan: &Plan) -> String {
+    let rows = plan.moves.iter().map(|of| {
+        [of.name.clone().unwrap_or_default(), of.from.clone(), of.to.clone(), short(&of.child)]
+    });
+    let moves = if plan.moves.is_empty() {
+        "No child would move.\n".to_owned()
+    } else {
+        table(["NAME", "FROM", "TO", "ID"], rows)
+    };
+    moves + if plan.paused { "Moves are paused.\n" } else { "" }
+}
+
+pub(crate) fn health(health: &Health) -> String {
+    let summary = match (health.ready, health.problems.is_empty()) {
+        (true, true) => "The node is ready, and has no problems.",
+        (true, false) => "The node is ready, but has problems:",
+        (false, _) => "The node is not ready.",
+    };
+    let problems = health.problems.iter().map(|of| line(&format!("  {}: {}", of.code, of.text)));
+    line(summary) + &problems.collect::<String>()
+}
+
+pub(crate) fn detail(detail: &ChildDetail) -> String {
+    let Child { id, name, kind, supervisor, .. } = &detail.child;
+    let name = name.as_deref().unwrap_or("child");
+    let mut text = line(&format!("{name} (kind {kind}, supervisor {supervisor}, id {id})")) + "\n";
+    text.extend(detail.sentences.iter().map(|sentence| line(sentence)));
+    let candidates = detail.explanation.candidates.iter().map(|of| {
+        [of.node.clone(), of.children.to_string(), of.exclusion.clone().unwrap_or_default()]
+    });
+    text += &format!("\n{}\n", table(["CANDIDATE", "OTHER CHILDREN", "OBSTACLE"], candidates));
+    if let Some(mailbox) = &detail.mailbox {
+        text += &format!("Messages in the mailbox: {}\n", mailbox.length);
+    }
+    match (&detail.state, &detail.state_note) {
+        (Some(state), _) => text += &line(&format!("State: {state}")),
+        (None, Some(note)) => text += &line(&format!("No state: {note}")),
+        (None, None) => (),
+    }
+    text + &events(&detail.history)
+}
+
+pub(crate) fn top(snapshot: &Snapshot) -> String {
+    let Snapshot { cluster, observer, supervisors, .. } = snapshot;
+    let children: usize = supervisors.iter().map(|supervisor| supervisor.children).sum();
+    let running: usize = snapshot.members.iter().map(|member| member.children).sum();
+    let (time, latest) = (clock(snapshot.time_ms), snapshot.events.len());
+    let title = format!("{cluster}, seen by {observer} at {time}: {running} of {children} run");
+    let supervisors = supervisors.iter().map(|of| {
+        let quorum =
+            format!("{} ({} of {})", if of.has_quorum { "yes" } else { "no" }, of.up, of.of);
+        let moves = if of.moves_paused { "paused" } else { "" };
+        [of.name.clone(), of.mode.clone(), of.children.to_string(), quorum, moves.to_owned()]
+    });
+    format!(
+        "{}{}\n{}\n{}{}",
+        line(&title),
+        health(&snapshot.health),
+        members(&snapshot.members),
+        table(["SUPERVISOR", "MODE", "CHILDREN", "QUORUM", "MOVES"], supervisors),
+        events(&snapshot.events[latest.saturating_sub(EVENTS_SHOWN)..]),
+    )
+}
+
+fn events(events: &[Event]) -> String {
+    let rows = events.iter().map(|event| [clock(event.time_ms), event.text.clone()]);
+    if events.is_empty() { String::new() } else { format!("\n{}", table(["UTC", "EVENT"], rows)) }
+}
+
+fn clock(time_ms: u64) -> String {
+    let seconds = time_ms / 1_000;
+    format!("{:02}:{:02}:{:02}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
+}
+
+fn short(id: &str) -> String {
+    id.chars().take(12).collect()
+}
+
+/// Returns `text` as one line.
+pub(crate) fn line(text: &str) -> String {
+    harmless(text) + "\n"
+}
+
+/// Replaces control characters. Text from the cluster must not send commands to the terminal.
+fn harmless(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// Aligns the columns. An empty cell shows a dash.
+fn table<const N: usize>(headings: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let cell = |text: String| if text.is_empty() { "-".to_owned() } else { harmless(&text) };
+    let mut all = vec![headings.map(String::from)];
+    all.extend(rows.map(|row| row.map(cell)));
+    let width = |column: usize| all.iter().map(|row| row[column].chars().count()).max();
+    let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    let lines = all.iter().map(|row| {
+        let padded = |(text, width): (&String, usize)| {
+            text.clone() + &" ".repeat(width + 2 - text.chars().count())
+        };
+        line(row.iter().zip(widths).map(padded).collect::<String>().trim_end())
+    });
+    lines.collect()
+}

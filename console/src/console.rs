@@ -1,0 +1,139 @@
+//! The settings of a console.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use axum::Router;
+use ordu::Node;
+use tokio::net::{TcpListener, ToSocketAddrs};
+
+use crate::access::Access;
+use crate::live::Live;
+use crate::routes;
+use crate::server::Server;
+use crate::source::Source;
+
+/// The minimum length of a token. The console does not limit the rate of guesses.
+const TOKEN_BYTES_MIN: usize = 16;
+
+/// The probes, the metrics, the JSON API and the web page of one node.
+///
+/// The probes and the files of the page are open to all clients. All other routes need the
+/// [token](Self::token), if there is one. A client with access can read the states of processes
+/// that allow inspection, restart children and drain members.
+#[derive(Clone)]
+#[must_use = "a console serves nothing before `serve` or `router`"]
+pub struct Console {
+    source: Arc<dyn Source>,
+    token: Option<String>,
+    needs_token: bool,
+    hosts: Vec<String>,
+}
+
+impl Console {
+    /// Returns the console of `node`. From now on, a task records the events of the cluster. The
+    /// task ends when the node stops, or when the console and its routers are dropped.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime.
+    pub fn new(node: Node) -> Self {
+        Self::with_source(Live::start(node))
+    }
+
+    /// Returns the console of another source, such as a simulation.
+    pub fn with_source(source: Arc<dyn Source>) -> Self {
+        Self { source, token: None, needs_token: true, hosts: Vec::new() }
+    }
+
+    /// Requires the header `Authorization: Bearer TOKEN`. The token must have at least 16 visible
+    /// ASCII characters, and should be random.
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.token = Some(token.into());
+        self
+    }
+
+    /// States that the [router](Self::router) needs no token, because the program authenticates
+    /// all requests or listens only on loopback. Has no effect if a token is set.
+    pub fn without_token(mut self) -> Self {
+        self.needs_token = false;
+        self
+    }
+
+    /// Accepts requests for the host `name`, which has no port. Without a token, a console accepts
+    /// only these names, `localhost` and IP addresses. This prevents DNS rebinding.
+    pub fn allow_host(mut self, name: impl Into<String>) -> Self {
+        self.hosts.push(name.into());
+        self
+    }
+
+    /// Returns the routes, which work under any prefix. Mount them with [`Router::nest_service`] or
+    /// [`Router::merge`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the token is invalid. Also fails if neither [`token`](Self::token) nor
+    /// [`without_token`](Self::without_token) was called, because a router does not know which
+    /// clients can reach it.
+    pub fn router(self) -> Result<Router, ConsoleError> {
+        let is_valid = |token: &str| {
+            TOKEN_BYTES_MIN <= token.len() && token.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        let access = match self.token {
+            Some(token) if is_valid(&token) => Access::Token(token),
+            Some(_) => return Err(ConsoleError::InvalidToken),
+            None if self.needs_token => return Err(ConsoleError::NoToken),
+            None => Access::SameSite(self.hosts),
+        };
+        Ok(routes::router(self.source, access))
+    }
+
+    /// Serves the console on `address` over plain HTTP, in a task that runs until [`Server::stop`].
+    /// With port 0, the system chooses a port.
+    ///
+    /// The server closes a connection that sends no request for 10 s. It keeps at most 128
+    /// connections: a further one replaces the oldest one that is not a stream.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address cannot be used, or if the token is invalid. Also fails if there is no
+    /// token, and the address is not on loopback.
+    pub async fn serve(self, address: impl ToSocketAddrs) -> Result<Server, ConsoleError> {
+        let listener = TcpListener::bind(address).await.map_err(ConsoleError::Listen)?;
+        let address = listener.local_addr().map_err(ConsoleError::Listen)?;
+        if self.token.is_none() && !address.ip().is_loopback() {
+            return Err(ConsoleError::NotLoopback { address });
+        }
+        Ok(Server::start(listener, address, self.without_token().router()?))
+    }
+}
+
+impl fmt::Debug for Console {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Console").field("has_token", &self.token.is_some()).finish_non_exhaustive()
+    }
+}
+
+/// Why a console cannot be served. The node is not affected.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConsoleError {
+    /// The router would be open to all clients that reach the program.
+    #[error("the console has no token; set one, or call `without_token` if it is protected")]
+    NoToken,
+    /// The token is too short, or does not fit into a header.
+    #[error(
+        "the token must have at least {TOKEN_BYTES_MIN} visible ASCII characters, and no others"
+    )]
+    InvalidToken,
+    /// The server would be open to the network.
+    #[error("the console has no token, so it cannot listen on {address}; set one, or use loopback")]
+    NotLoopback {
+        /// The refused address.
+        address: SocketAddr,
+    },
+    /// The address is in use, or does not belong to this machine.
+    #[error("the console cannot listen on its address")]
+    Listen(#[source] io::Error),
+}

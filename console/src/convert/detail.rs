@@ -1,0 +1,160 @@
+//! Explains one child, as data and in sentences.
+
+use ordu_core::{ChildError, ChildId, ClaimView, Delay, DeletionReason, Node, NodeId};
+
+use crate::convert::cluster::row;
+use crate::convert::scopes::ScopeNames;
+use crate::convert::text::{list, printable, to_hex, variant};
+use crate::model::{
+    ApiError, Candidate, Child, ChildDetail, ChildState, Claim, Explanation, GivenUp, PastMove,
+};
+
+/// Returns what `machine` knows about a child. Takes time proportional to the number of children.
+///
+/// The caller sets `history`, `mailbox`, and `state` or `state_note`.
+///
+/// # Errors
+///
+/// Fails if the node is not ready, or does not know the child.
+pub fn child(machine: &Node, scopes: &ScopeNames, child: ChildId) -> Result<ChildDetail, ApiError> {
+    let found = machine.children().find(|(_, id, _)| *id == child);
+    let (scope, _, view) = found.ok_or(ChildError::Unknown { child })?;
+    let explanation = machine.explain(scope, child)?;
+    let stuck = if explanation.quarantined {
+        Some(ChildState::Quarantined)
+    } else {
+        machine.stranded(scope).contains(&child).then_some(ChildState::Stranded)
+    };
+    let child = row(&view, scopes.name(scope), stuck);
+    Ok(ChildDetail {
+        sentences: sentences(&child, &explanation),
+        child,
+        process: view.process.map(|process| process.to_string()),
+        parent: view.parent.map(|parent| parent.to_string()),
+        explanation: data(&explanation),
+        ..ChildDetail::default()
+    })
+}
+
+fn data(of: &ordu_core::Explanation) -> Explanation {
+    let claim = |ClaimView { rank, running, visible, epoch, .. }: &ClaimView| Claim {
+        node: rank.process.node().to_string(),
+        process: rank.process.to_string(),
+        running: *running,
+        visible: *visible,
+        epoch: *epoch,
+        takeovers: rank.takeovers,
+        moves: rank.moves,
+        ballot: rank.ballot.map(|ballot| ballot.to_string()),
+        wall_ms: rank.stamp.wall().as_millis(),
+    };
+    let candidates = of.candidates.iter().map(|view| Candidate {
+        node: view.node.to_string(),
+        exclusion: view.exclusion.as_ref().map(ToString::to_string),
+        children: view.children,
+        with_same_key: view.with_same_key,
+    });
+    let given_up = of.given_up.iter().map(|view| GivenUp {
+        node: view.node.to_string(),
+        failures: view.failures,
+        reason: view.reason.clone(),
+    });
+    let moves = of.history.iter().map(|view| PastMove {
+        wall_ms: view.at.as_millis(),
+        from: view.from.to_string(),
+        to: view.to.to_string(),
+        cause: variant(&view.cause),
+    });
+    Explanation {
+        strategy: of.strategy.clone(),
+        placement_key: printable(&of.placement_key).unwrap_or_else(|| to_hex(&of.placement_key)),
+        owner: of.owner.as_ref().map(NodeId::to_string),
+        preferred_node: of.preferred_node.as_ref().map(NodeId::to_string),
+        delay: of.delay.as_ref().map(variant),
+        quarantined: of.quarantined,
+        claims: of.claims.iter().map(claim).collect(),
+        candidates: candidates.collect(),
+        given_up: given_up.collect(),
+        moves: moves.collect(),
+    }
+}
+
+fn sentences(child: &Child, of: &ordu_core::Explanation) -> Vec<String> {
+    let mut sentences = vec![match (&child.node, child.state) {
+        (Some(node), _) => format!("The child runs on {node}."),
+        (None, ChildState::Quarantined) => {
+            "The child is in quarantine. Release it to start it again.".to_owned()
+        }
+        (None, ChildState::Stranded) => "No member can run the child.".to_owned(),
+        (None, ChildState::Running | ChildState::Waiting) => "The child is not running.".to_owned(),
+    }];
+    let mut say = |sentence: String| sentences.push(sentence);
+    let visible = of.claims.iter().filter(|claim| claim.visible);
+    let claimants: Vec<&NodeId> = visible.map(|claim| claim.rank.process.node()).collect();
+    match (claimants.as_slice(), &of.owner) {
+        ([], Some(owner)) if child.state == ChildState::Waiting => match of.delay {
+            Some(delay) => say(format!("{owner} does not start it yet: {}.", delay_text(delay))),
+            None => say(format!("{owner} starts it next.")),
+        },
+        ([node], _) if child.node.is_none() => {
+            say(format!("It is starting, stopping or waiting for a restart on {node}."));
+        }
+        ([_, _, ..], _) => {
+            say(format!("Several nodes claim it: {}. One process will continue.", list(claimants)));
+        }
+        ([] | [_], _) => (),
+    }
+    match &of.preferred_node {
+        Some(node) => say(format!("The strategy {} prefers {node}.", of.strategy)),
+        None => say(format!("The strategy {} places it.", of.strategy)),
+    }
+    for claim in of.claims.iter().filter(|claim| !claim.visible) {
+        say(format!("{} is down, and may still run it.", claim.rank.process.node()));
+    }
+    for given_up in &of.given_up {
+        let ordu_core::GivenUp { node, failures, reason, .. } = given_up;
+        let times = if *failures == 1 { "once".to_owned() } else { format!("{failures} times") };
+        say(format!("It failed {times} on {node}, last with: {reason}"));
+    }
+    for candidate in &of.candidates {
+        if let Some(exclusion) = &candidate.exclusion {
+            say(format!("{} {exclusion}.", candidate.node));
+        }
+    }
+    if let Some(last) = of.history.last() {
+        let (from, to) = (&last.from, &last.to);
+        say(format!(
+            "Earlier, it moved from {from} to {to}, because {}.",
+            cause_text(last.cause, from)
+        ));
+    }
+    sentences
+}
+
+fn delay_text(delay: Delay) -> &'static str {
+    match delay {
+        Delay::TooFewMembers => "too few members are up",
+        Delay::MaybePartitioned => "failovers are paused, because the network may be split",
+        Delay::NameTaken => "another process holds its name",
+        Delay::NoMemberChosen => "the strategy chose no member",
+        Delay::NoQuorum => "there is no quorum",
+        Delay::AwaitsState => "its state is still on the way",
+        _ => "the start is delayed",
+    }
+}
+
+fn cause_text(cause: DeletionReason, from: &NodeId) -> String {
+    match cause {
+        DeletionReason::LostConflict => format!("its process on {from} lost a conflict"),
+        DeletionReason::Moved => "of a rebalance or a drain".to_owned(),
+        DeletionReason::Left => format!("{from} left the cluster"),
+        DeletionReason::GivenUp => format!("it failed too often on {from}"),
+        DeletionReason::Ungranted => format!("{from} received no lease or no state"),
+        DeletionReason::LeaseExpired => format!("the lease of {from} expired"),
+        DeletionReason::NoQuorum => format!("{from} had no quorum"),
+        DeletionReason::NodeLost => format!("{from} was down or had restarted"),
+        DeletionReason::Ended | DeletionReason::Unregistered | _ => {
+            format!("its process on {from} ended")
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The names of supervisors and registries.
+
+use std::collections::BTreeMap;
+
+use ordu_core::{Node, Scope};
+
+use crate::convert::text::{from_hex, list, to_hex};
+use crate::model::{ApiError, ErrorCode};
+
+/// The names of supervisors and registries, of which a state machine knows only the hashes.
+///
+/// The model shows a scope without a known name as `#` and its hash.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct ScopeNames {
+    supervisors: BTreeMap<Scope, String>,
+    registries: BTreeMap<Scope, String>,
+}
+
+impl ScopeNames {
+    /// Returns the table of these names.
+    pub fn new<S: Into<String>>(
+        supervisors: impl IntoIterator<Item = S>,
+        registries: impl IntoIterator<Item = S>,
+    ) -> Self {
+        let entry = |name: S| {
+            let name = name.into();
+            (scope_of(&name), name)
+        };
+        Self {
+            supervisors: supervisors.into_iter().map(entry).collect(),
+            registries: registries.into_iter().map(entry).collect(),
+        }
+    }
+
+    /// Returns the scope of the supervisor that the model calls `name`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the supervisor is not in this table, and has no children.
+    pub fn supervisor(&self, machine: &Node, name: &str) -> Result<Scope, ApiError> {
+        let scope = scope_of(name);
+        if self.supervisors.contains_key(&scope) || machine.children().any(|of| of.0 == scope) {
+            return Ok(scope);
+        }
+        let known = list(self.supervisors.values());
+        let message = format!("unknown supervisor {name:?}; known are {known}");
+        Err(ApiError::new(ErrorCode::NotFound, message))
+    }
+
+    /// Returns the scope of the registry that the model calls `name`.
+    pub(super) fn registry(&self, name: &str) -> Result<Scope, ApiError> {
+        let scope = scope_of(name);
+        if self.registries.contains_key(&scope) || scope != Scope::named(name) {
+            return Ok(scope);
+        }
+        let known = list(self.registries.values());
+        let message = format!("unknown registry {name:?}; known are {known}");
+        Err(ApiError::new(ErrorCode::NotFound, message))
+    }
+
+    pub(super) fn name(&self, scope: Scope) -> String {
+        let name = self.supervisors.get(&scope).or_else(|| self.registries.get(&scope));
+        name.cloned().unwrap_or_else(|| format!("#{}", to_hex(&scope.to_bytes())))
+    }
+
+    pub(super) fn supervisors(&self) -> impl Iterator<Item = Scope> {
+        self.supervisors.keys().copied()
+    }
+
+    pub(super) fn registries(&self) -> impl Iterator<Item = Scope> {
+        self.registries.keys().copied()
+    }
+}
+
+fn scope_of(name: &str) -> Scope {
+    let hash = name.strip_prefix('#').and_then(from_hex).and_then(|bytes| bytes.try_into().ok());
+    hash.map_or_else(|| Scope::named(name), Scope::from_bytes)
+}

@@ -1,0 +1,36 @@
+//! Probes, metrics, a JSON API and a web page for an Ordu cluster. Every node can show the whole
+//! cluster.
+//!
+//! ```no_run
+//! # async fn example(node: ordu::Node) -> Result<(), ordu_console::ConsoleError> {
+//! let server = ordu_console::Console::new(node).serve("127.0.0.1:8080").await?;
+//! println!("{}", server.url());
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! * A [`Console`] serves the routes by itself, or returns them for the router of a program.
+//! * The [`model`] defines the JSON that the page and the command line `ordu` read.
+//! * A [`Source`] provides the model. Besides a running node, it can be a simulation or a replay.
+//!   [`convert`] and [`Timeline`] contain what all sources have in common.
+//!
+//! The default feature `cli` builds the command line, and a library can leave it out. The feature
+//! `flight` adds the action that writes a flight dump.
+
+mod access;
+mod console;
+pub mod convert;
+mod feed;
+mod live;
+pub mod model;
+mod page;
+mod prometheus;
+mod routes;
+mod server;
+mod source;
+mod timeline;
+
+pub use crate::console::{Console, ConsoleError};
+pub use crate::server::Server;
+pub use crate::source::Source;
+pub use crate::timeline::Timeline;

@@ -1,0 +1,309 @@
+//! The source that shows a running node.
+
+mod recording;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ordu::{ChildId, DrainError, Events, ExitReason, Node, NodeId, RequestError, Supervisor};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::convert::text::millis;
+use crate::convert::{self, child_id, is_leaving, node_id};
+use crate::live::recording::{Recording, read, scope_names};
+use crate::model::{
+    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Mailbox, NameQuery, Names, Outcome,
+    Plan, Problem, Severity, Snapshot,
+};
+use crate::prometheus;
+use crate::source::Source;
+
+/// The shortest and the longest pause between two comparisons of the children without a page.
+const RECORD_INTERVAL: Duration = Duration::from_secs(1);
+const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// How long snapshots of an idle node share a health report.
+const HEALTH_AGE_MAX: Duration = Duration::from_secs(5);
+/// How long the details of a child wait for its process.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the action `drain` waits for the member to become empty.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a probe waits for the state machine.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a scrape waits for the state machine, before it uses the last reading.
+const METRICS_TIMEOUT: Duration = Duration::from_millis(500);
+
+const ACTIONS: [&str; 7] =
+    ["restart", "release", "drain", "cordon", "uncordon", "pause_moves", "resume_moves"];
+
+pub(crate) struct Live {
+    node: Node,
+    recording: Mutex<Recording>,
+    /// The number of events and actions so far.
+    changes: AtomicU64,
+    began: Instant,
+    health: Mutex<Option<HealthCheck>>,
+}
+
+/// The last health report of a snapshot, with the circumstances in which it was taken.
+struct HealthCheck {
+    health: Health,
+    at: Instant,
+    changes: u64,
+    children: Arc<Vec<Child>>,
+}
+
+impl Live {
+    pub(crate) fn start(node: Node) -> Arc<Self> {
+        let (events, began) = (node.events(), Instant::now());
+        let (recording, changes, health) = Default::default();
+        let live = Arc::new(Self { node, recording, changes, began, health });
+        tokio::spawn(record(Arc::downgrade(&live), events));
+        live
+    }
+
+    /// Returns the health for `snapshot`. A new report reads all processes of the node.
+    async fn recent_health(&self, snapshot: &Snapshot) -> Result<Health, ApiError> {
+        let (mut last, changes) = (self.health.lock().await, self.changes.load(Ordering::Relaxed));
+        if let Some(last) = &*last
+            && last.at.elapsed() < HEALTH_AGE_MAX
+            && (last.changes, last.health.ready) == (changes, snapshot.health.ready)
+            && Arc::ptr_eq(&last.children, &snapshot.children)
+        {
+            return Ok(last.health.clone());
+        }
+        let (health, children) = (self.health().await?, Arc::clone(&snapshot.children));
+        *last = Some(HealthCheck { health: health.clone(), at: Instant::now(), changes, children });
+        Ok(health)
+    }
+
+    async fn supervisor(&self, name: &str) -> Result<Supervisor, ApiError> {
+        let (scopes, wanted) = (scope_names(&self.node), name.to_owned());
+        read(&self.node, move |machine| scopes.supervisor(machine, &wanted)).await??;
+        Ok(self.node.supervisor(name))
+    }
+
+    /// Returns the supervisor of the child `id`, the parsed id, and the name for people.
+    async fn find(&self, id: &str) -> Result<(Supervisor, ChildId, String), ApiError> {
+        let id = child_id(id)?;
+        let child = self.explain(id).await?.child;
+        let name = child.name.unwrap_or_else(|| format!("child {id:?}"));
+        Ok((self.node.supervisor(&child.supervisor), id, name))
+    }
+
+    async fn explain(&self, child: ChildId) -> Result<ChildDetail, ApiError> {
+        let scopes = scope_names(&self.node);
+        read(&self.node, move |machine| convert::child(machine, &scopes, child)).await?
+    }
+
+    /// Adds the mailbox and the state of the child's process to `detail`, or returns why not.
+    async fn inspect(&self, child: ChildId, detail: &mut ChildDetail) -> Result<(), String> {
+        let handle = self.node.supervisor(&detail.child.supervisor).child(child);
+        let handle = handle.filter(|_| detail.process.is_some());
+        let process = handle.ok_or("the child is not running")?.process();
+        let inspection = self.node.inspect_process(&process).timeout(INSPECT_TIMEOUT).await;
+        let inspection = inspection.map_err(|error| error.to_string())?;
+        let oldest_ms = (0 < inspection.mailbox_len).then(|| millis(inspection.mailbox_age));
+        detail.mailbox = Some(Mailbox { length: inspection.mailbox_len, oldest_ms });
+        // Text that is not JSON becomes a string.
+        let parse = |text: String| serde_json::from_str(&text).unwrap_or_else(|_| text.into());
+        detail.state = inspection.state.map(parse);
+        inspection.no_state.map_or(Ok(()), |reason| Err(reason.to_string()))
+    }
+
+    async fn carry_out(&self, action: Action) -> Result<Outcome, ApiError> {
+        let text = match action {
+            Action::Restart { child } => {
+                let (supervisor, child, name) = self.find(&child).await?;
+                format!("restarted {name} on {}", supervisor.restart_child(child).await?.node())
+            }
+            Action::Release { child } => {
+                let (supervisor, child, name) = self.find(&child).await?;
+                supervisor.release(child).await?;
+                format!("released {name}")
+            }
+            Action::Drain { node } => self.drain(&node_id(&node)?).await?,
+            Action::Cordon { node } => {
+                self.node.cordon(&node_id(&node)?).await?;
+                format!("cordoned {node}")
+            }
+            Action::Uncordon { node } => {
+                let id = node_id(&node)?;
+                self.check_member(&id).await?;
+                self.node.uncordon(&id).await?;
+                format!("removed the cordon of {node}")
+            }
+            Action::PauseMoves { supervisor } => {
+                self.supervisor(&supervisor).await?.pause_moves().await?;
+                format!("paused the moves of supervisor {supervisor}")
+            }
+            Action::ResumeMoves { supervisor } => {
+                self.supervisor(&supervisor).await?.resume_moves().await?;
+                format!("resumed the moves of supervisor {supervisor}")
+            }
+            Action::Dump => return self.dump().await,
+        };
+        Ok(Outcome::new(text))
+    }
+
+    /// Refuses a misspelt node. A node that has left can still have a cordon.
+    async fn check_member(&self, node: &NodeId) -> Result<(), ApiError> {
+        let is_member = self.node.members().iter().any(|member| member.node == *node);
+        let cordons = read(&self.node, ordu_core::Node::cordons).await?;
+        if is_member || cordons.iter().any(|cordon| cordon.node == *node) {
+            return Ok(());
+        }
+        Err(ordu::WriteError::UnknownNode { node: node.clone() }.into())
+    }
+
+    async fn drain(&self, node: &NodeId) -> Result<String, ApiError> {
+        match self.node.drain(node).timeout(DRAIN_TIMEOUT).await {
+            Ok(()) => Ok(format!("drained {node}")),
+            Err(DrainError::TimedOut { remaining }) => {
+                Ok(format!("began to drain {node}; children left: {remaining}"))
+            }
+            Err(DrainError::Write(error)) => Err(error.into()),
+            Err(error) => Err(ApiError::new(ErrorCode::Refused, error)),
+        }
+    }
+
+    #[cfg(feature = "flight")]
+    async fn dump(&self) -> Result<Outcome, ApiError> {
+        let path = self.node.dump_flight().await;
+        let path = path.map_err(|error| ApiError::new(ErrorCode::Refused, error))?;
+        let text = format!("wrote {} on {}", path.display(), self.node.id());
+        Ok(Outcome { path: Some(path.display().to_string()), ..Outcome::new(text) })
+    }
+
+    #[cfg(not(feature = "flight"))]
+    async fn dump(&self) -> Result<Outcome, ApiError> {
+        Err(ApiError::unsupported("write a dump without the feature `flight` of ordu-console"))
+    }
+}
+
+#[async_trait]
+impl Source for Live {
+    /// Links, health and cordons change without notice, so the version also rises each second.
+    fn version(&self) -> u64 {
+        let seconds = self.began.elapsed().as_secs();
+        self.node.view_version() + self.changes.load(Ordering::Relaxed) + seconds
+    }
+
+    async fn snapshot(&self) -> Result<Snapshot, ApiError> {
+        let snapshot = self.recording.lock().await.snapshot(&self.node).await?;
+        let can = ACTIONS.into_iter().chain(cfg!(feature = "flight").then_some("dump"));
+        Ok(Snapshot {
+            cluster: self.node.cluster().to_owned(),
+            observer: self.node.id().to_string(),
+            can: can.map(String::from).collect(),
+            health: self.recent_health(&snapshot).await?,
+            ..snapshot
+        })
+    }
+
+    async fn child(&self, child: ChildId) -> Result<ChildDetail, ApiError> {
+        let mut detail = self.explain(child).await?;
+        detail.state_note = self.inspect(child, &mut detail).await.err();
+        let mut recording = self.recording.lock().await;
+        recording.refresh(&self.node).await?;
+        Ok(ChildDetail { history: recording.timeline.history(child), ..detail })
+    }
+
+    async fn names(&self, query: NameQuery) -> Result<Names, ApiError> {
+        let mut select = self.node.registry(&query.registry).select().prefix(query.prefix);
+        if !query.after.is_empty() {
+            select = select.after(query.after);
+        }
+        let entries = select.limit(query.limit + 1).entries();
+        let entries = entries.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
+        Ok(convert::page(&entries, query.limit))
+    }
+
+    async fn plan(&self, supervisor: String, without: Option<NodeId>) -> Result<Plan, ApiError> {
+        let scopes = scope_names(&self.node);
+        read(&self.node, move |of| convert::plan(of, &scopes, &supervisor, without.as_ref()))
+            .await?
+    }
+
+    async fn act(&self, action: Action) -> Result<Outcome, ApiError> {
+        let outcome = self.carry_out(action).await?;
+        self.recording.lock().await.note_action(&outcome.text);
+        self.changes.fetch_add(1, Ordering::Relaxed);
+        Ok(outcome)
+    }
+
+    async fn health(&self) -> Result<Health, ApiError> {
+        let health = self.node.health().await;
+        let problem = |problem: &ordu::Problem, is_stranger: bool| {
+            let tolerated = ["joining", "clocks-apart", "copies-missing", "discovery-fails"];
+            let is_warning = is_stranger || tolerated.contains(&problem.code());
+            Problem {
+                code: problem.code().to_owned(),
+                severity: if is_warning { Severity::Warning } else { Severity::Error },
+                text: problem.to_string(),
+            }
+        };
+        let problems = health.problems.iter().map(|own| problem(own, false));
+        let strangers = health.strangers.iter().map(|stranger| problem(stranger, true));
+        Ok(Health { ready: health.is_ready, problems: problems.chain(strangers).collect() })
+    }
+
+    async fn liveness(&self) -> Result<(), ApiError> {
+        probe(async {
+            if self.node.with_machine(|_| ()).await.is_some() {
+                return Ok(());
+            }
+            // A restart would undo these two stops.
+            let reason = self.node.wait_stopped().await;
+            if matches!(reason, Ok(Some(ExitReason::Left | ExitReason::Evicted))) {
+                return Ok(());
+            }
+            Err(ApiError::new(ErrorCode::Unavailable, "the node has failed; restart it"))
+        })
+        .await
+    }
+
+    async fn readiness(&self) -> Result<(), ApiError> {
+        probe(async {
+            let is_ready = self.node.with_machine(ordu_core::Node::is_ready).await == Some(true);
+            let stays = !is_leaving(&self.node.members(), self.node.id());
+            if is_ready && stays { Ok(()) } else { Err(RequestError::NotReady.into()) }
+        })
+        .await
+    }
+
+    async fn metrics(&self) -> Result<String, ApiError> {
+        Ok(prometheus::text(&self.node.fresh_stats().timeout(METRICS_TIMEOUT).await.metrics()))
+    }
+}
+
+/// Fails if `check` does not end in time. Probes are open to all clients, so a check must be cheap.
+async fn probe(check: impl Future<Output = Result<(), ApiError>>) -> Result<(), ApiError> {
+    let unresponsive = |_| ApiError::new(ErrorCode::Unavailable, ordu::Problem::Unresponsive);
+    timeout(PROBE_TIMEOUT, check).await.map_err(unresponsive)?
+}
+
+/// Records events and changes of children, until the node stops or the source is dropped.
+async fn record(live: Weak<Live>, mut events: Events) -> Option<()> {
+    let mut pause = std::pin::pin!(sleep(Duration::ZERO));
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut pause => {
+                let (live, began) = (live.upgrade()?, Instant::now());
+                // After an error, the next attempt finds the same changes.
+                let _ = live.recording.lock().await.refresh(&live.node).await;
+                // In a large cluster, the comparisons take at most 2 % of the time.
+                let next = (began.elapsed() * 50).clamp(RECORD_INTERVAL, RECORD_INTERVAL_MAX);
+                pause.as_mut().reset(Instant::now() + next);
+            }
+            event = events.next() => {
+                let (live, event) = (live.upgrade()?, event?);
+                live.recording.lock().await.push(event);
+                live.changes.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+}

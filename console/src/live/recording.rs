@@ -1,0 +1,118 @@
+//! Follows a running node, whether or not a page is open.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use ordu::{Event, Missed, Node, RequestError, Scope};
+
+use crate::convert::text::millis;
+use crate::convert::{ChildTable, Facts, ScopeNames, SeenChildren, seen_children};
+use crate::model::{ApiError, ErrorCode, Severity, Snapshot};
+use crate::timeline::Timeline;
+
+/// How long the state machine may take to answer.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of events that wait for the names of their children.
+const PENDING_MAX: usize = 1_024;
+
+/// The timeline of a node, and its children as last read.
+#[derive(Default)]
+pub(super) struct Recording {
+    pub(super) timeline: Timeline,
+    /// The events since the last refresh, with their times. They can concern unknown children.
+    pending: Vec<(u64, Result<Event, Missed>)>,
+    /// The version of the view at the last reading, and whether the node was ready then.
+    last: Option<(u64, bool)>,
+    children: SeenChildren,
+    /// The supervisors of `children`.
+    supervisors: BTreeSet<Scope>,
+    /// The rows of `children`, made for the first snapshot that needs them.
+    table: Option<ChildTable>,
+}
+
+impl Recording {
+    pub(super) fn push(&mut self, event: Result<Event, Missed>) {
+        self.pending.push((now_ms(), event));
+        if PENDING_MAX <= self.pending.len() {
+            self.record_pending();
+        }
+    }
+
+    /// Records what an operator has done through this console.
+    pub(super) fn note_action(&mut self, text: &str) {
+        self.record_pending();
+        self.timeline.note(now_ms(), Severity::Info, "action", format!("an operator {text}"));
+    }
+
+    /// Brings the timeline up to date. Reads the children only if the view has changed.
+    pub(super) async fn refresh(&mut self, node: &Node) -> Result<(), ApiError> {
+        let version = node.view_version();
+        if self.last == Some((version, node.is_ready())) {
+            self.record_pending();
+            return Ok(());
+        }
+        let (is_ready, members, children) = read(node, |machine| {
+            let members = machine.members().map(|(_, view)| view).collect();
+            (machine.is_ready(), members, seen_children(machine))
+        })
+        .await?;
+        if !self.pending.is_empty() {
+            self.timeline.learn_names(&children);
+            self.record_pending();
+        }
+        // The children that a node finds when it joins have not just started.
+        let was_ready = self.last.is_some_and(|(_, was_ready)| was_ready);
+        self.timeline.compare((was_ready && is_ready).then(now_ms), members, &children);
+        self.last = Some((version, is_ready));
+        if self.children != children {
+            self.supervisors = children.iter().map(|(scope, _)| *scope).collect();
+            (self.children, self.table) = (children, None);
+        }
+        Ok(())
+    }
+
+    /// Returns the cluster with its events. While the children stay the same, the cost does not
+    /// depend on their number.
+    pub(super) async fn snapshot(&mut self, node: &Node) -> Result<Snapshot, ApiError> {
+        self.refresh(node).await?;
+        let (scopes, supervisors) = (scope_names(node), self.supervisors.clone());
+        let (facts, scopes) =
+            read(node, |machine| (Facts::read(machine, &scopes, supervisors), scopes)).await?;
+        self.table.take_if(|table| !table.fits(&facts, &scopes));
+        let new_table = || ChildTable::new(&self.children, &facts, &scopes);
+        let snapshot = facts.snapshot(&scopes, self.table.get_or_insert_with(new_table));
+        Ok(Snapshot { time_ms: now_ms(), events: self.timeline.events(), ..snapshot })
+    }
+
+    fn record_pending(&mut self) {
+        for (time_ms, event) in self.pending.drain(..) {
+            match event {
+                Ok(event) => self.timeline.record_event(time_ms, &event),
+                Err(missed) => {
+                    let text = format!("the console {missed}");
+                    self.timeline.note(time_ms, Severity::Warning, "missed", text);
+                }
+            }
+        }
+    }
+}
+
+/// Reads the state machine of `node`.
+pub(super) async fn read<T: Send + 'static>(
+    node: &Node,
+    read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    match tokio::time::timeout(READ_TIMEOUT, node.with_machine(read)).await {
+        Ok(result) => Ok(result.ok_or(RequestError::NotReady)?),
+        Err(_) => Err(ApiError::new(ErrorCode::TimedOut, ordu::Problem::Unresponsive)),
+    }
+}
+
+pub(super) fn scope_names(node: &Node) -> ScopeNames {
+    let names = |modes: Vec<(String, ordu::Mode)>| modes.into_iter().map(|(name, _)| name);
+    ScopeNames::new(names(node.supervisors()), names(node.registries()))
+}
+
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, millis)
+}

@@ -1,0 +1,20 @@
+//! The JSON model: a cluster at one moment, what has changed, and what an operator can do.
+//!
+//! All [sources](crate::Source) use the same model. Ids and states are strings, and times are
+//! milliseconds. A field with the value `None` is `null` in JSON, except in an [`Update`].
+
+mod detail;
+mod requests;
+mod snapshot;
+mod update;
+
+pub use self::detail::{Candidate, ChildDetail, Claim, Explanation, GivenUp, Mailbox, PastMove};
+pub use self::requests::{
+    Action, ApiError, Control, ErrorCode, File, NameEntry, NameQuery, Names, Outcome, Plan,
+    PlannedMove,
+};
+pub use self::snapshot::{
+    Child, ChildState, Controls, Event, Health, Link, Member, Problem, Severity, Snapshot,
+    SourceKind, Supervisor,
+};
+pub use self::update::{Changes, Update};

@@ -1,0 +1,282 @@
+//! Queries, actions and controls, with their results and errors.
+
+use serde::{Deserialize, Serialize};
+
+/// An operation on the cluster. In JSON, the field `action` contains its name.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum Action {
+    /// Restarts the process of a child.
+    Restart {
+        /// The id of the child.
+        child: String,
+    },
+    /// Releases a child from quarantine.
+    Release {
+        /// The id of the child.
+        child: String,
+    },
+    /// Starts to move all children away from a member. [`Member::cordon`](super::Member::cordon)
+    /// shows the progress.
+    Drain {
+        /// The id of the member.
+        node: String,
+    },
+    /// Closes a member to further children.
+    Cordon {
+        /// The id of the member.
+        node: String,
+    },
+    /// Removes a cordon, and cancels a drain.
+    Uncordon {
+        /// The id of the member.
+        node: String,
+    },
+    /// Pauses the rebalancing of a supervisor.
+    PauseMoves {
+        /// The name of the supervisor.
+        supervisor: String,
+    },
+    /// Resumes the rebalancing of a supervisor.
+    ResumeMoves {
+        /// The name of the supervisor.
+        supervisor: String,
+    },
+    /// Writes a flight dump of the observer, on its machine.
+    Dump,
+}
+
+/// A change of time or faults in a simulated or recorded source. In JSON, the field `control`
+/// contains its name.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "control", rename_all = "snake_case")]
+pub enum Control {
+    /// Goes to another time.
+    Seek {
+        /// The time, within the range in [`Controls`](super::Controls).
+        time_ms: u64,
+    },
+    /// Goes back one step. The source defines the step.
+    StepBack,
+    /// Sets how fast time passes.
+    Speed {
+        /// The seconds of the source in one real second.
+        speed: f64,
+    },
+    /// Stops time, or lets it continue.
+    Pause {
+        /// Whether time stands still.
+        paused: bool,
+    },
+    /// Shows the cluster as another node sees it.
+    Observe {
+        /// The new observer.
+        node: String,
+    },
+    /// Makes a link lose all frames.
+    Cut {
+        /// The sender.
+        from: String,
+        /// The receiver.
+        to: String,
+        /// Whether the opposite direction keeps working. Default: `false`.
+        #[serde(default)]
+        one_way: bool,
+    },
+    /// Repairs both directions of a link.
+    Heal {
+        /// One end of the link.
+        from: String,
+        /// The other end.
+        to: String,
+    },
+    /// Stops a node as in a crash.
+    Kill {
+        /// The id of the node.
+        node: String,
+    },
+    /// Suspends a node.
+    Freeze {
+        /// The id of the node.
+        node: String,
+    },
+    /// Lets a suspended node continue.
+    Resume {
+        /// The id of the node.
+        node: String,
+    },
+    /// Starts a node again, as a new incarnation.
+    RestartNode {
+        /// The id of the node.
+        node: String,
+    },
+    /// Replaces the run by the one of a shared link.
+    Load {
+        /// The text from [`Controls::script`](super::Controls::script).
+        script: String,
+    },
+    /// Returns a Rust test that repeats the run, in [`Outcome::file`].
+    SaveTest,
+}
+
+/// The result of an action or a control.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// What the source has done, for people.
+    pub text: String,
+    /// The file that the source has written on its machine.
+    pub path: Option<String>,
+    /// A file for the user to save.
+    pub file: Option<File>,
+}
+
+impl Outcome {
+    /// Returns an outcome without a file.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self { text: text.into(), path: None, file: None }
+    }
+}
+
+/// A text file for the user to save.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct File {
+    /// The proposed name, without a directory.
+    pub name: String,
+    /// The text.
+    pub content: String,
+}
+
+/// A request for one page of the names in a registry.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct NameQuery {
+    /// The name of the registry.
+    pub registry: String,
+    /// The text with which the names begin.
+    pub prefix: String,
+    /// The last name of the previous page; empty for the first page.
+    pub after: Vec<u8>,
+    /// The maximum number of names, from 1 to 10,000.
+    pub limit: usize,
+}
+
+/// One page of the names in a registry.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Names {
+    /// The names, in byte order.
+    pub names: Vec<NameEntry>,
+    /// The parameter `after` for the next page; `None` on the last page.
+    pub next: Option<String>,
+}
+
+/// A name and its holder.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NameEntry {
+    /// The name. If it is not printable text, it contains escapes such as `\xff`.
+    pub name: String,
+    /// The node of the holder.
+    pub node: String,
+    /// The id of the holder.
+    pub process: String,
+    /// The id of the child, if the name is in its specification.
+    pub child: Option<String>,
+    /// The length of the value that is stored with the name.
+    pub value_bytes: usize,
+}
+
+/// The moves that would bring each child of a supervisor to the member where it belongs.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Plan {
+    /// Whether an operator has paused rebalancing.
+    pub paused: bool,
+    /// The moves, sorted by child id.
+    pub moves: Vec<PlannedMove>,
+}
+
+/// One move of a [`Plan`].
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PlannedMove {
+    /// The id of the child.
+    pub child: String,
+    /// The name of the child.
+    pub name: Option<String>,
+    /// The node that runs it.
+    pub from: String,
+    /// The node where it belongs.
+    pub to: String,
+}
+
+/// Why a request has failed. This is the body of each error response.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+#[non_exhaustive]
+pub struct ApiError {
+    /// The kind of error, for programs.
+    pub code: ErrorCode,
+    /// What is wrong and what to do, for people.
+    pub message: String,
+}
+
+impl ApiError {
+    /// Returns an error with the text of `message`.
+    pub fn new(code: ErrorCode, message: impl ToString) -> Self {
+        Self { code, message: message.to_string() }
+    }
+
+    /// Returns the error of a source that cannot do `what`, for example "kill a node".
+    pub fn unsupported(what: &str) -> Self {
+        Self::new(ErrorCode::Unsupported, format!("this source cannot {what}"))
+    }
+}
+
+/// The kind of an [`ApiError`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ErrorCode {
+    /// A parameter, the body or the content type is invalid.
+    BadRequest,
+    /// The token is missing or wrong.
+    Unauthorized,
+    /// The request names an unknown host, or comes from another site.
+    Forbidden,
+    /// The route, child, member, supervisor or registry does not exist.
+    NotFound,
+    /// The route does not accept the method.
+    MethodNotAllowed,
+    /// The state of the cluster does not allow the action.
+    Refused,
+    /// The body exceeds its limit.
+    TooLarge,
+    /// The maximum number of streams is open.
+    TooManyStreams,
+    /// The source never does this.
+    Unsupported,
+    /// The node is not ready, or has stopped.
+    Unavailable,
+    /// The time has passed. An action can still take effect.
+    TimedOut,
+}
+
+impl ErrorCode {
+    /// Returns the HTTP status of a response with this code.
+    pub const fn status(self) -> u16 {
+        match self {
+            Self::BadRequest => 400,
+            Self::Unauthorized => 401,
+            Self::Forbidden => 403,
+            Self::NotFound => 404,
+            Self::MethodNotAllowed => 405,
+            Self::Refused => 409,
+            Self::TooLarge => 413,
+            Self::TooManyStreams => 429,
+            Self::Unsupported => 501,
+            Self::Unavailable => 503,
+            Self::TimedOut => 504,
+        }
+    }
+}

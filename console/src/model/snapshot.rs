@@ -1,0 +1,248 @@
+//! A cluster at one moment.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+/// A cluster at one moment, as one node sees it.
+///
+/// Clones share the children and the events. A source that reuses these lists while they are
+/// unchanged saves the comparison of their entries.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// Where the data comes from. It never changes.
+    pub source: SourceKind,
+    /// The name of the cluster. It never changes.
+    pub cluster: String,
+    /// The node that sees the cluster in this way.
+    pub observer: String,
+    /// The time on the clock of the source. A live source counts from 1970-01-01 UTC.
+    pub time_ms: u64,
+    /// The names of the [actions](super::Action) and [controls](super::Control) that the source
+    /// supports.
+    pub can: Vec<String>,
+    /// The health of the observer.
+    pub health: Health,
+    /// The members, sorted by id.
+    pub members: Vec<Member>,
+    /// The known links between members that are up, sorted by receiver and then by sender.
+    pub links: Vec<Link>,
+    /// The supervisors, sorted by name.
+    pub supervisors: Vec<Supervisor>,
+    /// The names of the registries, sorted.
+    pub registries: Vec<String>,
+    /// The children of all supervisors, sorted by id.
+    pub children: Arc<Vec<Child>>,
+    /// The latest events, sorted by id.
+    pub events: Arc<Vec<Event>>,
+    /// The state of time and faults; `None` for a live source.
+    pub controls: Option<Controls>,
+}
+
+/// Where a snapshot comes from.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SourceKind {
+    /// A running node.
+    #[default]
+    Live,
+    /// A cluster in the simulator.
+    Simulated,
+    /// The replay of flight dumps.
+    Recorded,
+}
+
+/// What is wrong with a node or its cluster.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// Whether the node accepts requests. A node that joins or leaves is not ready.
+    pub ready: bool,
+    /// The problems; empty if the node is healthy.
+    pub problems: Vec<Problem>,
+}
+
+/// One finding of a [`Health`] report.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Problem {
+    /// The kind of problem, for programs: one of the [codes](ordu::Problem::code) of a node.
+    pub code: String,
+    /// How urgent the problem is.
+    pub severity: Severity,
+    /// What is wrong, for people.
+    pub text: String,
+}
+
+/// How urgent an event or a problem is.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Normal operation.
+    #[default]
+    Info,
+    /// A fault that the cluster tolerates.
+    Warning,
+    /// A fault that needs an operator, or that has lost data.
+    Error,
+}
+
+/// A member of the cluster.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Member {
+    /// The id of the node.
+    pub id: String,
+    /// The current incarnation, which changes with each restart.
+    pub incarnation: String,
+    /// The address that peers connect to, once known.
+    pub address: Option<String>,
+    /// `joining`, `alive`, `suspect`, `leaving` or `down`.
+    pub status: String,
+    /// `worker`, `keeper` or `client`.
+    pub role: String,
+    /// The kinds of processes that the member can run.
+    pub kinds: Vec<String>,
+    /// The labels that its operator has set.
+    pub labels: BTreeMap<String, String>,
+    /// The number of its points on the ring.
+    pub weight: u16,
+    /// Whether it has reached its maximum number of children.
+    pub full: bool,
+    /// Whether it grants leases.
+    pub voter: bool,
+    /// `cordoned`, `draining` or `drained`; `None` if it accepts children.
+    pub cordon: Option<String>,
+    /// The number of children that run on it.
+    pub children: usize,
+}
+
+/// One direction of the direct link between two members.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Link {
+    /// The sender.
+    pub from: String,
+    /// The receiver, which reports the link.
+    pub to: String,
+    /// The session of the receiver with the sender: `open`, `closed` or `refused`.
+    pub session: String,
+    /// Whether the sender is heard only through other members.
+    pub broken: bool,
+    /// How long a broken link has been silent; `None` if the link is not broken.
+    pub silent_ms: Option<u64>,
+}
+
+/// A supervisor, with the right of the observer to run its children.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Supervisor {
+    /// The name. If the source does not know it, `#` and the hash of the name.
+    pub name: String,
+    /// `eventual`, `stopping` or `exclusive`.
+    pub mode: String,
+    /// Whether the observer may run children.
+    pub has_quorum: bool,
+    /// The number of members or voters that are up and count towards the quorum.
+    pub up: usize,
+    /// The number of members or voters that the quorum considers.
+    pub of: usize,
+    /// Whether an operator has paused rebalancing.
+    pub moves_paused: bool,
+    /// The number of children, in any state.
+    pub children: usize,
+}
+
+/// A child that has not ended.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Child {
+    /// The id: 32 hexadecimal digits, unique among all supervisors.
+    pub id: String,
+    /// The name in its specification.
+    pub name: Option<String>,
+    /// The kind of its process.
+    pub kind: String,
+    /// The name of its supervisor.
+    pub supervisor: String,
+    /// The node that runs it; `None` unless it is running.
+    pub node: Option<String>,
+    /// Whether it runs, or why not.
+    pub state: ChildState,
+}
+
+/// Whether a child runs, or why not.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ChildState {
+    /// A process runs the child.
+    Running,
+    /// The child is starting, moving, or waiting for a restart.
+    #[default]
+    Waiting,
+    /// No member can run the child.
+    Stranded,
+    /// The child has failed too often, and waits for a release.
+    Quarantined,
+}
+
+impl ChildState {
+    /// Returns the word that stands for the state in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Waiting => "waiting",
+            Self::Stranded => "stranded",
+            Self::Quarantined => "quarantined",
+        }
+    }
+}
+
+/// An entry of the timeline. Similar events within two seconds share one entry.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Event {
+    /// A number that is higher for later entries.
+    pub id: u64,
+    /// The time of the first event, on the clock of [`Snapshot::time_ms`].
+    pub time_ms: u64,
+    /// How urgent the event is.
+    pub severity: Severity,
+    /// The kind of event, for programs: for example `member_down` or `child_failed_over`.
+    pub kind: String,
+    /// What has happened, for people.
+    pub text: String,
+    /// The number of events in this entry.
+    pub count: u64,
+    /// The id of the child that all these events concern.
+    pub child: Option<String>,
+    /// The member that all these events concern.
+    pub member: Option<String>,
+}
+
+/// The state of time and faults in a simulated or recorded source.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Controls {
+    /// The seed of a simulation in decimal digits. JavaScript cannot hold it in a number.
+    pub seed: Option<String>,
+    /// The text that [`Control::Load`](super::Control::Load) needs to repeat this run.
+    pub script: Option<String>,
+    /// The earliest time that a seek can reach.
+    pub start_ms: u64,
+    /// The latest time that a seek can reach.
+    pub end_ms: u64,
+    /// The seconds of the source that pass in one real second.
+    pub speed: f64,
+    /// Whether time stands still.
+    pub paused: bool,
+    /// The nodes that can be the observer.
+    pub observers: Vec<String>,
+    /// The links that lose all frames, each as sender and receiver.
+    pub cut: Vec<(String, String)>,
+    /// The nodes that are suspended.
+    pub frozen: Vec<String>,
+    /// The nodes that do not run.
+    pub killed: Vec<String>,
+}

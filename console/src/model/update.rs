@@ -1,0 +1,137 @@
+//! The difference between two snapshots.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::snapshot::{Child, Controls, Event, Health, Link, Member, Snapshot, Supervisor};
+
+/// What has changed between two snapshots. JSON omits the unchanged fields.
+///
+/// `children` and `events` list single entries. Each other field replaces the field with the same
+/// name in the [`Snapshot`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Update {
+    /// The time of the later snapshot. It is lower than before after a step back.
+    pub time_ms: u64,
+    /// The new observer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub observer: Option<String>,
+    /// All supported actions and controls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub can: Option<Vec<String>>,
+    /// The new health report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<Health>,
+    /// All members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<Vec<Member>>,
+    /// All links.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub links: Option<Vec<Link>>,
+    /// All supervisors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub supervisors: Option<Vec<Supervisor>>,
+    /// All registries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub registries: Option<Vec<String>>,
+    /// The children that differ.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub children: Option<Changes<Child, String>>,
+    /// The entries of the timeline that differ.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub events: Option<Changes<Event, u64>>,
+    /// The new state of time and faults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub controls: Option<Controls>,
+}
+
+/// The changes of a list of entries `T`, which have ids of type `I`.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Changes<T, I> {
+    /// The new and the changed entries.
+    pub set: Vec<T>,
+    /// The ids of the entries that no longer exist.
+    pub removed: Vec<I>,
+}
+
+impl Update {
+    /// Compares two snapshots of one source. Takes time proportional to the number of children,
+    /// unless the snapshots share them.
+    pub fn between(old: &Snapshot, new: &Snapshot) -> Self {
+        fn changed<T: Clone + PartialEq>(old: &T, new: &T) -> Option<T> {
+            (old != new).then(|| new.clone())
+        }
+        Self {
+            time_ms: new.time_ms,
+            observer: changed(&old.observer, &new.observer),
+            can: changed(&old.can, &new.can),
+            health: changed(&old.health, &new.health),
+            members: changed(&old.members, &new.members),
+            links: changed(&old.links, &new.links),
+            supervisors: changed(&old.supervisors, &new.supervisors),
+            registries: changed(&old.registries, &new.registries),
+            children: Changes::between(&old.children, &new.children, |child| &child.id),
+            events: Changes::between(&old.events, &new.events, |event| &event.id),
+            controls: changed(&old.controls, &new.controls).flatten(),
+        }
+    }
+
+    /// Turns the earlier snapshot into the later one.
+    pub fn apply(self, snapshot: &mut Snapshot) {
+        fn replace<T>(field: &mut T, value: Option<T>) {
+            if let Some(value) = value {
+                *field = value;
+            }
+        }
+        snapshot.time_ms = self.time_ms;
+        replace(&mut snapshot.observer, self.observer);
+        replace(&mut snapshot.can, self.can);
+        replace(&mut snapshot.health, self.health);
+        replace(&mut snapshot.members, self.members);
+        replace(&mut snapshot.links, self.links);
+        replace(&mut snapshot.supervisors, self.supervisors);
+        replace(&mut snapshot.registries, self.registries);
+        replace(&mut snapshot.controls, self.controls.map(Some));
+        if let Some(changes) = self.children {
+            changes.apply(&mut snapshot.children, |child| &child.id);
+        }
+        if let Some(changes) = self.events {
+            changes.apply(&mut snapshot.events, |event| &event.id);
+        }
+    }
+}
+
+impl<T: Clone + PartialEq, I: Clone + Ord> Changes<T, I> {
+    /// Compares two lists that are sorted by `id`. Returns `None` if they are equal.
+    fn between(old: &Arc<Vec<T>>, new: &Arc<Vec<T>>, id: fn(&T) -> &I) -> Option<Self> {
+        if Arc::ptr_eq(old, new) {
+            return None;
+        }
+        let (mut set, mut removed) = (Vec::new(), Vec::new());
+        let mut old = old.iter().peekable();
+        for entry in new.iter() {
+            while let Some(earlier) = old.next_if(|old| id(old) < id(entry)) {
+                removed.push(id(earlier).clone());
+            }
+            if old.next_if(|old| id(old) == id(entry)) != Some(entry) {
+                set.push(entry.clone());
+            }
+        }
+        removed.extend(old.map(|entry| id(entry).clone()));
+        (!set.is_empty() || !removed.is_empty()).then_some(Self { set, removed })
+    }
+
+    fn apply(self, list: &mut Arc<Vec<T>>, id: fn(&T) -> &I) {
+        let list = Arc::make_mut(list);
+        let entries = list.drain(..).chain(self.set).map(|entry| (id(&entry).clone(), entry));
+        let mut by_id = BTreeMap::new();
+        by_id.extend(entries);
+        for id in &self.removed {
+            by_id.remove(id);
+        }
+        list.extend(by_id.into_values());
+    }
+}

@@ -1,0 +1,24 @@
+//! The files of the web page, which are embedded in the program.
+
+pub(crate) const HTML: &str = "text/html; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+pub(crate) const INDEX: &str = include_str!("../page/index.html");
+
+/// The path, the content type and the content of each file. They are served without a token.
+pub(crate) const FILES: &[(&str, &str, &str)] = &[
+    ("/index.html", HTML, INDEX),
+    ("/page/icon.svg", "image/svg+xml", include_str!("../page/icon.svg")),
+    ("/page/style.css", "text/css; charset=utf-8", include_str!("../page/style.css")),
+    ("/page/api.js", SCRIPT, include_str!("../page/api.js")),
+    ("/page/bars.js", SCRIPT, include_str!("../page/bars.js")),
+    ("/page/commands.js", SCRIPT, include_str!("../page/commands.js")),
+    ("/page/dialogs.js", SCRIPT, include_str!("../page/dialogs.js")),
+    ("/page/dots.js", SCRIPT, include_str!("../page/dots.js")),
+    ("/page/format.js", SCRIPT, include_str!("../page/format.js")),
+    ("/page/main.js", SCRIPT, include_str!("../page/main.js")),
+    ("/page/panel.js", SCRIPT, include_str!("../page/panel.js")),
+    ("/page/ring.js", SCRIPT, include_str!("../page/ring.js")),
+    ("/page/state.js", SCRIPT, include_str!("../page/state.js")),
+    ("/page/vendor/lit-html.js", SCRIPT, include_str!("../page/vendor/lit-html.js")),
+];

@@ -1,0 +1,221 @@
+//! The HTTP routes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::{OriginalUri, Request, State};
+use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode, Uri};
+use axum::middleware::{Next, from_fn_with_state, map_response};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{any, get, post};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::access::Access;
+use crate::convert::text::from_hex;
+use crate::convert::{child_id, node_id};
+use crate::feed::Feed;
+use crate::model::{ApiError, ErrorCode, NameQuery};
+use crate::page::{FILES, HTML, INDEX};
+use crate::source::Source;
+
+/// The maximum size of a request body, and how long it may take to arrive.
+const BODY_BYTES_MAX: usize = 64 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default and the maximum number of names on a page.
+const NAMES_DEFAULT: usize = 1_000;
+const NAMES_MAX: usize = 10_000;
+
+/// The headers of all responses. The page can load only its own files, and no frame can show it.
+const HEADERS: [(&str, &str); 4] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+         connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "no-referrer"),
+    ("cache-control", "no-store"),
+];
+
+type Shared = State<Arc<dyn Source>>;
+type Answer = Result<Response, ApiError>;
+
+/// Returns all routes. There is no fallback, because it would conflict with that of a host program.
+pub(crate) fn router(source: Arc<dyn Source>, access: Access) -> Router {
+    let feed = Arc::new(Feed::new(Arc::clone(&source)));
+    let guarded = Router::new()
+        .route("/metrics", get(metrics))
+        .route("/api/snapshot", get(snapshot))
+        .route("/api/overview", get(overview))
+        .route("/api/stream", get(stream).with_state(feed))
+        .route("/api/health", get(health))
+        .route("/api/child", get(child))
+        .route("/api/names", get(names))
+        .route("/api/plan", get(plan))
+        .route("/api/action", post(action))
+        .route("/api/control", post(control))
+        .route("/api/{*unknown}", any(unknown_route))
+        .route_layer(from_fn_with_state(Arc::new(access), guard));
+    let mut open = Router::new()
+        .route("/", get(index))
+        .route("/healthz", get(liveness))
+        .route("/readyz", get(readiness));
+    for &(path, content_type, content) in FILES {
+        open = open.route(path, get(([(CONTENT_TYPE, content_type)], content)));
+    }
+    let routes = open.merge(guarded).method_not_allowed_fallback(wrong_method);
+    routes.route_layer(map_response(add_headers)).with_state(source)
+}
+
+async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Answer {
+    let (parts, body) = request.into_parts();
+    access.check(&parts)?;
+    Ok(next.run(Request::from_parts(parts, body)).await)
+}
+
+async fn add_headers(mut response: Response) -> Response {
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Serves the page. Its relative URLs need a path that ends with the prefix and a slash.
+async fn index(OriginalUri(uri): OriginalUri) -> Response {
+    match uri.path().rsplit('/').next() {
+        Some("") | None => ([(CONTENT_TYPE, HTML)], INDEX).into_response(),
+        // `Router::nest` has no route for the prefix with only a slash after it.
+        Some(prefix) => Redirect::temporary(&format!("./{prefix}/index.html")).into_response(),
+    }
+}
+
+async fn liveness(State(source): Shared) -> Result<&'static str, ApiError> {
+    source.liveness().await.map(|()| "ok\n")
+}
+
+async fn readiness(State(source): Shared) -> Result<&'static str, ApiError> {
+    source.readiness().await.map(|()| "ready\n")
+}
+
+async fn metrics(State(source): Shared) -> Answer {
+    let content_type = "text/plain; version=0.0.4; charset=utf-8";
+    Ok(([(CONTENT_TYPE, content_type)], source.metrics().await?).into_response())
+}
+
+async fn snapshot(State(source): Shared) -> Answer {
+    Ok(json(&source.snapshot().await?))
+}
+
+async fn overview(State(source): Shared) -> Answer {
+    let mut snapshot = source.snapshot().await?;
+    snapshot.children = Arc::default();
+    Ok(json(&snapshot))
+}
+
+async fn stream(State(feed): State<Arc<Feed>>) -> Answer {
+    // The second header tells nginx to forward each event at once.
+    let headers = [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
+    Ok((headers, Body::from_stream(feed.open().await?)).into_response())
+}
+
+async fn health(State(source): Shared) -> Answer {
+    Ok(json(&source.health().await?))
+}
+
+async fn child(State(source): Shared, uri: Uri) -> Answer {
+    let [id] = parameters(&uri, ["id"])?;
+    Ok(json(&source.child(child_id(&id.unwrap_or_default())?).await?))
+}
+
+async fn names(State(source): Shared, uri: Uri) -> Answer {
+    let [registry, prefix, after, limit] =
+        parameters(&uri, ["registry", "prefix", "after", "limit"])?;
+    let after = from_hex(&after.unwrap_or_default());
+    let after =
+        after.ok_or_else(|| bad_request("after must be the `next` of the previous page"))?;
+    let limit = limit.map_or(Some(NAMES_DEFAULT), |limit| limit.parse().ok());
+    let limit = limit.filter(|limit| (1..=NAMES_MAX).contains(limit));
+    let limit = limit.ok_or_else(|| bad_request(format!("limit must be from 1 to {NAMES_MAX}")))?;
+    let registry = registry.unwrap_or_else(|| "default".to_owned());
+    let query = NameQuery { registry, prefix: prefix.unwrap_or_default(), after, limit };
+    Ok(json(&source.names(query).await?))
+}
+
+async fn plan(State(source): Shared, uri: Uri) -> Answer {
+    let [supervisor, without] = parameters(&uri, ["supervisor", "without"])?;
+    let without = without.as_deref().map(node_id).transpose()?;
+    Ok(json(&source.plan(supervisor.unwrap_or_else(|| "default".to_owned()), without).await?))
+}
+
+async fn action(State(source): Shared, request: Request) -> Answer {
+    let action = body(request).await?;
+    tracing::info!(?action, "the console has received an action");
+    Ok(json(&source.act(action).await?))
+}
+
+async fn control(State(source): Shared, request: Request) -> Answer {
+    let control = body(request).await?;
+    Ok(json(&source.control(control).await?))
+}
+
+async fn unknown_route() -> ApiError {
+    ApiError::new(ErrorCode::NotFound, "unknown route; the guide lists all routes")
+}
+
+async fn wrong_method() -> ApiError {
+    ApiError::new(ErrorCode::MethodNotAllowed, "wrong method; see the header `Allow`")
+}
+
+/// Returns the values of the query parameters `names`. Other parameters are an error.
+fn parameters<const N: usize>(
+    uri: &Uri,
+    names: [&str; N],
+) -> Result<[Option<String>; N], ApiError> {
+    let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let mut given: BTreeMap<String, String> = query.into_owned().collect();
+    let values = names.map(|name| given.remove(name));
+    match given.keys().next() {
+        Some(other) => {
+            Err(bad_request(format!("unknown parameter {other:?}; known are {}", names.join(", "))))
+        }
+        None => Ok(values),
+    }
+}
+
+/// Reads a JSON body. A form of another site cannot send this content type.
+async fn body<T: DeserializeOwned>(request: Request) -> Result<T, ApiError> {
+    let content_type = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();
+    if !media_type.trim().eq_ignore_ascii_case("application/json") {
+        return Err(bad_request("the content type must be application/json"));
+    }
+    let bytes = tokio::time::timeout(BODY_TIMEOUT, to_bytes(request.into_body(), BODY_BYTES_MAX));
+    let bytes = bytes.await.map_err(|_| bad_request("the body did not arrive in time"))?;
+    let bytes = bytes.map_err(|_| {
+        let message = format!("the body is incomplete, or exceeds {BODY_BYTES_MAX} bytes");
+        ApiError::new(ErrorCode::TooLarge, message)
+    })?;
+    serde_json::from_slice(&bytes).map_err(|error| bad_request(format!("invalid body: {error}")))
+}
+
+fn bad_request(message: impl ToString) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, message)
+}
+
+fn json(value: &impl Serialize) -> Response {
+    let body = serde_json::to_vec(value).expect("all keys of the model are strings");
+    ([(CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.code.status()).expect("the statuses are valid");
+        let challenge = self.code == ErrorCode::Unauthorized;
+        (status, challenge.then_some([(WWW_AUTHENTICATE, "Bearer")]), json(&self)).into_response()
+    }
+}

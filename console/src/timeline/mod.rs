@@ -1,0 +1,253 @@
+//! The bounded history of a cluster, as one node has seen it.
+
+mod describe;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
+use std::sync::{Arc, OnceLock};
+
+use ordu_core::{
+    ChildId, ChildView, MemberStatus, MemberView, Name, Node, NodeId, Output, ProcessId, ViewChange,
+};
+
+use crate::convert::text::{name_text, variant};
+use crate::convert::{SeenChildren, seen_children};
+use crate::model::{Event, Severity};
+use crate::timeline::describe::{Occurrence, describe};
+
+/// The maximum number of entries in the timeline.
+const ENTRIES_MAX: usize = 500;
+/// The maximum number of events in the histories of all children together.
+const CHILD_EVENTS_MAX: usize = 32_768;
+/// The maximum number of events in the history of one child.
+const HISTORY_MAX: usize = 100;
+/// How long an entry accepts similar events.
+const GROUP_MS: u64 = 2_000;
+/// The maximum length of a text. Failures and refusals can contain text of any length.
+const TEXT_BYTES_MAX: usize = 512;
+
+/// The bounded history of a cluster, as one node has seen it.
+///
+/// A node reports events only for its own processes. The timeline also derives the starts, moves
+/// and failovers of all children from the changes of the read view.
+///
+/// It keeps 500 entries, in which similar events are counted together. It also keeps the last
+/// 32,768 single events of children, and the last two processes of each child.
+#[derive(Clone, Debug, Default)]
+pub struct Timeline {
+    /// The entries, each with the text that similar events have in common.
+    entries: VecDeque<(Event, Option<String>)>,
+    /// The entries as snapshots share them.
+    shared: OnceLock<Arc<Vec<Event>>>,
+    child_events: VecDeque<(ChildId, Event)>,
+    recorded: u64,
+    members: BTreeMap<NodeId, MemberView>,
+    children: BTreeMap<ChildId, Track>,
+    /// Whether the node copies the state of the cluster. Children that appear then are not new.
+    is_joining: bool,
+}
+
+/// What the timeline remembers of a child.
+#[derive(Clone, Debug, Default)]
+struct Track {
+    name: Option<Name>,
+    last_process: Option<ProcessId>,
+    /// The process before the last one. It can reappear when its member is up again.
+    earlier_process: Option<ProcessId>,
+    /// Whether the member of the last process was lost while the child did not run.
+    has_lost_member: bool,
+}
+
+impl Timeline {
+    /// Returns an empty timeline, for a node that has not handled any input.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns an empty timeline for a node that already knows members and children, such as the
+    /// first state of a flight dump.
+    pub fn starting_at(machine: &Node) -> Self {
+        let mut timeline = Self::new();
+        let members = machine.members().map(|(_, view)| view).collect();
+        timeline.compare(None, members, &seen_children(machine));
+        timeline
+    }
+
+    /// Records an output of the state machine. Only events and changes of the read view matter.
+    pub fn record(&mut self, time_ms: u64, output: &Output) {
+        if let Output::Event(event) = output {
+            self.record_event(time_ms, event);
+        } else if let Output::View(ViewChange::Member { node, view }) = output {
+            match view {
+                Some(view) => self.members.insert(node.clone(), view.clone()),
+                None => self.members.remove(node),
+            };
+        } else if let Output::View(ViewChange::Child { child, view, .. }) = output {
+            self.record_child((!self.is_joining).then_some(time_ms), *child, view.as_ref());
+        }
+    }
+
+    /// Records an event that no node reports, such as a fault that a user has caused.
+    pub fn note(&mut self, time_ms: u64, severity: Severity, kind: &str, text: String) {
+        self.add(time_ms, kind, Occurrence::new(severity, text));
+    }
+
+    /// Returns the entries for [`Snapshot::events`](crate::model::Snapshot::events). Calls return
+    /// the same list until the next event.
+    pub fn events(&self) -> Arc<Vec<Event>> {
+        let copy = || Arc::new(self.entries.iter().map(|(event, _)| event.clone()).collect());
+        Arc::clone(self.shared.get_or_init(copy))
+    }
+
+    /// Returns the last 100 events of `child`, oldest first.
+    pub fn history(&self, child: ChildId) -> Vec<Event> {
+        let own = self.child_events.iter().rev().filter(|(id, _)| *id == child);
+        let mut history: Vec<_> = own.take(HISTORY_MAX).map(|(_, event)| event.clone()).collect();
+        history.reverse();
+        history
+    }
+
+    pub(crate) fn record_event(&mut self, time_ms: u64, event: &ordu_core::Event) {
+        if matches!(event, ordu_core::Event::Joined { .. } | ordu_core::Event::Ready { .. }) {
+            self.is_joining = matches!(event, ordu_core::Event::Joined { .. });
+        }
+        let occurrence = describe(event, &|child| self.label(child));
+        self.add(time_ms, &variant(event), occurrence);
+    }
+
+    /// Remembers the names of `children`, for the texts of the next events.
+    pub(crate) fn learn_names(&mut self, children: &SeenChildren) {
+        for (_, view) in children {
+            self.children.entry(view.id).or_default().name.clone_from(&view.name);
+        }
+    }
+
+    /// Records how the children differ from the last ones. Without a time, it creates no events.
+    pub(crate) fn compare(
+        &mut self,
+        time_ms: Option<u64>,
+        members: Vec<MemberView>,
+        children: &SeenChildren,
+    ) {
+        self.members = members.into_iter().map(|view| (view.node.clone(), view)).collect();
+        for (_, view) in children {
+            self.record_child(time_ms, view.id, Some(view));
+        }
+        if children.len() < self.children.len() {
+            let mut present: Vec<ChildId> = children.iter().map(|(_, view)| view.id).collect();
+            present.sort_unstable();
+            let ended = self.children.keys().filter(|id| present.binary_search(id).is_err());
+            for child in ended.copied().collect::<Vec<_>>() {
+                self.record_child(time_ms, child, None);
+            }
+        }
+    }
+
+    fn record_child(&mut self, time_ms: Option<u64>, child: ChildId, view: Option<&ChildView>) {
+        let change = match view {
+            Some(view) => self.track(view),
+            None => Some(("child_ended", Severity::Info, "ended".to_owned())),
+        };
+        if let (Some(time_ms), Some((kind, severity, what))) = (time_ms, change) {
+            let mut occurrence = Occurrence::of_child(severity, child, &self.label(child), &what);
+            occurrence.member = view.and_then(|view| Some(view.process.as_ref()?.node().clone()));
+            self.add(time_ms, kind, occurrence);
+        }
+        if view.is_none() {
+            self.children.remove(&child);
+        }
+    }
+
+    /// Remembers the process of a child. If it is new, returns the kind, the severity and the
+    /// predicate of the event.
+    fn track(&mut self, view: &ChildView) -> Option<(&'static str, Severity, String)> {
+        let track = self.children.entry(view.id).or_default();
+        if track.name != view.name {
+            track.name.clone_from(&view.name);
+        }
+        if track.last_process == view.process {
+            track.has_lost_member = false;
+            return None;
+        }
+        // A member that has left is absent. A member that has failed is down, or has restarted.
+        // Others can take over its children while the observer still only suspects it.
+        track.has_lost_member |= track.last_process.as_ref().is_some_and(|last| {
+            self.members.get(last.node()).is_some_and(|member| {
+                matches!(member.status, MemberStatus::Suspect | MemberStatus::Down)
+                    || member.incarnation != last.member_id.incarnation()
+            })
+        });
+        let process = view.process.as_ref()?;
+        let (last, to) = (track.last_process.replace(process.clone()), process.node());
+        let has_lost_member = mem::take(&mut track.has_lost_member);
+        let has_returned = mem::replace(&mut track.earlier_process, last.clone()) == view.process;
+        Some(match last.as_ref().map(ProcessId::node) {
+            None => ("child_started", Severity::Info, format!("started on {to}")),
+            Some(from) if from == to => {
+                ("child_restarted", Severity::Info, format!("restarted on {to}"))
+            }
+            Some(from) if has_returned => {
+                ("child_returned", Severity::Info, format!("returned from {from} to {to}"))
+            }
+            Some(from) if has_lost_member => {
+                ("child_failed_over", Severity::Warning, format!("failed over from {from} to {to}"))
+            }
+            Some(from) => ("child_moved", Severity::Info, format!("moved from {from} to {to}")),
+        })
+    }
+
+    /// Returns the name of `child`, or else the start of its id.
+    fn label(&self, child: ChildId) -> String {
+        let name = self.children.get(&child).and_then(|track| track.name.as_ref());
+        name.map_or_else(|| format!("child {child:?}"), name_text)
+    }
+
+    fn add(&mut self, time_ms: u64, kind: &str, occurrence: Occurrence) {
+        let Occurrence { severity, text, plural, child, member } = occurrence;
+        self.recorded += 1;
+        self.shared.take();
+        let event = Event {
+            id: self.recorded,
+            time_ms,
+            severity,
+            kind: kind.to_owned(),
+            text: shortened(text),
+            count: 1,
+            child: child.map(|child| child.to_string()),
+            member: member.map(String::from),
+        };
+        if let Some(child) = child {
+            push_bounded(&mut self.child_events, (child, event.clone()), CHILD_EVENTS_MAX);
+        }
+        let plural = plural.map(shortened);
+        let entries = self.entries.iter_mut().rev();
+        let mut recent = entries.take_while(|(of, _)| time_ms.abs_diff(of.time_ms) < GROUP_MS);
+        match recent.find(|(_, common)| plural.is_some() && *common == plural) {
+            Some((entry, Some(common))) => {
+                entry.count += 1;
+                entry.child.take_if(|child| Some(&*child) != event.child.as_ref());
+                entry.member.take_if(|member| Some(&*member) != event.member.as_ref());
+                entry.text = match entry.child {
+                    Some(_) => format!("{} ({} times)", event.text, entry.count),
+                    None => format!("{} {common}", entry.count),
+                };
+            }
+            Some((_, None)) | None => push_bounded(&mut self.entries, (event, plural), ENTRIES_MAX),
+        }
+    }
+}
+
+fn push_bounded<T>(list: &mut VecDeque<T>, entry: T, max: usize) {
+    if list.len() == max {
+        list.pop_front();
+    }
+    list.push_back(entry);
+}
+
+fn shortened(text: String) -> String {
+    if text.len() <= TEXT_BYTES_MAX {
+        return text;
+    }
+    let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    format!("{}…", &text[..end])
+}

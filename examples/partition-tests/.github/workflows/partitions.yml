@@ -1,0 +1,47 @@
+name: Partitions
+
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 3 * * *"
+
+permissions:
+  contents: read
+
+jobs:
+  simulate:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    env:
+      # Each change runs the same seeds. Each night runs new ones, and 50 times as many.
+      ORDU_SEED_BASE: ${{ github.event_name == 'schedule' && github.run_id || 0 }}
+      ORDU_SEED_FACTOR: ${{ github.event_name == 'schedule' && 50 || 1 }}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: Swatinem/rust-cache@v2
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
+
+      - name: Simulate
+        shell: bash # Sets pipefail, so that `tee` does not hide a failure.
+        run: cargo nextest run --profile ci --color never 2>&1 | tee "$RUNNER_TEMP/tests.log"
+
+      - name: Write the failing seeds to the summary
+        if: failure()
+        run: |
+          log=$RUNNER_TEMP/tests.log
+          {
+            echo '### The simulation failed'
+            echo '```text'
+            # Other failures, such as compile errors, have no seed. Show the end of their log.
+            sed -n '/expectation failed on seed/,/^ *then at /p' "$log" | grep . || tail -n 30 "$log"
+            echo '```'
+          } >>"$GITHUB_STEP_SUMMARY"
+
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() }}
+        with:
+          name: junit
+          path: target/nextest/ci/junit.xml

@@ -1,0 +1,132 @@
+//! The health report of a node.
+
+use ordu_core::{Domain, ExitReason, Time};
+use serde::Serialize;
+
+use crate::lifecycle::Phase;
+use crate::node::Node;
+use crate::operation::{Operation, TIMEOUT};
+use crate::problem::{Problem, Seed, SeedFailure};
+
+/// The maximum number of children that a problem lists.
+const CHILDREN_MAX: usize = 16;
+
+/// What is wrong with a node, from [`Node::health`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// Whether the node runs and its state machine answers. Use it for a liveness probe: it never
+    /// depends on other nodes.
+    pub is_alive: bool,
+    /// Whether the node is alive and [ready](Node::wait_ready), and does not leave. Use it for a
+    /// readiness probe. A ready node can have problems.
+    pub is_ready: bool,
+    /// The current problems; empty if the node is healthy.
+    pub problems: Vec<Problem>,
+    /// Why this node has refused programs that dialled it: the latest 32 refusals, one for each IP
+    /// address and code. Any program that reaches the port can cause them, so they are warnings.
+    pub strangers: Vec<Problem>,
+}
+
+impl Node {
+    /// Reports what is wrong with the node, as far as the node itself can tell. Sends nothing to
+    /// other nodes. Default timeout: 5 s, after which the report contains
+    /// [`Problem::Unresponsive`].
+    ///
+    /// A problem disappears with its cause. A refusal disappears 30 s after the last attempt at the
+    /// latest. Nodes compare their clocks every 20 heartbeats.
+    pub fn health(&self) -> Operation<Health> {
+        let node = self.clone();
+        Operation::new((), TIMEOUT, |(), timeout| async move {
+            node.check_health(node.shared.runtime.now() + timeout).await
+        })
+    }
+
+    async fn check_health(&self, deadline: Time) -> Health {
+        let node = self.clone();
+        let read = async {
+            match self.inspect(move |machine| node.machine_problems(machine)).await {
+                Some(problems) => Ok(problems),
+                None => Err(self.stopped().await),
+            }
+        };
+        let (is_alive, found) = match self.until(deadline, read).await {
+            Some(Ok(problems)) => (true, problems),
+            Some(Err(reason)) => return self.health_after_stop(reason),
+            None => (false, vec![Problem::Unresponsive]),
+        };
+        let (now, phase) = (self.shared.runtime.now(), self.shared.lifecycle.now());
+        let mut problems = Vec::from_iter(self.join_problem(&phase));
+        problems.extend(self.shared.symptoms.problems(now, &self.connected_members()));
+        problems.extend(found);
+        let (count, workers) = self.lacking_copies(&self.shared.processes.all());
+        problems.extend((0 < count).then_some(Problem::CopiesMissing { count, workers }));
+        let is_ready = is_alive && matches!(phase, Phase::Ready { .. }) && !self.is_leaving();
+        Health { is_alive, is_ready, problems, strangers: self.shared.symptoms.strangers(now) }
+    }
+
+    fn health_after_stop(&self, reason: Option<ExitReason>) -> Health {
+        let mut problems = vec![Problem::Stopped { reason: reason.clone() }];
+        if let Some(ExitReason::Refused { .. }) = reason {
+            problems.extend(self.shared.symptoms.refusals());
+        } else if let Some(ExitReason::Superseded { .. }) = reason {
+            problems.push(Problem::DuplicateName { node: self.id().clone() });
+        }
+        Health { is_alive: false, is_ready: false, problems, strangers: Vec::new() }
+    }
+
+    fn join_problem(&self, phase: &Phase) -> Option<Problem> {
+        let symptoms = &self.shared.symptoms;
+        match phase {
+            Phase::Joining if symptoms.has_any_session() => {
+                Some(Problem::Joining { seeds: Vec::new() })
+            }
+            Phase::Joining => Some(Problem::Joining { seeds: symptoms.seeds() }),
+            Phase::Ready { is_alone: true } => {
+                let seeds = symptoms.seeds();
+                // A node that finds only itself is the whole cluster.
+                let is_own = |seed: &Seed| seed.failure == SeedFailure::OwnAddress;
+                (seeds.is_empty() || !seeds.iter().all(is_own)).then_some(Problem::Alone { seeds })
+            }
+            Phase::Ready { is_alone: false } | Phase::Stopped(_) => None,
+        }
+    }
+
+    /// Returns the problems with quorums and children. A joining node knows too little about them.
+    fn machine_problems(&self, machine: &ordu_core::Node) -> Vec<Problem> {
+        let (domains, mut problems) = (&self.shared.domains, Vec::new());
+        if !machine.is_ready() {
+            return problems;
+        }
+        let mut check_quorum = |of_domain, domain, name| {
+            let quorum = machine.quorum_of(of_domain);
+            if !quorum.may_run {
+                problems.push(Problem::NoQuorum { domain, name, up: quorum.up, of: quorum.of });
+            }
+        };
+        for (name, scope) in domains.supervisors.iter() {
+            check_quorum(Domain::Supervisor(scope), "supervisor", name.to_owned());
+        }
+        for (name, scope) in self.shared.registries.iter() {
+            check_quorum(Domain::Registry(scope), "registry", name.to_owned());
+        }
+        for scope in self.scopes_with_children() {
+            let mut children = machine.stranded(scope);
+            if !children.is_empty() {
+                let (supervisor, count) = (domains.supervisor_name(scope), children.len());
+                children.truncate(CHILDREN_MAX);
+                problems.push(Problem::Stranded { supervisor, count, children });
+            }
+            let all = machine.quarantined(scope);
+            if let Some(first) = all.first() {
+                problems.push(Problem::Quarantined {
+                    supervisor: domains.supervisor_name(scope),
+                    count: all.len(),
+                    children: all.iter().take(CHILDREN_MAX).map(|one| one.child).collect(),
+                    reason: first.given_up.last().map(|by| by.reason.clone()).unwrap_or_default(),
+                });
+            }
+        }
+        problems
+    }
+}

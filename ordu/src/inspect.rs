@@ -1,0 +1,116 @@
+//! What tools read about a node: its supervisors and registries, and the inside of one process.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ordu_core::wire::decode;
+use ordu_core::{CallError, Domain, Mode, ProcessId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::node::Node;
+use crate::node::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
+use crate::operation::{Operation, TIMEOUT};
+
+/// How long an inspection waits at most for a busy process.
+const STATE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The mailbox and the state of one process, from [`Node::inspect_process`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Inspection {
+    /// The number of unread messages. The message that the process is handling does not count.
+    pub mailbox_len: usize,
+    /// How long the next unread message has waited; zero if there is none. A message from the same
+    /// node counts from the start of its call or send, any other message from its arrival.
+    pub mailbox_age: Duration,
+    /// The result of [`Process::inspect`](crate::Process::inspect): up to 64 KiB of text that
+    /// should be JSON. The node does not check the syntax.
+    pub state: Option<String>,
+    /// Why `state` is `None`.
+    pub no_state: Option<NoState>,
+}
+
+impl Node {
+    /// Reads the mailbox of a process on any node, and its state if the process
+    /// [shows](crate::Process::inspect) one. Default timeout: 5 s.
+    ///
+    /// The node of the process reports the mailbox, even while the process waits in a handler. The
+    /// process reports its state after the current message, ahead of all unread messages. If this
+    /// takes more than 1 s, the result has no state.
+    ///
+    /// Fails like a [call](Node::call) if the process has ended, if its node is unreachable, or if
+    /// the process itself waits for the caller.
+    pub fn inspect_process(&self, process: &ProcessId) -> Operation<Result<Inspection, CallError>> {
+        let (node, process) = (self.clone(), process.clone());
+        Operation::new((), TIMEOUT, |(), timeout| async move {
+            let deadline = node.shared.runtime.now() + timeout;
+            let (mailbox_len, mailbox_age) =
+                node.query_process(&process, ASK_MAILBOX, timeout).await?;
+            let timeout = STATE_TIMEOUT.min(deadline.since(node.shared.runtime.now()));
+            let state = node.query_process(&process, ASK_STATE, timeout).await;
+            let state: Result<String, NoState> = state.unwrap_or(Err(NoState::Busy));
+            let no_state = state.as_ref().err().cloned();
+            Ok(Inspection { mailbox_len, mailbox_age, state: state.ok(), no_state })
+        })
+    }
+
+    async fn query_process<T: DeserializeOwned>(
+        &self,
+        process: &ProcessId,
+        question: &[u8],
+        timeout: Duration,
+    ) -> Result<T, CallError> {
+        let (to, now) = (process.into(), self.shared.runtime.now());
+        let reply = self.begin_call(&to, question.to_vec(), None, now, timeout)?.await?;
+        decode(&reply).map_err(|_| CallError::MalformedReply)
+    }
+
+    /// Calls `read` with the state machine, between two inputs. Returns `None` if the node has
+    /// stopped. Tools use this method to share code with the simulator.
+    ///
+    /// The node handles no inputs during the call, so `read` must be quick. The operation ignores
+    /// its timeout. If `read` panics, the node stops.
+    pub fn with_machine<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
+    ) -> Operation<Option<T>> {
+        self.query(|machine| Some(read(machine)))
+    }
+
+    /// Returns the [name of the cluster](crate::NodeBuilder::cluster).
+    pub fn cluster(&self) -> &str {
+        &self.shared.domains.cluster
+    }
+
+    /// Returns the names and modes of `default`, of the configured supervisors, and of all other
+    /// supervisors with children, ordered by name.
+    ///
+    /// Nodes exchange only hashes of these names. If this node has never used the name of a
+    /// supervisor, the result has `#` and the 16 digits of the hash in its place.
+    /// [`Node::supervisor`] accepts this form.
+    pub fn supervisors(&self) -> Vec<(String, Mode)> {
+        let domains = &self.shared.domains;
+        let declared = domains.supervisors.iter().map(|(_, scope)| scope);
+        let all = declared.chain(self.scopes_with_children());
+        let described =
+            |scope| (domains.supervisor_name(scope), domains.mode(Domain::Supervisor(scope)));
+        all.map(described).collect::<BTreeMap<_, _>>().into_iter().collect()
+    }
+
+    /// Returns the names and modes of the [declared](crate::NodeBuilder::registry) registries,
+    /// including `default`, ordered by name.
+    pub fn registries(&self) -> Vec<(String, Mode)> {
+        let mode = |scope| self.shared.domains.mode(Domain::Registry(scope));
+        self.shared.registries.iter().map(|(name, scope)| (name.to_owned(), mode(scope))).collect()
+    }
+
+    /// Returns a number that rises after each change of the node's local view: of members,
+    /// children, names, groups or metadata. Takes no lock.
+    ///
+    /// Read the number before the view. The view needs no second reading while the number stays
+    /// the same.
+    pub fn view_version(&self) -> u64 {
+        self.shared.view.changes()
+    }
+}

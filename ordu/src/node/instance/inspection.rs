@@ -1,0 +1,112 @@
+//! Answers inspections of a process.
+//!
+//! A question travels like a call. It begins with the byte 255, with which no encoded kind begins.
+//! Therefore, no message of a user looks like a question.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use ordu_core::Time;
+use serde::{Deserialize, Serialize};
+
+use crate::locks::lock;
+use crate::node::instance::delivery::Delivery;
+use crate::node::instance::{Instance, ProcessPhase, Request};
+use crate::panics::catch;
+
+/// The answer is the result of [`Instance::mailbox`].
+pub(crate) const ASK_MAILBOX: &[u8] = &[255, 0];
+
+/// The answer is a `Result<String, NoState>`.
+pub(crate) const ASK_STATE: &[u8] = &[255, 1];
+
+/// The maximum length of a shown state.
+const SHOWN_BYTES_MAX: usize = 64 << 10;
+
+/// The maximum number of questions that wait for one process.
+const QUESTIONS_MAX: usize = 16;
+
+/// Why an [`Inspection`](crate::Inspection) contains no state.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum NoState {
+    /// [`Process::inspect`](crate::Process::inspect) has returned `None`, or the process is an
+    /// `async fn`.
+    #[error("the process does not show its state; implement `Process::inspect`")]
+    Hidden,
+    /// The process was starting, stopping, or handling a message for too long.
+    #[error("the process is busy; try again")]
+    Busy,
+    /// The text exceeds the limit.
+    #[error("the state has {bytes} bytes, over the limit of {SHOWN_BYTES_MAX}; show a summary")]
+    TooLarge {
+        /// The length of the text.
+        bytes: usize,
+    },
+    /// [`Process::inspect`](crate::Process::inspect) has panicked. The process continues.
+    #[error("`Process::inspect` has panicked; see the log of the node")]
+    Panicked,
+}
+
+impl Delivery {
+    pub(crate) fn is_question(&self) -> bool {
+        self.payload.first() == Some(&255)
+    }
+
+    fn answer(self, answer: &impl Serialize) {
+        if let Some(cell) = self.reply {
+            cell.reply(answer, Vec::new());
+        }
+    }
+}
+
+impl Instance {
+    /// Returns the number of unread messages, and how long the next one has waited at `now`.
+    pub(crate) fn mailbox(&self, now: Time) -> (usize, Duration) {
+        let state = lock(&self.state);
+        let since = state.messages.front().and_then(|next| next.since);
+        (state.messages.len(), now.since(since.unwrap_or(now)))
+    }
+
+    /// Makes [`Instance::next`] return questions for the state.
+    pub(crate) fn accept_questions(&self) {
+        lock(&self.state).questions = Some(VecDeque::new());
+    }
+
+    /// Answers `question`, or passes it to the process. Drops it if the process has ended.
+    pub(super) fn ask(&self, question: Delivery) {
+        let mut state = lock(&self.state);
+        let phase = state.phase;
+        if phase == ProcessPhase::Ended {
+            return drop(state);
+        }
+        if *question.payload == *ASK_MAILBOX {
+            drop(state);
+            return question.answer(&self.mailbox(self.runtime().now()));
+        }
+        let Some(questions) = &mut state.questions else {
+            drop(state);
+            let why = if phase == ProcessPhase::Starting { NoState::Busy } else { NoState::Hidden };
+            return question.answer(&Err::<String, _>(why));
+        };
+        let oldest = (questions.len() == QUESTIONS_MAX).then(|| questions.pop_front());
+        questions.push_back(question);
+        self.notify(state);
+        // This fails the call, which must not happen under the lock.
+        drop(oldest);
+    }
+}
+
+/// Answers a question for the state with the result of `inspect`.
+pub(crate) fn show_state(question: Request, inspect: impl FnOnce() -> Option<String>) {
+    question.0.answer(&match catch(inspect) {
+        Ok(Some(text)) if text.len() <= SHOWN_BYTES_MAX => Ok(text),
+        Ok(Some(text)) => Err(NoState::TooLarge { bytes: text.len() }),
+        Ok(None) => Err(NoState::Hidden),
+        Err(text) => {
+            tracing::warn!(text, "the inspection of a process panicked");
+            Err(NoState::Panicked)
+        }
+    });
+}

@@ -1,0 +1,237 @@
+//! What can be wrong with a node.
+
+use std::fmt;
+
+use ordu_core::{Address, ChildId, ExitReason, NodeId};
+use serde::Serialize;
+
+/// Something that needs the attention of an operator, from [`Node::health`](crate::Node::health).
+///
+/// The text says what is wrong and what to do. The serialized form contains the fields, and the
+/// [code](Self::code) in the field `code`.
+///
+/// In a refusal, `peer` is the address that this node has dialled, the IP address from which the
+/// peer has dialled, the name of the peer, or `(unknown)`.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, thiserror::Error)]
+#[serde(tag = "code", rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Problem {
+    /// The node has stopped.
+    #[error("the node has stopped: {}; restart it once the cause is removed", exit_text(.reason))]
+    Stopped {
+        /// Why the node has stopped; `None` if it was aborted or has panicked.
+        reason: Option<ExitReason>,
+    },
+    /// The state machine did not answer within the timeout, so the report is incomplete.
+    #[error("the node does not answer; look for blocking code in conflict rules and strategies")]
+    Unresponsive,
+    /// The node is not ready yet.
+    #[error("the node is still joining{}; if this lasts, check its seeds", seeds_text(.seeds))]
+    Joining {
+        /// The seeds, unless the node has a session with a peer.
+        seeds: Vec<Seed>,
+    },
+    /// The node has started its own cluster, although it has seeds or a discovery.
+    #[error(
+        "the node reached no seed and runs alone{}; correct the seeds, or start their nodes",
+        seeds_text(.seeds)
+    )]
+    Alone {
+        /// The seeds, including those that a discovery has found.
+        seeds: Vec<Seed>,
+    },
+    /// The last call of a [`Discovery`](crate::Discovery) has failed.
+    #[error("a discovery fails: {error}; check its settings")]
+    DiscoveryFails {
+        /// The text of the error.
+        error: String,
+    },
+    /// A peer has another secret, or only one of the two nodes has a secret. With secrets, the
+    /// dialled node also reports this problem if only the names of the clusters differ.
+    #[error("no session with {peer}: {reason}")]
+    WrongSecret {
+        /// The peer.
+        peer: String,
+        /// The words of the transport.
+        reason: String,
+    },
+    /// A peer belongs to a cluster with another name.
+    #[error("no session with {peer}: {reason}; correct the name of the cluster, or the seeds")]
+    OtherCluster {
+        /// The peer.
+        peer: String,
+        /// The words of the transport.
+        reason: String,
+    },
+    /// Two programs have run under one node name at the same time.
+    #[error("two nodes are named {node}; give every node a name of its own")]
+    DuplicateName {
+        /// The name.
+        node: NodeId,
+    },
+    /// A peer has another protocol version, conflict rule, voter set or mode.
+    #[error("no session with {peer}: {reason}; use compatible versions and the same settings")]
+    Incompatible {
+        /// The peer.
+        peer: String,
+        /// What differs.
+        reason: String,
+    },
+    /// The handshake with a dialled address has failed for another reason.
+    #[error("no session with {peer}: {reason}")]
+    HandshakeFailed {
+        /// The address.
+        peer: String,
+        /// The words of the transport.
+        reason: String,
+    },
+    /// This node sees too few members or voters for a supervisor or registry.
+    #[error(
+        "{domain} {name:?} has no quorum, with {up} of {of} nodes up; start the missing nodes, or \
+         repair the network"
+    )]
+    NoQuorum {
+        /// `supervisor` or `registry`.
+        domain: &'static str,
+        /// The name of the supervisor or registry.
+        name: String,
+        /// See [`QuorumView::up`](crate::QuorumView::up).
+        up: usize,
+        /// See [`QuorumView::of`](crate::QuorumView::of).
+        of: usize,
+    },
+    /// No member can run some children.
+    #[error(
+        "no member can run {count} of the children of supervisor {supervisor:?}, such as {}; \
+         `explain` shows what each member lacks",
+        first_text(.children)
+    )]
+    Stranded {
+        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        supervisor: String,
+        /// The number of these children.
+        count: usize,
+        /// Up to 16 of these children.
+        children: Vec<ChildId>,
+    },
+    /// Some children have failed so often that no node starts them.
+    #[error(
+        "supervisor {supervisor:?} has {count} of its children in quarantine, such as {} \
+         ({reason}); remove the cause, then release them",
+        first_text(.children)
+    )]
+    Quarantined {
+        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        supervisor: String,
+        /// The number of these children.
+        count: usize,
+        /// Up to 16 of these children.
+        children: Vec<ChildId>,
+        /// A failure of the first child.
+        reason: String,
+    },
+    /// The wall clock of a peer differs by more than
+    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance).
+    #[error(
+        "the clock of node {peer} differs by {ahead_ms:+} ms, so conflicts can get the wrong \
+         winner; synchronise the clocks"
+    )]
+    ClocksApart {
+        /// The peer.
+        peer: NodeId,
+        /// How far the clock of the peer is at least ahead. Negative if that clock is behind.
+        ahead_ms: i64,
+    },
+    /// Children on this node want more [copies](crate::Copies) than there are connected workers.
+    #[error(
+        "too few other workers ({workers}) are connected for the copies of {count} of the children \
+         on this node; add workers, or repair the network"
+    )]
+    CopiesMissing {
+        /// The number of these children.
+        count: usize,
+        /// The number of other workers that have a session with this node.
+        workers: usize,
+    },
+}
+
+impl Problem {
+    /// Returns the name of the variant in kebab case, such as `wrong-secret`. Codes do not change
+    /// between versions.
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Stopped { .. } => "stopped",
+            Self::Unresponsive => "unresponsive",
+            Self::Joining { .. } => "joining",
+            Self::Alone { .. } => "alone",
+            Self::DiscoveryFails { .. } => "discovery-fails",
+            Self::WrongSecret { .. } => "wrong-secret",
+            Self::OtherCluster { .. } => "other-cluster",
+            Self::DuplicateName { .. } => "duplicate-name",
+            Self::Incompatible { .. } => "incompatible",
+            Self::HandshakeFailed { .. } => "handshake-failed",
+            Self::NoQuorum { .. } => "no-quorum",
+            Self::Stranded { .. } => "stranded",
+            Self::Quarantined { .. } => "quarantined",
+            Self::ClocksApart { .. } => "clocks-apart",
+            Self::CopiesMissing { .. } => "copies-missing",
+        }
+    }
+}
+
+/// A seed through which the node has not joined.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Seed {
+    /// The address of the seed.
+    pub address: Address,
+    /// The last result of dialling the address.
+    pub failure: SeedFailure,
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.address, self.failure)
+    }
+}
+
+/// Why a node has not joined through a seed.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum SeedFailure {
+    /// The transport has reported nothing.
+    #[default]
+    #[error("no answer, so the host is misspelt, down or behind a firewall")]
+    NoAnswer,
+    /// The host has refused the connection.
+    #[error("nothing listens on this port")]
+    NotListening,
+    /// The seed is this node.
+    #[error("this is the node's own address")]
+    OwnAddress,
+    /// The handshake has failed.
+    #[error("{reason}")]
+    Rejected {
+        /// The words of the transport.
+        reason: String,
+    },
+}
+
+fn exit_text(reason: &Option<ExitReason>) -> String {
+    reason.as_ref().map_or_else(|| "it was aborted or has panicked".to_owned(), ToString::to_string)
+}
+
+/// Describes the first few seeds, in parentheses.
+fn seeds_text(seeds: &[Seed]) -> String {
+    const SHOWN_MAX: usize = 4;
+    let mut texts: Vec<String> = seeds.iter().take(SHOWN_MAX).map(Seed::to_string).collect();
+    if SHOWN_MAX < seeds.len() {
+        texts.push(format!("{} more", seeds.len() - SHOWN_MAX));
+    }
+    if texts.is_empty() { String::new() } else { format!(" ({})", texts.join("; ")) }
+}
+
+fn first_text(children: &[ChildId]) -> String {
+    children.first().map(ChildId::to_string).unwrap_or_default()
+}

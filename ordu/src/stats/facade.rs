@@ -1,0 +1,82 @@
+//! Passes the numbers of a node to the crate `metrics`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use metrics::{Label, Unit, counter, describe_counter, describe_gauge, gauge};
+
+use crate::node::Node;
+use crate::stats::{Metric, MetricKind, MetricUnit, Sample, Stats};
+
+/// The name and the labels of a gauge or a counter.
+type Series = (String, Vec<(&'static str, String)>);
+
+/// The series of one snapshot.
+#[derive(Default)]
+struct Recorded {
+    gauges: BTreeSet<Series>,
+    counters: BTreeMap<Series, u64>,
+}
+
+impl Node {
+    /// Passes the [metrics](Stats::metrics) of the node to the recorder of the crate `metrics`: at
+    /// once, after each `interval` of at least 100 ms, and when the node has stopped. Needs the
+    /// feature `metrics`. Each call starts a task, so call this method once.
+    ///
+    /// A histogram arrives as the series that Prometheus expects: the counters `_bucket` and
+    /// `_count`, and the gauge `_sum`.
+    ///
+    /// The facade cannot remove the series of a former peer or kind. If their names keep changing,
+    /// configure the exporter to expire idle series, or its memory grows without a limit.
+    pub fn record_metrics(&self, interval: Duration) {
+        let (node, interval) = (self.clone(), interval.max(Duration::from_millis(100)));
+        self.shared.runtime.spawn(Box::pin(async move {
+            let (mut recorded, mut has_stopped) = (Recorded::default(), false);
+            loop {
+                recorded = record(&node.fresh_stats().timeout(interval).await, &recorded);
+                if has_stopped {
+                    return;
+                }
+                let stopped = node.until(node.shared.runtime.now() + interval, node.stopped());
+                has_stopped = stopped.await.is_some();
+            }
+        }));
+    }
+}
+
+/// Records `stats`, and returns its series. The facade cannot remove a gauge, so the `earlier`
+/// gauges that no longer exist become zero.
+fn record(stats: &Stats, earlier: &Recorded) -> Recorded {
+    let labels_of = |labels: &[(&'static str, String)]| -> Vec<Label> {
+        labels.iter().map(|(key, value)| Label::new(*key, value.clone())).collect()
+    };
+    let Recorded { mut gauges, mut counters } = Recorded::default();
+    for Metric { help, kind, unit, samples, .. } in stats.metrics() {
+        for Sample { name, labels, value } in samples {
+            let is_sum = kind == MetricKind::Histogram && name.ends_with("_sum");
+            let is_gauge = kind == MetricKind::Gauge || is_sum;
+            let unit = match unit {
+                MetricUnit::Bytes => Unit::Bytes,
+                MetricUnit::Seconds if is_gauge => Unit::Seconds,
+                MetricUnit::Seconds | MetricUnit::Count => Unit::Count,
+            };
+            if is_gauge {
+                describe_gauge!(name.clone(), unit, help);
+                gauge!(name.clone(), labels_of(&labels)).set(value);
+                gauges.insert((name, labels));
+            } else {
+                describe_counter!(name.clone(), unit, help);
+                let counter = counter!(name.clone(), labels_of(&labels));
+                let (series, value) = ((name, labels), value as u64);
+                // The numbers of a peer start again at zero if the cluster has forgotten it.
+                let before = earlier.counters.get(&series).filter(|before| **before <= value);
+                counter.increment(value - before.unwrap_or(&0));
+                counters.insert(series, value);
+            }
+        }
+    }
+    for (name, labels) in earlier.gauges.difference(&gauges) {
+        gauge!(name.clone(), labels_of(labels)).set(0.0);
+    }
+    Recorded { gauges, counters }
+}

@@ -1,0 +1,228 @@
+//! Observations for the health report that the state machine does not keep.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use ordu_core::limits::MEMBERS_MAX;
+use ordu_core::message::Hello;
+use ordu_core::transport::{Runtime, TransportEvent};
+use ordu_core::{Address, Config, Event, MemberId, MemberView, NodeId, Time};
+
+use crate::locks::lock;
+use crate::problem::{Problem, Seed, SeedFailure};
+
+/// How long a refusal counts. A peer that keeps dialling renews it within seconds.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The maximum length of each list of refusals, and of the list of retired incarnations.
+const RECENT_MAX: usize = 32;
+
+#[derive(Debug)]
+pub(crate) struct Symptoms {
+    id: NodeId,
+    address: Address,
+    clock_tolerance: Duration,
+    observed: Mutex<Observed>,
+}
+
+#[derive(Debug, Default)]
+struct Observed {
+    seeds: BTreeMap<Address, SeedFailure>,
+    /// The error of each failing discovery, by its index.
+    discoveries: BTreeMap<usize, String>,
+    /// The peers with a session, each with the difference of its clock if that is too large.
+    sessions: BTreeMap<NodeId, Option<i64>>,
+    /// The latest refusals of dialled addresses and authenticated peers, oldest first.
+    refusals: VecDeque<Refusal>,
+    /// The latest refusals of programs that have dialled this node, oldest first. They have their
+    /// own list, so that they cannot displace the others.
+    strangers: VecDeque<Refusal>,
+    /// The latest incarnations that have ended, oldest first.
+    retired: VecDeque<MemberId>,
+}
+
+#[derive(Debug)]
+struct Refusal {
+    at: Time,
+    /// The name or address of the peer. A session with it ends a refusal in `refusals`.
+    peer: Option<String>,
+    problem: Problem,
+}
+
+impl Symptoms {
+    pub(crate) fn new(config: &Config) -> Self {
+        let (id, address) = (config.id.clone(), config.address.clone());
+        let clock_tolerance = config.clock_tolerance;
+        let symptoms = Self { id, address, clock_tolerance, observed: Mutex::default() };
+        symptoms.set_seeds(&config.seeds);
+        symptoms
+    }
+
+    pub(crate) fn set_seeds(&self, addresses: &[Address]) {
+        let seeds = &mut lock(&self.observed).seeds;
+        seeds.insert(self.address.clone(), SeedFailure::OwnAddress);
+        let seed = |at: &Address| (at.clone(), seeds.get(at).cloned().unwrap_or_default());
+        *seeds = addresses.iter().take(MEMBERS_MAX).map(seed).collect();
+    }
+
+    /// Records the result of a call of the discovery `index`.
+    pub(crate) fn set_discovery(&self, index: usize, error: Option<String>) {
+        let discoveries = &mut lock(&self.observed).discoveries;
+        discoveries.remove(&index);
+        discoveries.extend(error.map(|error| (index, error)));
+    }
+
+    /// Observes an event of the transport that the state machine uses.
+    pub(crate) fn handle_transport(&self, runtime: &dyn Runtime, event: &TransportEvent) {
+        let (address, failure) = match event {
+            TransportEvent::Frame { .. } => return,
+            TransportEvent::Connected { peer } => {
+                lock(&self.observed).sessions.insert(peer.clone(), None);
+                return;
+            }
+            TransportEvent::Disconnected { peer } => {
+                lock(&self.observed).sessions.remove(peer);
+                return;
+            }
+            TransportEvent::Refused { address } => (address, SeedFailure::NotListening),
+            TransportEvent::OwnAddress { address } => (address, SeedFailure::OwnAddress),
+            TransportEvent::Rejected { address: Some(address), reason } => {
+                let problem = self.classify(address.as_str(), reason);
+                self.add_refusal(runtime.now(), Some(address.to_string()), problem);
+                (address, SeedFailure::Rejected { reason: reason.clone() })
+            }
+            TransportEvent::Rejected { address: None, reason } => {
+                let from = reason.strip_prefix("from ").and_then(|rest| rest.split_once(": "));
+                let (peer, reason) = from.unwrap_or(("(unknown)", reason));
+                let problem = self.classify(peer, reason);
+                // Port scanners and probes are no problem of the cluster.
+                if !matches!(problem, Problem::HandshakeFailed { .. }) {
+                    self.add_stranger(runtime.now(), peer, problem);
+                }
+                return;
+            }
+        };
+        if let Some(last) = lock(&self.observed).seeds.get_mut(address) {
+            *last = failure;
+        }
+    }
+
+    /// Returns the problem behind a failed handshake. Transports report the reason only as text.
+    fn classify(&self, peer: &str, reason: &str) -> Problem {
+        let has = |words: &str| reason.contains(words);
+        let (peer, reason) = (peer.to_owned(), reason.to_owned());
+        if has("the peer belongs to") {
+            Problem::OtherCluster { peer, reason }
+        } else if has("are both named") {
+            Problem::DuplicateName { node: self.id.clone() }
+        } else if has("supports protocols") || has("handshake version") {
+            Problem::Incompatible { peer, reason }
+        } else if has("secret") {
+            Problem::WrongSecret { peer, reason }
+        } else {
+            Problem::HandshakeFailed { peer, reason }
+        }
+    }
+
+    pub(crate) fn handle_event(&self, now: Time, event: &Event) {
+        if let Event::Incompatible { peer, reason } = event {
+            let problem = Problem::Incompatible { peer: peer.to_string(), reason: reason.clone() };
+            self.add_refusal(now, Some(peer.to_string()), problem);
+        } else if let Event::MemberRetired { member_id } = event {
+            push_recent(&mut lock(&self.observed).retired, member_id.clone());
+        }
+    }
+
+    /// Observes a greeting of `from`. `is_outdated` says whether the node knows a later incarnation
+    /// of the sender.
+    pub(crate) fn handle_hello(
+        &self,
+        runtime: &dyn Runtime,
+        from: &MemberId,
+        is_outdated: bool,
+        hello: &Hello,
+    ) {
+        let now = runtime.now();
+        // An incarnation still runs, although another one has replaced it.
+        if is_outdated && lock(&self.observed).retired.contains(from) {
+            self.add_refusal(now, None, Problem::DuplicateName { node: from.node().clone() });
+        }
+        // The state machine reports when clocks begin to differ, but not when they agree again.
+        let Some(sent) = hello.echo.filter(|sent| *sent <= now) else { return };
+        let ms = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
+        let ahead = hello.wall.as_millis().wrapping_sub(runtime.wall().as_millis()) as i64;
+        // The peer has read its clock at an unknown moment of the round trip.
+        let ahead = ahead.max(ahead.saturating_add(ms(now.since(sent))).min(0));
+        if let Some(difference) = lock(&self.observed).sessions.get_mut(from.node()) {
+            *difference = (ms(self.clock_tolerance) < ahead.saturating_abs()).then_some(ahead);
+        }
+    }
+
+    fn add_refusal(&self, at: Time, peer: Option<String>, problem: Problem) {
+        let refusals = &mut lock(&self.observed).refusals;
+        match refusals.iter_mut().find(|earlier| earlier.problem == problem) {
+            Some(earlier) => earlier.at = at,
+            None => push_recent(refusals, Refusal { at, peer, problem }),
+        }
+    }
+
+    /// Keeps one refusal for each IP address and code, because a stranger can vary the reason.
+    fn add_stranger(&self, at: Time, address: &str, problem: Problem) {
+        let (strangers, peer) = (&mut lock(&self.observed).strangers, Some(address.to_owned()));
+        strangers.retain(|other| other.peer != peer || other.problem.code() != problem.code());
+        push_recent(strangers, Refusal { at, peer, problem });
+    }
+
+    /// Returns the current refusals of programs that have dialled this node.
+    pub(crate) fn strangers(&self, now: Time) -> Vec<Problem> {
+        let strangers = &mut lock(&self.observed).strangers;
+        strangers.retain(|refusal| now.since(refusal.at) < REFUSAL_TIMEOUT);
+        strangers.iter().map(|refusal| refusal.problem.clone()).collect()
+    }
+
+    pub(crate) fn has_session(&self, peer: &NodeId) -> bool {
+        lock(&self.observed).sessions.contains_key(peer)
+    }
+
+    pub(crate) fn has_any_session(&self) -> bool {
+        !lock(&self.observed).sessions.is_empty()
+    }
+
+    pub(crate) fn seeds(&self) -> Vec<Seed> {
+        let seeds = lock(&self.observed).seeds.clone();
+        seeds.into_iter().map(|(address, failure)| Seed { address, failure }).collect()
+    }
+
+    /// Returns all refusals that are still stored, except those of strangers.
+    pub(crate) fn refusals(&self) -> Vec<Problem> {
+        lock(&self.observed).refusals.iter().map(|refusal| refusal.problem.clone()).collect()
+    }
+
+    /// Returns the current problems with peers and discoveries. `connected` contains the members
+    /// that this node has accepted.
+    pub(crate) fn problems(&self, now: Time, connected: &[MemberView]) -> Vec<Problem> {
+        let names = connected.iter().map(|member| member.node.as_str());
+        let addresses = connected.iter().filter_map(|member| member.address.as_ref());
+        let accepted: BTreeSet<&str> = names.chain(addresses.map(Address::as_str)).collect();
+        lock(&self.observed).refusals.retain(|Refusal { at, peer, .. }| {
+            let is_accepted = peer.as_deref().is_some_and(|peer| accepted.contains(peer));
+            now.since(*at) < REFUSAL_TIMEOUT && !is_accepted
+        });
+        let mut problems = self.refusals();
+        let observed = lock(&self.observed);
+        let errors = observed.discoveries.values().cloned();
+        problems.extend(errors.map(|error| Problem::DiscoveryFails { error }));
+        problems.extend(observed.sessions.iter().filter_map(|(peer, ahead_ms)| {
+            ahead_ms.map(|ahead_ms| Problem::ClocksApart { peer: peer.clone(), ahead_ms })
+        }));
+        problems
+    }
+}
+
+fn push_recent<T>(recent: &mut VecDeque<T>, latest: T) {
+    if recent.len() == RECENT_MAX {
+        recent.pop_front();
+    }
+    recent.push_back(latest);
+}

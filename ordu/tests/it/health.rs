@@ -1,0 +1,239 @@
+//! Each wrong configuration appears in the health report, and disappears with its cause.
+
+use std::io::{Write as _, copy, sink};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ordu::{
+    Budget, Copies, ExitReason, LeaveError, Node, NodeBuilder, Problem, Quorum, RegistryConfig,
+    Rule, Secret, SeedFailure, SeedFile, SupervisorConfig,
+};
+
+use crate::cluster::{started, wait_until};
+use crate::virtual_cluster::{Network, Order, Puppet, pass};
+
+const HEALTHY: [&str; 0] = [];
+
+/// Returns the problems of `node`, and checks that their codes are documented.
+async fn problems(node: &Node) -> Vec<Problem> {
+    let problems = node.health().await.problems;
+    for problem in &problems {
+        let (code, guide) = (problem.code(), include_str!("../../../docs/src/monitoring.md"));
+        assert_eq!(serde_json::to_value(problem).unwrap()["code"], code);
+        assert!(guide.contains(&format!("| `{code}` |")), "the guide omits {code}");
+    }
+    problems
+}
+
+async fn codes(node: &Node) -> Vec<&'static str> {
+    problems(node).await.iter().map(Problem::code).collect()
+}
+
+async fn strangers(node: &Node) -> Vec<&'static str> {
+    node.health().await.strangers.iter().map(Problem::code).collect()
+}
+
+/// Lets `guest` dial `host` over TCP, and checks the problem that each of them reports.
+async fn check_refusal(host: NodeBuilder, guest: NodeBuilder, [at_host, at_guest]: [&str; 2]) {
+    let host = started(host).await;
+    assert_eq!(codes(&host).await, HEALTHY);
+    let guest = guest.seeds([host.local_addr()]).start().await.unwrap();
+    guest.wait_ready().await.unwrap_err();
+    assert_eq!(codes(&guest).await, ["stopped", at_guest]);
+    wait_until("the refusal on the host", async || strangers(&host).await == [at_host]).await;
+    assert_eq!(codes(&host).await, HEALTHY);
+    assert!(host.health().await.is_ready, "a stranger does not affect readiness");
+    host.abort().await;
+}
+
+fn with_secret(name: &str, secret: u8) -> NodeBuilder {
+    let bytes = std::array::from_fn::<u8, 32, _>(|at| secret + at as u8);
+    Node::builder(name).secret(Secret::from_bytes(bytes).unwrap())
+}
+
+#[tokio::test]
+async fn wrong_secret_is_named_on_both_sides() {
+    check_refusal(with_secret("a", 1), with_secret("b", 2), ["wrong-secret"; 2]).await;
+    check_refusal(with_secret("a", 1), Node::builder("b"), ["wrong-secret"; 2]).await;
+}
+
+#[tokio::test]
+async fn other_cluster_is_named() {
+    let (host, guest) = (Node::builder("a"), Node::builder("b").cluster("bank"));
+    check_refusal(host, guest, ["other-cluster"; 2]).await;
+    // The key depends on the name of the cluster, so the host cannot read that name.
+    let (host, guest) = (with_secret("a", 1), with_secret("b", 1).cluster("bank"));
+    check_refusal(host, guest, ["wrong-secret", "other-cluster"]).await;
+}
+
+#[tokio::test]
+async fn seed_with_the_same_name_is_named_on_both_sides() {
+    check_refusal(with_secret("a", 1), with_secret("a", 1), ["duplicate-name"; 2]).await;
+}
+
+#[tokio::test]
+async fn stranger_has_one_entry_for_each_code() {
+    let node = started(Node::builder("a")).await;
+    for version in [254, 255] {
+        let mut stream = TcpStream::connect(node.local_addr().as_str()).unwrap();
+        stream.write_all(&[b'o', b'r', b'd', b'u', version, 1]).unwrap();
+        let is_latest = |problem: &Problem| problem.to_string().contains(&format!(" {version}"));
+        wait_until("the refusal", async || node.health().await.strangers.iter().any(is_latest))
+            .await;
+    }
+    assert_eq!((strangers(&node).await, codes(&node).await), (vec!["incompatible"], vec![]));
+    node.abort().await;
+}
+
+#[tokio::test]
+async fn seed_with_another_protocol_is_named() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let seed = server.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let (mut stream, _) = server.accept().unwrap();
+        stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
+        drop(copy(&mut stream, &mut sink()));
+    });
+    let node = Node::builder("a").seeds([seed]).may_create_cluster(false).start().await.unwrap();
+    node.wait_ready().await.unwrap_err();
+    assert_eq!(codes(&node).await, ["stopped", "handshake-failed"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_node_and_its_peer_report_the_duplicate_name() {
+    let network = Network::new();
+    let [a, first] = network.pair(|node| node).await;
+    let second = started(network.node_at("b", "elsewhere", Arc::default()).seeds(["a"])).await;
+    pass(10).await;
+    assert_eq!(codes(&first).await, ["stopped", "duplicate-name"]);
+    assert_eq!(problems(&a).await, [Problem::DuplicateName { node: first.id().clone() }]);
+    pass(30).await;
+
+    // A quick restart is no duplicate.
+    second.abort().await;
+    started(network.node("b").seeds(["a"])).await;
+    pass(5).await;
+    assert_eq!(codes(&a).await, HEALTHY);
+}
+
+#[tokio::test(start_paused = true)]
+async fn incompatible_peer_is_reported_until_it_joins() {
+    let network = Network::new();
+    let a = started(network.node("a")).await;
+    let b = network.node("b").seeds(["a"]).conflict_rule(Rule::newest()).start().await.unwrap();
+    pass(1).await;
+    assert_eq!(codes(&a).await, ["incompatible"]);
+    b.abort().await;
+    started(network.node("b").seeds(["a"])).await.wait_converged().await.unwrap();
+    assert_eq!(codes(&a).await, HEALTHY);
+}
+
+#[tokio::test(start_paused = true)]
+async fn misspelt_seed_is_named_until_a_peer_appears() {
+    let network = Network::new();
+    let a = network.node("a").seeds(["bb"]).start().await.unwrap();
+    pass(1).await;
+    let health = a.health().await;
+    assert_eq!((health.is_alive, health.is_ready, codes(&a).await), (true, false, vec!["joining"]));
+
+    a.wait_ready().await.unwrap();
+    let found = problems(&a).await;
+    let [alone @ Problem::Alone { seeds }] = &found[..] else { panic!("{found:?}") };
+    assert_eq!(seeds[0].failure, SeedFailure::NotListening);
+    assert!(alone.to_string().contains("(bb: nothing listens on this port)"), "{alone}");
+
+    started(network.node("b").seeds(["a"])).await;
+    assert_eq!(codes(&a).await, HEALTHY);
+}
+
+#[tokio::test]
+async fn failing_discovery_is_reported_until_it_works() {
+    let path = std::env::temp_dir().join(format!("ordu-health-{}", std::process::id()));
+    let a = started(Node::builder("a")).await;
+    let b = Node::builder("b").discover(SeedFile::new(&path)).may_create_cluster(false);
+    let b = b.start().await.unwrap();
+    wait_until("the failure", async || codes(&b).await == ["joining", "discovery-fails"]).await;
+    std::fs::write(&path, a.local_addr().as_str()).unwrap();
+    wait_until("the recovery", async || codes(&b).await.is_empty()).await;
+    std::fs::remove_file(&path).unwrap();
+    tokio::join!(a.abort(), b.abort());
+}
+
+#[tokio::test(start_paused = true)]
+async fn clocks_are_reported_while_they_differ() {
+    let (network, ahead_ms) = (Network::new(), Arc::new(AtomicU64::new(2_000)));
+    let a = started(network.node("a")).await;
+    let b = started(network.node_at("b", "b", Arc::clone(&ahead_ms)).seeds(["a"])).await;
+    for (node, expected) in [(&a, 2_000), (&b, -2_000)] {
+        let found = problems(node).await;
+        let [Problem::ClocksApart { ahead_ms, .. }] = found[..] else { panic!("{found:?}") };
+        assert!(ahead_ms.abs_diff(expected) < 100, "{found:?}");
+    }
+    ahead_ms.store(400, Ordering::Relaxed);
+    pass(11).await;
+    assert_eq!([codes(&a).await, codes(&b).await], [HEALTHY; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn split_lacks_quorums_and_copies() {
+    let network = Network::new();
+    let configure = |node: NodeBuilder| {
+        let tills = RegistryConfig::stopping("tills", Quorum::Static { size: 2 });
+        node.voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay")).registry(tills)
+    };
+    let [a, b] = network.pair(configure).await;
+    a.cordon(b.id()).await.unwrap();
+    let spec = Puppet::spec().copies(Copies::BEFORE_EACH_REPLY).stays();
+    a.supervisor("default").start_child(spec).await.unwrap();
+    assert_eq!(codes(&a).await, HEALTHY);
+
+    network.hub.cut(a.id(), b.id());
+    pass(10).await;
+    let no_quorum =
+        |domain, name: &str| Problem::NoQuorum { domain, name: name.into(), up: 1, of: 2 };
+    let copies = Problem::CopiesMissing { count: 1, workers: 0 };
+    let expected = [no_quorum("supervisor", "pay"), no_quorum("registry", "tills"), copies];
+    assert_eq!(problems(&a).await, expected);
+    assert!(a.health().await.is_alive, "liveness does not depend on the cluster");
+    assert_eq!(a.stats().children_lacking_copies, 1);
+
+    network.hub.heal();
+    pass(10).await;
+    assert_eq!(codes(&a).await, HEALTHY);
+}
+
+#[tokio::test(start_paused = true)]
+async fn children_are_reported_while_they_cannot_run() {
+    let network = Network::new();
+    let a = started(network.node("a")).await;
+    let b = started(network.node("b").kind::<Puppet>().seeds(["a"])).await;
+    let spec = Puppet::spec().budget(Budget { failures: 0, nodes: 1, ..Budget::default() });
+    let child = a.supervisor("toys").start_child(spec).await.unwrap();
+    child.send(&Order::Fail).await.unwrap();
+    pass(2).await;
+    let (supervisor, children) = ("toys".to_owned(), vec![child.id()]);
+    let quarantined = Problem::Quarantined {
+        supervisor: supervisor.clone(),
+        count: 1,
+        children: children.clone(),
+        reason: "as ordered".into(),
+    };
+    assert_eq!(problems(&a).await, [quarantined]);
+    let (machine, totals) = (a.fresh_stats().await.machine, b.stats().totals);
+    assert_eq!((machine.quarantined, totals.quarantines, totals.failures), (1, 1, 1));
+    a.supervisor("toys").release(child.id()).await.unwrap();
+    pass(2).await;
+    assert_eq!(codes(&a).await, HEALTHY);
+
+    assert_eq!(b.leave().await, Err(LeaveError::StateLost { children: 1 }));
+    pass(1).await;
+    assert_eq!(problems(&a).await, [Problem::Stranded { supervisor, count: 1, children }]);
+    assert_eq!((a.fresh_stats().await.machine.stranded, b.stats().totals.lost_states), (1, 1));
+    assert_eq!(problems(&b).await, [Problem::Stopped { reason: Some(ExitReason::Left) }]);
+    assert!(!b.health().await.is_alive);
+
+    started(network.node("c").kind::<Puppet>().seeds(["a"])).await;
+    pass(1).await;
+    assert_eq!(codes(&a).await, HEALTHY);
+}

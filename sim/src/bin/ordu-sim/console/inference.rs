@@ -1,0 +1,340 @@
+//! Infers the faults of an incident from what its nodes have heard.
+//!
+//! Members send heartbeats on all links, so each silence has a cause. The causes are tried in this
+//! order: a node froze, restarted, left or died; else the link was cut. Times are milliseconds.
+
+use ordu_core::message::ClaimKey;
+use ordu_core::{
+    Config, Event, Incarnation, Input, MemberStatus, MemberView, Node, NodeId, Output, Scope,
+    ViewChange,
+};
+use ordu_sim::Host;
+
+use crate::console::script::{Damage, Deed};
+
+/// The end of a span that lasts beyond the dumps.
+const NEVER: u64 = u64::MAX;
+/// The time before the first step.
+const LEAD_MS: u64 = 1_000;
+
+#[derive(Clone, Copy)]
+struct Span {
+    begin: u64,
+    end: u64,
+}
+
+impl Span {
+    fn overlap(self, other: Self) -> Option<Self> {
+        let (begin, end) = (self.begin.max(other.begin), self.end.min(other.end));
+        (begin <= end).then_some(Self { begin, end })
+    }
+
+    fn contains(self, time: u64) -> bool {
+        (self.begin..=self.end).contains(&time)
+    }
+
+    fn length(self) -> u64 {
+        self.end - self.begin
+    }
+}
+
+/// What one dump shows of faults.
+pub(super) struct Evidence {
+    pub(super) node: NodeId,
+    pub(super) start: u64,
+    pub(super) end: u64,
+    /// The failure timeout of the node.
+    pub(super) timeout: u64,
+    /// The supervisor of the first child that ran twice.
+    pub(super) conflict: Option<Scope>,
+    /// The longest silence that is not a fault.
+    patience: u64,
+    /// When the node handled no input at all.
+    stalls: Vec<Span>,
+    peers: Vec<Acquaintance>,
+}
+
+/// What a dump shows of another member.
+struct Acquaintance {
+    node: NodeId,
+    incarnation: Option<Incarnation>,
+    /// The time of the last direct message.
+    heard: Option<u64>,
+    /// The time of the last direct message before the last session closed.
+    heard_before_close: Option<u64>,
+    silences: Vec<Span>,
+    /// From the last message of an incarnation to the news of the next one.
+    restarts: Vec<Span>,
+    /// When the member was declared down.
+    downs: Vec<u64>,
+    /// When the member began to leave.
+    leaves: Vec<u64>,
+}
+
+impl Evidence {
+    /// Returns the evidence before the first input, which `node` handles at the time `start`.
+    pub(super) fn new(config: &Config, node: &Node, start: u64) -> Self {
+        let millis = |time: std::time::Duration| u64::from(time.as_millis() as u32);
+        let timeout = millis(config.failure_timeout);
+        let mut evidence = Self {
+            node: config.id.clone(),
+            start,
+            end: start,
+            timeout,
+            conflict: None,
+            patience: timeout.min(3 * millis(config.heartbeat_interval)),
+            stalls: Vec::new(),
+            peers: Vec::new(),
+        };
+        for (id, view) in node.members().filter(|(id, _)| **id != config.id) {
+            let peer = evidence.peer(id);
+            (peer.incarnation, peer.heard) = (Some(view.incarnation), Some(start));
+        }
+        evidence
+    }
+
+    pub(super) fn record(&mut self, time: u64, input: &Input, outputs: &[Output]) {
+        let patience = self.patience;
+        if patience < time - self.end && !self.peers.is_empty() {
+            self.stalls.push(Span { begin: self.end, end: time });
+        }
+        self.end = time;
+        if let Input::Message { from, .. } = input {
+            let peer = self.peer(from);
+            if let Some(begin) = peer.heard.replace(time).filter(|last| patience < time - last) {
+                peer.silences.push(Span { begin, end: time });
+            }
+        } else if let Input::Disconnected { peer } = input {
+            let peer = self.peer(peer);
+            peer.heard_before_close = peer.heard;
+        }
+        for output in outputs {
+            if let Output::View(ViewChange::Member { view: Some(view), .. }) = output {
+                self.record_member(time, view);
+            } else if let Output::Event(Event::MemberDown { member_id, .. }) = output {
+                self.peer(member_id.node()).downs.push(time);
+            } else if let Output::Event(Event::Conflict(conflict)) = output
+                && let ClaimKey::Child(supervisor, _) = conflict.claim_key
+            {
+                self.conflict.get_or_insert(supervisor);
+            }
+        }
+    }
+
+    fn record_member(&mut self, time: u64, view: &MemberView) {
+        if view.node == self.node {
+            return;
+        }
+        let peer = self.peer(&view.node);
+        if peer.incarnation.replace(view.incarnation).is_some_and(|old| old != view.incarnation) {
+            let begin = peer.heard_before_close.take().or(peer.heard).unwrap_or(time);
+            peer.restarts.push(Span { begin, end: time });
+        }
+        if view.status == MemberStatus::Leaving {
+            peer.leaves.push(time);
+        }
+    }
+
+    /// Records the silences that last until the end of the dump.
+    pub(super) fn finish(&mut self) {
+        for peer in &mut self.peers {
+            if let Some(begin) = peer.heard.filter(|last| self.patience < self.end - last) {
+                peer.silences.push(Span { begin, end: NEVER });
+            }
+        }
+    }
+
+    fn peer(&mut self, node: &NodeId) -> &mut Acquaintance {
+        let index = self.peers.iter().position(|peer| peer.node == *node).unwrap_or_else(|| {
+            self.peers.push(Acquaintance {
+                node: node.clone(),
+                incarnation: None,
+                heard: None,
+                heard_before_close: None,
+                silences: Vec::new(),
+                restarts: Vec::new(),
+                downs: Vec::new(),
+                leaves: Vec::new(),
+            });
+            self.peers.len() - 1
+        });
+        &mut self.peers[index]
+    }
+}
+
+/// A fault with its duration.
+struct Outage {
+    /// The step that causes it: a freeze, a kill, a leave or a cut.
+    cause: Deed,
+    span: Span,
+}
+
+/// The dumps, and the faults that are inferred so far.
+struct Inquiry<'a> {
+    dumps: &'a [&'a Evidence],
+    nodes: &'a [NodeId],
+    outages: Vec<Outage>,
+}
+
+/// Returns all members in the order of their machines, and the steps that repeat the faults.
+pub(super) fn infer(dumps: &[&Evidence]) -> (Vec<NodeId>, Vec<(u64, Deed)>) {
+    let mut nodes: Vec<NodeId> = Vec::new();
+    for dump in dumps {
+        for node in dump.peers.iter().map(|peer| &peer.node).chain([&dump.node]) {
+            if let Err(index) = nodes.binary_search(node) {
+                nodes.insert(index, node.clone());
+            }
+        }
+    }
+    let mut inquiry = Inquiry { dumps, nodes: &nodes, outages: Vec::new() };
+    for dump in dumps {
+        inquiry.find_outages_of_nodes(dump);
+    }
+    for dump in dumps {
+        inquiry.find_cuts(dump);
+    }
+    let steps = inquiry.steps();
+    (nodes, steps)
+}
+
+impl Inquiry<'_> {
+    fn host(&self, node: &NodeId) -> Host {
+        let number = self.nodes.partition_point(|other| other <= node);
+        Host::new(u16::try_from(number).unwrap_or(u16::MAX))
+    }
+
+    /// Returns whether a dump of `node` contains all of `span`.
+    fn is_recorded(&self, node: &NodeId, span: Span) -> bool {
+        let covers = |dump: &&Evidence| dump.start <= span.begin && span.end <= dump.end;
+        self.dumps.iter().any(|dump| dump.node == *node && covers(dump))
+    }
+
+    /// Returns the time of the last sign of life of `node`.
+    fn last_seen(&self, node: &NodeId) -> u64 {
+        let own = self.dumps.iter().filter(|dump| dump.node == *node).map(|dump| dump.end);
+        let peers = self.dumps.iter().flat_map(|dump| &dump.peers);
+        let heard = peers.filter(|peer| peer.node == *node).filter_map(|peer| peer.heard);
+        own.chain(heard).max().unwrap_or(0)
+    }
+
+    /// Adds a fault. Overlapping reports of one fault leave the time that they have in common.
+    fn add(&mut self, cause: Deed, span: Span) {
+        for known in &mut self.outages {
+            let Some(common) = known.span.overlap(span) else { continue };
+            let merged = match (known.cause, cause) {
+                (known, new) if known == new => known,
+                (Deed::CutOneWay(a, b), Deed::CutOneWay(c, d)) if (a, b) == (d, c) => {
+                    Deed::Cut(a, b)
+                }
+                (Deed::Cut(a, b), Deed::CutOneWay(c, d) | Deed::Cut(c, d))
+                | (Deed::CutOneWay(a, b), Deed::Cut(c, d))
+                    if (a, b) == (c, d) || (a, b) == (d, c) =>
+                {
+                    Deed::Cut(a, b)
+                }
+                _ => continue,
+            };
+            *known = Outage { cause: merged, span: common };
+            return;
+        }
+        self.outages.push(Outage { cause, span });
+    }
+
+    fn find_outages_of_nodes(&mut self, dump: &Evidence) {
+        for &span in &dump.stalls {
+            self.add(Deed::Freeze(self.host(&dump.node)), span);
+        }
+        for peer in &dump.peers {
+            let (host, last) = (self.host(&peer.node), self.last_seen(&peer.node));
+            let is_final = |span: &&Span| span.end == NEVER && last < span.begin + dump.patience;
+            let has_left = |span: &Span| {
+                let is_near = |at: &&u64| at.abs_diff(span.begin) < 10 * dump.timeout;
+                peer.leaves.iter().rfind(|at| **at <= span.end && is_near(at)).copied()
+            };
+            for span in peer.restarts.iter().chain(peer.silences.iter().filter(is_final)) {
+                match has_left(span) {
+                    // A node can begin a new incarnation without a restart.
+                    _ if self.is_recorded(&peer.node, *span) => {}
+                    Some(begin) => self.add(Deed::Leave(host), Span { begin, end: span.end }),
+                    None => self.add(Deed::Kill(host), *span),
+                }
+            }
+            // A node that has just left is not silent yet.
+            if let Some(&begin) = peer.leaves.last().filter(|at| last < **at + dump.patience) {
+                self.add(Deed::Leave(host), Span { begin, end: NEVER });
+            }
+        }
+    }
+
+    fn find_cuts(&mut self, dump: &Evidence) {
+        let to = self.host(&dump.node);
+        for peer in &dump.peers {
+            let from = self.host(&peer.node);
+            for &span in &peer.silences {
+                let seen = Span { begin: span.begin, end: span.end.min(dump.end) };
+                // Nodes need some time to connect again.
+                let explained = self.time_out_of_service([from, to], seen);
+                if 0 < explained && seen.length() <= explained + 2 * dump.patience {
+                    continue;
+                }
+                // The way back counts as cut, unless a dump of its receiver can show that.
+                let middle = seen.begin + seen.length() / 2;
+                let is_recorded =
+                    |node| self.is_recorded(node, Span { begin: middle, end: middle });
+                if is_recorded(&peer.node) {
+                    self.add(Deed::CutOneWay(from, to), span);
+                    continue;
+                }
+                // Members pass on heartbeats. So a member that was down reached none of those
+                // that this node still heard.
+                let was_down = peer.downs.iter().any(|at| span.contains(*at));
+                let is_heard = |other: &&Acquaintance| {
+                    other.heard.is_some() && !other.silences.iter().any(|it| it.contains(middle))
+                };
+                let relays = dump.peers.iter().filter(is_heard).map(|other| &other.node);
+                let relays = relays.filter(|node| was_down && !is_recorded(node));
+                let others: Vec<Host> = relays.map(|node| self.host(node)).chain([to]).collect();
+                for other in others {
+                    self.add(Deed::Cut(from, other), span);
+                }
+            }
+        }
+    }
+
+    /// Returns for how much of `span` one of `hosts` was frozen or gone.
+    fn time_out_of_service(&self, hosts: [Host; 2], span: Span) -> u64 {
+        let concerns = |outage: &&Outage| {
+            matches!(outage.cause, Deed::Freeze(host) | Deed::Kill(host) | Deed::Leave(host)
+                if hosts.contains(&host))
+        };
+        let outages = self.outages.iter().filter(concerns);
+        outages.filter_map(|outage| outage.span.overlap(span)).map(Span::length).sum()
+    }
+
+    /// Returns the steps in order, without those that earlier ones make impossible.
+    fn steps(&self) -> Vec<(u64, Deed)> {
+        let mut steps: Vec<(u64, Deed)> = Vec::new();
+        let mut insert = |time, deed| {
+            steps.insert(steps.partition_point(|(other, _)| *other <= time), (time, deed));
+        };
+        for &Outage { cause, span } in &self.outages {
+            insert(span.begin, cause);
+            if span.end == NEVER {
+                continue;
+            }
+            if let Deed::Cut(a, b) | Deed::CutOneWay(a, b) = cause {
+                insert(span.end, Deed::Heal(a, b));
+            } else if let Deed::Kill(host) | Deed::Leave(host) = cause {
+                insert(span.end, Deed::RestartNode(host));
+            } else if let Deed::Freeze(host) = cause {
+                insert(span.end, Deed::Resume(host));
+            }
+        }
+        let (first, mut damage) = (steps.first().map_or(0, |(time, _)| *time), Damage::default());
+        steps.retain_mut(|(time, deed)| {
+            *time = *time - first + LEAD_MS;
+            damage.check(*deed).map(|()| damage.record(*deed)).is_ok()
+        });
+        steps
+    }
+}

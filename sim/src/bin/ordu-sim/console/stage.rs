@@ -1,0 +1,65 @@
+//! What a simulation and a replay have in common.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use ordu_console::Timeline;
+use ordu_console::model::{Action, ApiError, Control, File, Problem, Severity, Snapshot};
+use ordu_core::Node;
+
+/// A cluster that can go to any time in its range. Times are milliseconds.
+pub(super) trait Stage: Send {
+    /// Returns the time that the cluster shows.
+    fn now(&self) -> u64;
+
+    /// Returns the earliest and the latest time that a seek can reach.
+    fn range(&self) -> (u64, u64);
+
+    /// Goes to `time`, which can lie after the range. Stops earlier if the cluster cannot continue.
+    fn go_to(&mut self, time: u64) -> Result<(), ApiError>;
+
+    /// Describes the current moment for people.
+    fn position(&self) -> String;
+
+    /// Returns the state machine of the observer, if any node runs.
+    fn machine(&self) -> Option<&Node>;
+
+    /// Calls `read` with the timeline of the observer.
+    fn with_timeline(&self, read: &mut dyn FnMut(&Timeline));
+
+    /// Sets the source, the cluster, the observer and the faults, and adds its own abilities and
+    /// problems.
+    fn complete(&self, snapshot: &mut Snapshot);
+
+    /// Makes `node` the observer.
+    fn observe(&mut self, node: &str) -> Result<(), ApiError>;
+
+    /// Returns a Rust test that repeats the faults.
+    fn test(&self) -> Result<File, ApiError>;
+
+    /// Carries out an action, and describes it.
+    fn act(&mut self, _action: Action) -> Result<String, ApiError> {
+        Err(ApiError::unsupported("change the cluster"))
+    }
+
+    /// Causes or repairs a fault, or loads a script, and describes that.
+    fn control(&mut self, _control: Control) -> Result<String, ApiError> {
+        Err(ApiError::unsupported("cause faults or load a script"))
+    }
+}
+
+/// Calls `work`, and returns the message of its panic.
+pub(super) fn caught(work: &mut dyn FnMut()) -> Result<(), String> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|payload| {
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned()
+    })
+}
+
+pub(super) fn add_problem(snapshot: &mut Snapshot, severity: Severity, code: &str, text: String) {
+    snapshot.health.problems.insert(0, Problem { code: code.to_owned(), severity, text });
+}
+
+/// Returns milliseconds as seconds, such as `1.500 s`.
+pub(super) fn seconds(time: u64) -> String {
+    format!("{}.{:03} s", time / 1_000, time % 1_000)
+}
