@@ -24,8 +24,8 @@ use std::time::Duration;
 use std::{env, fs, io, iter};
 
 use ordu::{
-    ChildSpec, Context, Copies, DnsSeeds, ExitReason, FileStore, FlightRecorder, Node, NodeBuilder,
-    Process, StartError, State, SupervisorConfig,
+    ChildSpec, Context, Copies, DnsSeeds, FileStore, FlightRecorder, Node, NodeBuilder, Process,
+    StartError, State, SupervisorConfig,
 };
 use ordu_console::Console;
 use tracing::{error, info, warn};
@@ -80,16 +80,9 @@ async fn run() -> Result<()> {
     }
     let _console = console.serve(address("SHOP_CONSOLE", "127.0.0.1:8080")?).await?;
 
-    tokio::select! {
-        left = leave => left?,
-        () = fill_carts(&node) => {}
-    }
+    tokio::spawn(fill_carts(node));
     // After a failure status, systemd and Compose restart the program.
-    match node.wait_stopped().await? {
-        Some(ExitReason::Left | ExitReason::Evicted) => Ok(()),
-        Some(reason) => Err(format!("the node has stopped: {reason}").into()),
-        None => Err("the node has panicked".into()),
-    }
+    Ok(leave.await?)
 }
 
 fn configure() -> Result<NodeBuilder> {
@@ -133,10 +126,10 @@ fn configure() -> Result<NodeBuilder> {
 }
 
 /// Stands for the requests of customers. Never returns.
-async fn fill_carts(node: &Node) {
+async fn fill_carts(node: Node) {
     for number in (0..12).cycle() {
         let name = format!("cart/{number}");
-        match add_item(node, &name).await {
+        match add_item(&node, &name).await {
             Ok(items) => info!(name, items, "added an item"),
             Err(error) => warn!(name, %error, "cannot add an item"),
         }

@@ -267,6 +267,7 @@ describe("simulated", () => {
     const other = await addressOf(start("ordu-sim", ["play", "--seed", "8", "--children", "1"]));
     await page.goto(other + hash);
     await sees("#controls", "seed 7");
+    await until("the load", async () => (await snapshot(other)).time_ms === original.time_ms);
     const repeated = await snapshot(other);
     for (const field of ["time_ms", "members", "links", "children"]) {
       assert.deepEqual(repeated[field], original[field], field);

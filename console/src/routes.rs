@@ -59,6 +59,8 @@ pub(crate) fn router(source: Arc<dyn Source>, access: Access) -> Router {
         .route("/api/plan", get(plan))
         .route("/api/action", post(action))
         .route("/api/control", post(control))
+        .route("/api", any(unknown_route))
+        .route("/api/", any(unknown_route))
         .route("/api/{*unknown}", any(unknown_route))
         .route_layer(from_fn_with_state(Arc::new(access), guard));
     let mut open = Router::new()
@@ -149,7 +151,7 @@ async fn names(State(source): Shared, uri: Uri) -> Answer {
 async fn plan(State(source): Shared, uri: Uri) -> Answer {
     let [supervisor, without] = parameters(&uri, ["supervisor", "without"])?;
     let without = without.as_deref().map(node_id).transpose()?;
-    Ok(json(&source.plan(supervisor.unwrap_or_else(|| "default".to_owned()), without).await?))
+    Ok(json(&source.plan(supervisor, without).await?))
 }
 
 async fn action(State(source): Shared, request: Request) -> Answer {
@@ -171,14 +173,15 @@ async fn wrong_method() -> ApiError {
     ApiError::new(ErrorCode::MethodNotAllowed, "wrong method; see the header `Allow`")
 }
 
-/// Returns the values of the query parameters `names`. Other parameters are an error.
+/// Returns the values of the query parameters `names`. An empty value counts as absent. Other
+/// parameters are an error.
 fn parameters<const N: usize>(
     uri: &Uri,
     names: [&str; N],
 ) -> Result<[Option<String>; N], ApiError> {
     let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let mut given: BTreeMap<String, String> = query.into_owned().collect();
-    let values = names.map(|name| given.remove(name));
+    let values = names.map(|name| given.remove(name).filter(|value| !value.is_empty()));
     match given.keys().next() {
         Some(other) => {
             Err(bad_request(format!("unknown parameter {other:?}; known are {}", names.join(", "))))

@@ -30,8 +30,13 @@ pub trait Source: Send + Sync + 'static {
     /// Returns one page of the names in a registry.
     async fn names(&self, query: NameQuery) -> Result<Names, ApiError>;
 
-    /// Returns the moves of a rebalance of `supervisor`, as if the member `without` had left.
-    async fn plan(&self, supervisor: String, without: Option<NodeId>) -> Result<Plan, ApiError>;
+    /// Returns the moves of a rebalance of `supervisor`, or else of all supervisors, as if the
+    /// member `without` had left.
+    async fn plan(
+        &self,
+        supervisor: Option<String>,
+        without: Option<NodeId>,
+    ) -> Result<Plan, ApiError>;
 
     /// Carries out an operation on the cluster. By default, refuses it.
     async fn act(&self, _action: Action) -> Result<Outcome, ApiError> {

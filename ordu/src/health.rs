@@ -112,10 +112,14 @@ impl Node {
         }
         for scope in self.scopes_with_children() {
             let mut children = machine.stranded(scope);
-            if !children.is_empty() {
+            if let Some(first) = children.first() {
+                let spec = machine.spec(scope, *first);
+                let name =
+                    spec.and_then(|spec| spec.name.as_ref()).map(|(_, name)| name.to_string());
+                let kind = spec.map(|spec| spec.kind.clone()).unwrap_or_default();
                 let (supervisor, count) = (domains.supervisor_name(scope), children.len());
                 children.truncate(CHILDREN_MAX);
-                problems.push(Problem::Stranded { supervisor, count, children });
+                problems.push(Problem::Stranded { supervisor, count, children, name, kind });
             }
             let all = machine.quarantined(scope);
             if let Some(first) = all.first() {

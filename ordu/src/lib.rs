@@ -193,7 +193,7 @@ pub use crate::health::Health;
 pub use crate::inspect::Inspection;
 pub use crate::kind::Replaces;
 pub use crate::later::{PendingReply, Timer};
-pub use crate::membership::Evict;
+pub use crate::membership::{Evict, ExitError};
 pub use crate::monitor::ProcessEnd;
 pub use crate::node::Node;
 pub use crate::node::instance::inspection::NoState;

@@ -6,13 +6,14 @@ use std::io;
 use std::task::Poll;
 
 use ordu_core::{
-    ChangeVotersError, Command, EvictError, LeaveError, LinkView, NodeId, Replicas, Reply,
-    VoterChange, VoterSet,
+    ChangeVotersError, Command, EvictError, ExitReason, LeaveError, LinkView, NodeId, Replicas,
+    Reply, VoterChange, VoterSet,
 };
 use tokio::select;
 
 use crate::node::Node;
 use crate::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT, Write};
+use crate::problem::exit_text;
 
 /// Operations on the membership of the cluster.
 ///
@@ -42,7 +43,8 @@ impl Node {
     }
 
     /// Returns a future that waits for SIGTERM or SIGINT, and then [leaves](Node::leave). On
-    /// Windows, the future waits for Ctrl-C. It also completes if the node stops earlier.
+    /// Windows, the future waits for Ctrl-C. It also completes if the node stops earlier. It
+    /// returns `Ok` only if the node has left or was evicted, and else an [`ExitError`].
     ///
     /// From this call on, the signals no longer end the program. Await the future at the end of
     /// `main`:
@@ -64,7 +66,7 @@ impl Node {
     #[cfg(any(unix, windows))]
     pub fn leave_on_signal(
         &self,
-    ) -> io::Result<impl Future<Output = Result<(), LeaveError>> + Send + use<>> {
+    ) -> io::Result<impl Future<Output = Result<(), ExitError>> + Send + use<>> {
         #[cfg(unix)]
         let mut signals = {
             use tokio::signal::unix::{SignalKind, signal};
@@ -80,8 +82,12 @@ impl Node {
         Ok(async move {
             select! {
                 biased;
-                _ = node.stopped() => Ok(()),
-                () = signal => node.leave().await,
+                _ = node.stopped() => (),
+                () = signal => node.leave().await?,
+            }
+            match node.stopped().await {
+                Some(ExitReason::Left | ExitReason::Evicted) => Ok(()),
+                reason => Err(ExitError::Stopped { reason }),
             }
         })
     }
@@ -183,6 +189,21 @@ impl Node {
     pub fn links(&self) -> Operation<Option<Vec<LinkView>>> {
         self.query(|machine| Some(machine.links()))
     }
+}
+
+/// Why the future of [`Node::leave_on_signal`] failed. The node has stopped in each case.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExitError {
+    /// The node has neither left nor been evicted. Remove the cause, and restart the program.
+    #[error("the node has stopped: {}", exit_text(.reason))]
+    Stopped {
+        /// Why the node has stopped; `None` if it was aborted or has panicked.
+        reason: Option<ExitReason>,
+    },
+    /// The node did not leave cleanly after the signal.
+    #[error(transparent)]
+    Leave(#[from] LeaveError),
 }
 
 /// An operation that evicts a member. Its setting is whether the eviction happens [at

@@ -102,9 +102,9 @@ pub enum Problem {
     },
     /// No member can run some children.
     #[error(
-        "no member can run {count} of the children of supervisor {supervisor:?}, such as {}; \
-         `explain` shows what each member lacks",
-        first_text(.children)
+        "no member can run {count} of the children of supervisor {supervisor:?}, such as {} of \
+         kind {kind:?}; `explain` shows what each member lacks",
+        .name.clone().unwrap_or_else(|| first_text(.children))
     )]
     Stranded {
         /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
@@ -113,6 +113,10 @@ pub enum Problem {
         count: usize,
         /// Up to 16 of these children.
         children: Vec<ChildId>,
+        /// The name of the first child, if it has one.
+        name: Option<String>,
+        /// The kind of the first child.
+        kind: String,
     },
     /// Some children have failed so often that no node starts them.
     #[error(
@@ -218,7 +222,7 @@ pub enum SeedFailure {
     },
 }
 
-fn exit_text(reason: &Option<ExitReason>) -> String {
+pub(crate) fn exit_text(reason: &Option<ExitReason>) -> String {
     reason.as_ref().map_or_else(|| "it was aborted or has panicked".to_owned(), ToString::to_string)
 }
 

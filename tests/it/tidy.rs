@@ -22,10 +22,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("sim", &["ordu", "ordu-console", "ordu-core", "ordu-transport-mem", "ordu-transport-tcp"]),
 ];
 
-/// The files that may read clocks and spawn tasks directly: the runtime, and the time limit of a
-/// soak (`--minutes`). Simulation results do not depend on the speed of the machine.
-const RUNTIME_FILES: &[&str] =
-    &["transport-tcp/src/runtime.rs", "transport-tcp/src/clock.rs", "sim/src/soak.rs"];
+/// The files that may read clocks and spawn tasks directly: the runtime, the time limit of a soak
+/// (`--minutes`), and the slices of a seek in `play`. Simulation results do not depend on the speed
+/// of the machine.
+const RUNTIME_FILES: &[&str] = &[
+    "transport-tcp/src/runtime.rs",
+    "transport-tcp/src/clock.rs",
+    "sim/src/soak.rs",
+    "sim/src/bin/ordu-sim/console/game.rs",
+];
 
 /// Clocks that only a runtime may read. Other code asks the runtime for the time.
 const CLOCKS: &[&str] = &["std::time::Instant", "Instant::now", "SystemTime"];

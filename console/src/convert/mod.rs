@@ -8,10 +8,12 @@ mod detail;
 mod scopes;
 pub(crate) mod text;
 
-use ordu_core::{Holder, Name, Node, NodeId};
+use std::collections::BTreeSet;
+
+use ordu_core::{Holder, Name, Node, NodeId, WriteError};
 
 use crate::convert::text::{name_text, to_hex};
-use crate::model::{ApiError, ErrorCode, NameEntry, NameQuery, Names, Plan, PlannedMove};
+use crate::model::{Action, ApiError, ErrorCode, NameEntry, NameQuery, Names, Plan, PlannedMove};
 
 pub use self::cluster::snapshot;
 pub(crate) use self::cluster::{ChildTable, Facts, SeenChildren, is_leaving, seen_children};
@@ -49,8 +51,8 @@ pub(crate) fn page(entries: &[(Name, Holder)], limit: usize) -> Names {
     Names { names: shown.iter().map(entry).collect(), next }
 }
 
-/// Returns the moves of a rebalance, as if the member `without` had left. Takes time proportional
-/// to the number of children.
+/// Returns the moves of a rebalance of `supervisor`, or else of all supervisors, as if the member
+/// `without` had left. Takes time proportional to the number of children, for each supervisor.
 ///
 /// # Errors
 ///
@@ -58,22 +60,69 @@ pub(crate) fn page(entries: &[(Name, Holder)], limit: usize) -> Names {
 pub fn plan(
     machine: &Node,
     scopes: &ScopeNames,
-    supervisor: &str,
+    supervisor: Option<&str>,
     without: Option<&NodeId>,
 ) -> Result<Plan, ApiError> {
-    let scope = scopes.supervisor(machine, supervisor)?;
-    if let Some(node) = without.filter(|node| machine.members().all(|(id, _)| id != *node)) {
+    let covered: BTreeSet<_> = match supervisor {
+        Some(name) => [scopes.supervisor(machine, name)?].into(),
+        None => machine.children().map(|(scope, ..)| scope).chain(scopes.supervisors()).collect(),
+    };
+    if let Some(node) = without.filter(|node| !is_member(machine, node)) {
         return Err(ApiError::new(ErrorCode::NotFound, format!("{node} is not a member")));
     }
-    let plan = machine.moves(scope, without);
-    let moves = plan.moves.iter().map(|planned| {
-        let name = machine.spec(scope, planned.child).and_then(|spec| spec.name.as_ref());
-        PlannedMove {
-            child: planned.child.to_string(),
-            name: name.map(|(_, name)| name_text(name)),
-            from: planned.from.to_string(),
-            to: planned.to.to_string(),
+    let (mut plan, mut moving) = (Plan::default(), BTreeSet::new());
+    for &scope in &covered {
+        let (own, supervisor) = (machine.moves(scope, without), scopes.name(scope));
+        for planned in own.moves {
+            let name = machine.spec(scope, planned.child).and_then(|spec| spec.name.as_ref());
+            moving.insert((scope, planned.child));
+            plan.moves.push(PlannedMove {
+                child: planned.child.to_string(),
+                name: name.map(|(_, name)| name_text(name)),
+                supervisor: supervisor.clone(),
+                from: planned.from.to_string(),
+                to: planned.to.to_string(),
+            });
         }
+        plan.paused.extend(own.paused.then_some(supervisor));
+    }
+    plan.moves.sort_by(|a, b| a.child.cmp(&b.child));
+    plan.paused.sort_unstable();
+    let staying = machine.children().filter(|(scope, child, view)| {
+        let is_there = view.process.as_ref().is_some_and(|of| Some(of.node()) == without);
+        is_there && covered.contains(scope) && !moving.contains(&(*scope, *child))
     });
-    Ok(Plan { paused: plan.paused, moves: moves.collect() })
+    Ok(Plan { staying: staying.count(), ..plan })
+}
+
+/// Checks that `action` has something to undo, if it is a release or an uncordon. The state machine
+/// accepts both in any case.
+///
+/// # Errors
+///
+/// Fails if the action would change nothing, or if its child or node is unknown.
+pub fn check_action(machine: &Node, action: &Action) -> Result<(), ApiError> {
+    let refused = |text: String| Err(ApiError::new(ErrorCode::Refused, text));
+    if let Action::Release { child: id } = action {
+        let detail = child(machine, &ScopeNames::default(), child_id(id)?)?;
+        // Before a quarantine, a release lets the nodes that have given up the child run it again.
+        if !detail.explanation.quarantined && detail.explanation.given_up.is_empty() {
+            let name = detail.child.name.unwrap_or_else(|| format!("child {id}"));
+            return refused(format!("{name} is not in quarantine, so there is nothing to release"));
+        }
+    } else if let Action::Uncordon { node } = action {
+        let node = node_id(node)?;
+        // A node that has left can still have a cordon.
+        if machine.cordons().iter().all(|cordon| cordon.node != node) {
+            if !is_member(machine, &node) {
+                return Err(WriteError::UnknownNode { node }.into());
+            }
+            return refused(format!("{node} has no cordon, so there is nothing to remove"));
+        }
+    }
+    Ok(())
+}
+
+fn is_member(machine: &Node, node: &NodeId) -> bool {
+    machine.members().any(|(id, _)| id == node)
 }

@@ -114,11 +114,13 @@ impl Live {
     }
 
     async fn carry_out(&self, action: Action) -> Result<Outcome, ApiError> {
+        // Other actions need no reading, which would fail on a node that has stopped.
+        if matches!(action, Action::Release { .. } | Action::Uncordon { .. }) {
+            let checked = action.clone();
+            read(&self.node, move |machine| convert::check_action(machine, &checked)).await??;
+        }
         let text = match action {
-            Action::Restart { child } => {
-                let (supervisor, child, name) = self.find(&child).await?;
-                format!("restarted {name} on {}", supervisor.restart_child(child).await?.node())
-            }
+            Action::Restart { child } => self.restart(&child).await?,
             Action::Release { child } => {
                 let (supervisor, child, name) = self.find(&child).await?;
                 supervisor.release(child).await?;
@@ -130,9 +132,7 @@ impl Live {
                 format!("cordoned {node}")
             }
             Action::Uncordon { node } => {
-                let id = node_id(&node)?;
-                self.check_member(&id).await?;
-                self.node.uncordon(&id).await?;
+                self.node.uncordon(&node_id(&node)?).await?;
                 format!("removed the cordon of {node}")
             }
             Action::PauseMoves { supervisor } => {
@@ -143,19 +143,24 @@ impl Live {
                 self.supervisor(&supervisor).await?.resume_moves().await?;
                 format!("resumed the moves of supervisor {supervisor}")
             }
-            Action::Dump => return self.dump().await,
+            Action::Dump {} => return self.dump().await,
         };
         Ok(Outcome::new(text))
     }
 
-    /// Refuses a misspelt node. A node that has left can still have a cordon.
-    async fn check_member(&self, node: &NodeId) -> Result<(), ApiError> {
-        let is_member = self.node.members().iter().any(|member| member.node == *node);
-        let cordons = read(&self.node, ordu_core::Node::cordons).await?;
-        if is_member || cordons.iter().any(|cordon| cordon.node == *node) {
-            return Ok(());
+    async fn restart(&self, id: &str) -> Result<String, ApiError> {
+        let (supervisor, child, name) = self.find(id).await?;
+        let mut error = match supervisor.restart_child(child).await {
+            Ok(process) => return Ok(format!("restarted {name} on {}", process.node())),
+            Err(error) => ApiError::from(error),
+        };
+        error.message = error.message.replace(&format!("child {child}"), &name);
+        if error.code == ErrorCode::TimedOut
+            && let Ok(detail) = self.explain(child).await
+        {
+            error.message = format!("{}. {}", error.message, detail.sentences.join(" "));
         }
-        Err(ordu::WriteError::UnknownNode { node: node.clone() }.into())
+        Err(error)
     }
 
     async fn drain(&self, node: &NodeId) -> Result<String, ApiError> {
@@ -221,10 +226,16 @@ impl Source for Live {
         Ok(convert::page(&entries, query.limit))
     }
 
-    async fn plan(&self, supervisor: String, without: Option<NodeId>) -> Result<Plan, ApiError> {
+    async fn plan(
+        &self,
+        supervisor: Option<String>,
+        without: Option<NodeId>,
+    ) -> Result<Plan, ApiError> {
         let scopes = scope_names(&self.node);
-        read(&self.node, move |of| convert::plan(of, &scopes, &supervisor, without.as_ref()))
-            .await?
+        read(&self.node, move |of| {
+            convert::plan(of, &scopes, supervisor.as_deref(), without.as_ref())
+        })
+        .await?
     }
 
     async fn act(&self, action: Action) -> Result<Outcome, ApiError> {

@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-/// An operation on the cluster. In JSON, the field `action` contains its name.
+/// An operation on the cluster. In JSON, the field `action` contains its name. Unknown fields are
+/// an error.
+// Serde ignores the unknown fields of a variant without braces.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "action", rename_all = "snake_case")]
+#[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Action {
     /// Restarts the process of a child.
     Restart {
@@ -43,13 +45,13 @@ pub enum Action {
         supervisor: String,
     },
     /// Writes a flight dump of the observer, on its machine.
-    Dump,
+    Dump {},
 }
 
 /// A change of time or faults in a simulated or recorded source. In JSON, the field `control`
-/// contains its name.
+/// contains its name. Unknown fields are an error.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "control", rename_all = "snake_case")]
+#[serde(tag = "control", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Control {
     /// Goes to another time.
     Seek {
@@ -57,7 +59,7 @@ pub enum Control {
         time_ms: u64,
     },
     /// Goes back one step. The source defines the step.
-    StepBack,
+    StepBack {},
     /// Sets how fast time passes.
     Speed {
         /// The seconds of the source in one real second.
@@ -116,7 +118,7 @@ pub enum Control {
         script: String,
     },
     /// Returns a Rust test that repeats the run, in [`Outcome::file`].
-    SaveTest,
+    SaveTest {},
 }
 
 /// The result of an action or a control.
@@ -186,14 +188,17 @@ pub struct NameEntry {
     pub value_bytes: usize,
 }
 
-/// The moves that would bring each child of a supervisor to the member where it belongs.
+/// The moves that would bring each child to the member where it belongs.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Plan {
-    /// Whether an operator has paused rebalancing.
-    pub paused: bool,
+    /// The supervisors of the plan with paused rebalancing, sorted by name.
+    pub paused: Vec<String>,
     /// The moves, sorted by child id.
     pub moves: Vec<PlannedMove>,
+    /// The number of children that run on the member `without` and have no move. No other member
+    /// can run them, or the observer lacks their placement strategy.
+    pub staying: usize,
 }
 
 /// One move of a [`Plan`].
@@ -204,6 +209,8 @@ pub struct PlannedMove {
     pub child: String,
     /// The name of the child.
     pub name: Option<String>,
+    /// The name of its supervisor.
+    pub supervisor: String,
     /// The node that runs it.
     pub from: String,
     /// The node where it belongs.

@@ -54,6 +54,11 @@ async fn snapshot_shows_the_whole_cluster() {
     assert!(b.supervisor("jobs").plan_moves().await.paused);
     let overview: Snapshot = http.get("api/overview").await.json();
     assert!(overview.children.is_empty() && overview.supervisors[0].moves_paused);
+    let plan = async |query: &str| http.get(&format!("api/plan?{query}")).await.json::<Plan>();
+    let all = [plan("without=a").await, plan("supervisor=&without=b").await];
+    assert_eq!(all[0].moves.len() + all[1].moves.len(), 21);
+    assert_eq!(plan("without=").await.paused, [jobs.name.as_str()]);
+    assert!(plan("supervisor=default").await.paused.is_empty());
 
     // The other sources read the same children and names from a state machine.
     let converted = a.with_machine(|machine| {
@@ -71,6 +76,10 @@ async fn snapshot_shows_the_whole_cluster() {
     assert_eq!(texts, ["cart/11", "cart/12", "cart/13"]);
     assert_eq!(names, Ok(page));
     assert_eq!(http.get("api/names?limit=20").await.json::<Names>().next, None);
+    assert_eq!(http.get("api/names?limit=&registry=").await.json::<Names>().names.len(), 20);
+
+    a.supervisor("jobs");
+    assert_eq!(snapshot(&http).await.supervisors[1].name, "jobs");
 }
 
 #[tokio::test]
@@ -135,6 +144,17 @@ async fn quarantine_is_explained_and_released() {
     http.act(json!({"action": "release", "child": id})).await.json::<Outcome>();
     let runs = async || snapshot(&http).await.children[0].state == ChildState::Running;
     wait_until("the start", runs).await;
+    assert_eq!(http.act(json!({"action": "release", "child": id})).await.error(), "409 refused");
+}
+
+#[tokio::test]
+async fn stranded_child_is_named() {
+    let node = started(builder("a")).await;
+    let child = quarantine(&node).await;
+    node.cordon(node.id()).await.unwrap();
+    node.supervisor("default").release(child).await.unwrap();
+    let problem = node.health().await.problems[0].to_string();
+    assert!(problem.contains(r#"such as fragile of kind "counter""#), "{problem}");
 }
 
 #[tokio::test]
@@ -152,7 +172,8 @@ async fn bad_requests_get_typed_errors() {
         ("api/names?registry=other", "404 not_found"),
         ("api/plan?supervisor=other", "404 not_found"),
         ("api/plan?without=z", "404 not_found"),
-        ("api/plan?without=", "400 bad_request"),
+        ("api", "404 not_found"),
+        ("api/", "404 not_found"),
         ("api/other", "404 not_found"),
         ("api/action", "405 method_not_allowed"),
     ] {
@@ -162,6 +183,9 @@ async fn bad_requests_get_typed_errors() {
         (json!({"action": "explode"}), "400 bad_request"),
         (json!({"action": "drain"}), "400 bad_request"),
         (json!({"action": "drain", "node": "z"}), "404 not_found"),
+        (json!({"action": "drain", "node": "a", "dry_run": true}), "400 bad_request"),
+        (json!({"action": "dump", "dry_run": true}), "400 bad_request"),
+        (json!({"action": "uncordon", "node": "a"}), "409 refused"),
         (json!({"action": "uncordon", "node": "z"}), "404 not_found"),
         (json!({"action": "release", "child": unknown}), "404 not_found"),
         (json!({"action": "pause_moves", "supervisor": "other"}), "404 not_found"),

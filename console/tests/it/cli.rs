@@ -64,10 +64,10 @@ async fn commands_show_and_change_the_cluster() {
     let before = cli.json("explain cart/7").await;
     cli.text(&format!("restart {}", &before["child"]["id"].as_str().unwrap()[..8])).await;
     assert_ne!(cli.json("explain cart/7").await["process"], before["process"]);
-    cli.text("pause-moves").await;
-    assert!(cli.text("plan").await.ends_with("Moves are paused.\n"));
+    cli.text("pause-moves --supervisor default").await;
+    assert!(cli.text("plan").await.ends_with("The moves of supervisor default are paused.\n"));
     cli.text("resume-moves").await;
-    assert_eq!(cli.json("plan").await["paused"], false);
+    assert_eq!(cli.json("plan").await["paused"], Value::Array(Vec::new()));
     cli.text("cordon b").await;
     assert_eq!(cli.json("members").await[1]["cordon"], "cordoned");
     assert_eq!(cli.text("drain b").await, "b is drained\n");
@@ -90,18 +90,22 @@ async fn exit_status_tells_what_went_wrong() {
     // A stranger causes only a warning.
     let mut stranger = TcpStream::connect(node.local_addr().as_str()).unwrap();
     stranger.write_all(b"ordu\xff\x01").unwrap();
-    wait_until("the warning", async || cli.text("health").await.contains("incompatible")).await;
+    let warns = async || cli.text("health").await.contains("warning: incompatible");
+    wait_until("the warning", warns).await;
 
     quarantine(&node).await;
     start(&node, ChildSpec::new::<Counter>(&0)).await;
     for (words, status, reason) in [
         ("health", 1, "not healthy"),
-        ("restart fragile", 1, "quarantine"),
+        ("restart fragile", 1, "fragile is in quarantine"),
+        ("uncordon a", 1, "a has no cordon"),
+        ("plan --without a", 1, "1 child would stay on a"),
         ("drain a --timeout 0", 1, "the drain continues"),
         ("children --state tired", 2, "tired"),
         ("members --url https://localhost", 2, "http://"),
         ("members --url http://127.0.0.1:1", 3, "no console answers"),
         (&format!("members --url {url}other"), 3, "status 404"),
+        (&format!("members --url http://{}", node.local_addr()), 3, "sends no HTTP"),
         ("explain other", 4, "no child"),
         ("children --node z", 4, "not a member"),
         ("names --registry other", 4, "not declared"),
@@ -109,8 +113,10 @@ async fn exit_status_tells_what_went_wrong() {
         let (found, _, errors) = cli.run(words).await;
         assert!(found == status && errors.contains(reason), "{words}: {found} {errors}");
     }
-    let (status, _, errors) = Cli { url, token: "wrong" }.run("members").await;
-    assert!(status == 3 && errors.contains("ORDU_TOKEN"), "{errors}");
+    for (token, reason) in [("wrong", "does not accept the token"), ("", "set ORDU_TOKEN")] {
+        let (status, _, errors) = Cli { url: url.clone(), token }.run("members").await;
+        assert!(status == 3 && errors.contains(reason), "{errors}");
+    }
     assert!(!cli.text("--help").await.contains(TOKEN));
 
     let explanation = cli.text("explain fragile").await;

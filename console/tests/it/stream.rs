@@ -88,7 +88,7 @@ impl Source for Clock {
         Err(ApiError::unsupported("list names"))
     }
 
-    async fn plan(&self, _: String, _: Option<NodeId>) -> Result<Plan, ApiError> {
+    async fn plan(&self, _: Option<String>, _: Option<NodeId>) -> Result<Plan, ApiError> {
         Err(ApiError::unsupported("plan"))
     }
 }

@@ -1,6 +1,6 @@
 //! A node leaves when its program receives a signal.
 
-use ordu::{ExitReason, Node};
+use ordu::{ExitError, ExitReason, Node};
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::cluster::started;
@@ -13,4 +13,18 @@ async fn node_leaves_on_sigterm() {
     kill_process(getpid(), Signal::TERM).unwrap();
     assert_eq!(leave.await, Ok(()));
     assert_eq!(node.wait_stopped().await, Ok(Some(ExitReason::Left)));
+}
+
+#[tokio::test]
+async fn other_stop_is_an_error() {
+    let host = started(Node::builder("a")).await;
+    let guest = Node::builder("b").cluster("bank").seeds([host.local_addr()]);
+    let guest = guest.start().await.unwrap();
+    // The signal of the other test must not make the node leave.
+    guest.wait_stopped().await.unwrap();
+    let error = guest.leave_on_signal().unwrap().await.unwrap_err();
+    assert!(error.to_string().starts_with("the node has stopped: a peer refused it"), "{error}");
+
+    host.abort().await;
+    assert_eq!(host.leave_on_signal().unwrap().await, Err(ExitError::Stopped { reason: None }));
 }

@@ -127,6 +127,23 @@ fn ticks_and_seeks_do_not_change_the_run() {
 }
 
 #[test]
+fn long_load_keeps_answering_until_the_next_control() {
+    let page = Page::play("1.1.0.eventual.0");
+    std::thread::scope(|threads| {
+        let load = json!({"control": "load", "script": "1.9.1000.exclusive.1800000"});
+        let (page, deadline) = (&page, Instant::now() + PATIENCE);
+        let load = threads.spawn(move || page.post(&load));
+        while page.get("health")["problems"][0]["code"] != "seeking" {
+            assert!(Instant::now() < deadline, "the load does not begin");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        page.control(json!({"control": "load", "script": "1.1.0.eventual.100"}));
+        assert_eq!(load.join().unwrap()["code"], "refused");
+    });
+    assert_eq!(page.get("overview")["time_ms"], 100);
+}
+
+#[test]
 fn new_step_replaces_later_ones() {
     let page = Page::play("1.3.6.minority.5000_100.kill.n1_4000.freeze.n2");
     let snapshot = page.get("snapshot");
@@ -162,6 +179,8 @@ fn invalid_requests_leave_the_run_unchanged() {
     for (request, code) in [
         (json!({"control": "seek", "time_ms": 101}), "bad_request"),
         (json!({"control": "speed", "speed": 0}), "bad_request"),
+        (json!({"control": "step_back", "dry_run": true}), "bad_request"),
+        (json!({"action": "uncordon", "node": "n1"}), "refused"),
         (json!({"control": "freeze", "node": "n2"}), "refused"),
         (json!({"control": "observe", "node": "n2"}), "refused"),
         (json!({"control": "kill", "node": "n9"}), "not_found"),
@@ -268,6 +287,14 @@ fn unusable_input_is_reported() {
         let said = refusal(&["open", path.to_str().unwrap()]);
         assert!(said.contains("n1.flight") && said.contains(reason), "{said}");
     }
+    fs::write(&path, dump.encode()).unwrap();
+    for option in ["--supervisor", "--registry"] {
+        let said = refusal(&["open", path.to_str().unwrap(), option, "nope"]);
+        assert!(said.contains("\"nope\"") && said.contains(option), "{said}");
+    }
+    let (_, closed) = std::io::pipe().unwrap();
+    let mut wrong = Command::new(env!("CARGO_BIN_EXE_ordu-sim"));
+    assert_eq!(wrong.args(["play", "--wrong"]).stderr(closed).status().unwrap().code(), Some(2));
     assert!(refusal(&["open"]).contains("open needs a file"));
     assert!(refusal(&["play", "--nodes", "10"]).contains("1 to 9"));
     assert!(refusal(&["play", "--mode", "strict"]).contains("eventual, minority or exclusive"));

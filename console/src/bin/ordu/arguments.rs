@@ -10,7 +10,8 @@ Environment:
 
 Exit status:
   0  Success
-  1  The node has refused the request, is not healthy, or has not finished in time
+  1  The node has refused the request, is not healthy, or has not finished in time;
+     or children would stay on the member of `plan --without`
   2  The command line is invalid
   3  The console cannot be reached, or does not accept the token
   4  The child, member, supervisor or registry does not exist";
@@ -54,8 +55,12 @@ fn queries() -> [Command; 7] {
             .about("Explain where a child runs, or why it does not")
             .arg(child()),
         Command::new("plan").about("List the moves of a rebalance, without moving").args([
-            option("supervisor", "NAME", "The supervisor").default_value("default"),
-            option("without", "NODE", "Plan as if this member had left"),
+            option("supervisor", "NAME", "Only moves of this supervisor"),
+            option(
+                "without",
+                "NODE",
+                "Plan as if this member had left; fail if children would stay",
+            ),
         ]),
         Command::new("top")
             .about("Show the members, problems and latest events every second")
@@ -65,7 +70,7 @@ fn queries() -> [Command; 7] {
 
 fn actions() -> [Command; 8] {
     let node = || Arg::new("node").required(true).help("The id of a member");
-    let supervisor = || Arg::new("supervisor").default_value("default").help("The supervisor");
+    let supervisor = || option("supervisor", "NAME", "The supervisor").default_value("default");
     let timeout = option("timeout", "SECONDS", "How long to wait; the drain continues after that");
     [
         Command::new("restart").about("Restart the process of a child").arg(child()),

@@ -22,7 +22,9 @@ pub(crate) enum Failure {
     #[error("no console answers at {url}: {reason}; check --url or ORDU_URL")]
     Unreachable { url: String, reason: String },
     #[error("the console needs its token; set ORDU_TOKEN to it")]
-    Token,
+    NoToken,
+    #[error("the console does not accept the token in ORDU_TOKEN; correct it")]
+    WrongToken,
     #[error(transparent)]
     Api(#[from] ApiError),
     #[error("cannot write the output: {0}")]
@@ -30,12 +32,19 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// Returns whether the node has not answered, so that a later attempt can succeed.
+    pub(crate) fn is_temporary(&self) -> bool {
+        let codes = [ErrorCode::Unavailable, ErrorCode::TimedOut];
+        matches!(self, Self::Unreachable { .. })
+            || matches!(self, Self::Api(error) if codes.contains(&error.code))
+    }
+
     pub(crate) fn exit_status(&self) -> u8 {
         match self {
             Self::Api(error) if error.code == ErrorCode::NotFound => 4,
             Self::Api(error) if error.code == ErrorCode::Forbidden => 3,
             Self::Api(error) if error.code == ErrorCode::BadRequest => 2,
-            Self::Unreachable { .. } | Self::Token => 3,
+            Self::Unreachable { .. } | Self::NoToken | Self::WrongToken => 3,
             Self::Usage(_) => 2,
             Self::Unmet(_) | Self::Api(_) | Self::Output(_) => 1,
         }
@@ -91,13 +100,20 @@ impl Client {
         let request = request.with_max_headers_size(HEAD_BYTES_MAX);
         let response = request.with_max_status_line_length(HEAD_BYTES_MAX).send_lazy();
         let response = response.map_err(|error| unreachable(error.to_string()))?;
+        // minreq reports a response without a status line as a 503 without headers.
+        if response.status_code == 503 && response.headers.is_empty() {
+            return Err(unreachable(
+                "the port sends no HTTP, so it may be the one for peers".into(),
+            ));
+        }
         let (status, mut body) = (response.status_code, Vec::new());
         let read = Read::take(response, RESPONSE_BYTES_MAX).read_to_end(&mut body);
         read.map_err(|error| unreachable(error.to_string()))?;
         let invalid = |_| unreachable(format!("unexpected response with status {status}"));
         match status {
             200 => serde_json::from_slice(&body).map_err(invalid),
-            401 => Err(Failure::Token),
+            401 if self.token.is_some() => Err(Failure::WrongToken),
+            401 => Err(Failure::NoToken),
             _ => Err(Failure::Api(serde_json::from_slice(&body).map_err(invalid)?)),
         }
     }

@@ -16,6 +16,7 @@ use ordu_console::model::{
     Snapshot,
 };
 use serde::Serialize;
+use terminal_size::terminal_size;
 
 use crate::client::{Client, Failure};
 
@@ -35,7 +36,8 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(failure) => {
-            eprint!("ordu: {}", text::line(&failure.to_string()));
+            // `eprint!` would panic on a closed pipe.
+            let _ = write!(io::stderr(), "ordu: {}", text::line(&failure.to_string()));
             ExitCode::from(failure.exit_status())
         }
     }
@@ -62,11 +64,7 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
             let detail: ChildDetail = run.client.get("child", &[("id", Some(&run.child()?))])?;
             run.print(&detail, || text::detail(&detail))
         }
-        "plan" => {
-            let parameters = ["supervisor", "without"].map(|name| (name, run.option(name)));
-            let plan: Plan = run.client.get("plan", &parameters)?;
-            run.print(&plan, || text::plan(&plan))
-        }
+        "plan" => run.plan(),
         "top" => run.top(),
         "drain" => run.drain(),
         "restart" => run.act(&Action::Restart { child: run.child()? }),
@@ -75,7 +73,7 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         "uncordon" => run.act(&Action::Uncordon { node: run.value("node") }),
         "pause-moves" => run.act(&Action::PauseMoves { supervisor: run.value("supervisor") }),
         "resume-moves" => run.act(&Action::ResumeMoves { supervisor: run.value("supervisor") }),
-        "dump" => run.act(&Action::Dump),
+        "dump" => run.act(&Action::Dump {}),
         _ => unreachable!("clap accepts no command {name}"),
     }
 }
@@ -132,16 +130,41 @@ impl Run<'_> {
         }
     }
 
+    fn plan(&self) -> Result<(), Failure> {
+        let parameters = ["supervisor", "without"].map(|name| (name, self.option(name)));
+        let plan: Plan = self.client.get("plan", &parameters)?;
+        let printed = self.print(&plan, || text::plan(&plan));
+        if let Some(node) = self.option("without").filter(|_| 0 < plan.staying) {
+            let subject = if plan.staying == 1 { "child" } else { "children" };
+            return Err(Failure::Unmet(format!(
+                "{} {subject} would stay on {node}; `ordu explain` shows what each member lacks",
+                plan.staying
+            )));
+        }
+        printed
+    }
+
     fn top(&self) -> Result<(), Failure> {
         let is_screen = io::stdout().is_terminal() && !self.options.get_flag("json");
         let default = if is_screen { u64::MAX } else { 1 };
         let clear = if is_screen { "\x1b[H\x1b[2J" } else { "" };
-        for screen in 0..self.options.get_one("count").copied().unwrap_or(default) {
-            if 0 < screen {
+        let count = self.options.get_one("count").copied().unwrap_or(default);
+        for screen in 1..=count {
+            if 1 < screen {
                 thread::sleep(TOP_INTERVAL);
             }
-            let overview = self.overview()?;
-            self.print(&overview, || format!("{clear}{}", text::top(&overview)))?;
+            match self.overview() {
+                Ok(overview) => {
+                    let size = terminal_size().filter(|_| is_screen);
+                    let size = size.map(|(width, height)| (width.0.into(), height.0.into()));
+                    self.print(&overview, || format!("{clear}{}", text::top(&overview, size)))?;
+                }
+                Err(failure) if is_screen && screen < count && failure.is_temporary() => {
+                    let reason = text::line(&failure.to_string());
+                    writeln!(io::stdout(), "{clear}{reason}Trying again every second.")?;
+                }
+                Err(failure) => return Err(failure),
+            }
         }
         Ok(())
     }

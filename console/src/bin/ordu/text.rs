@@ -1,8 +1,10 @@
 //! The output for people.
 
-use ordu_console::model::{Child, ChildDetail, Event, Health, Member, NameEntry, Plan, Snapshot};
+use ordu_console::model::{
+    Child, ChildDetail, Event, Health, Member, NameEntry, Plan, Severity, Snapshot,
+};
 
-/// The number of events in `top`.
+/// The maximum number of events in `top`.
 const EVENTS_SHOWN: usize = 10;
 
 pub(crate) fn members(members: &[Member]) -> String {
@@ -47,14 +49,17 @@ pub(crate) fn names(names: &[NameEntry]) -> String {
 
 pub(crate) fn plan(plan: &Plan) -> String {
     let rows = plan.moves.iter().map(|of| {
-        [of.name.clone().unwrap_or_default(), of.from.clone(), of.to.clone(), short(&of.child)]
+        let name = of.name.clone().unwrap_or_default();
+        [name, of.from.clone(), of.to.clone(), of.supervisor.clone(), short(&of.child)]
     });
-    let moves = if plan.moves.is_empty() {
-        "No child would move.\n".to_owned()
-    } else {
-        table(["NAME", "FROM", "TO", "ID"], rows)
+    let mut text = match (plan.moves.len(), plan.staying) {
+        (0, 0) => line("No child would move."),
+        (0, _) => line("No child can move."),
+        _ => table(["NAME", "FROM", "TO", "SUPERVISOR", "ID"], rows),
     };
-    moves + if plan.paused { "Moves are paused.\n" } else { "" }
+    let paused = |name| line(&format!("The moves of supervisor {name} are paused."));
+    text.extend(plan.paused.iter().map(paused));
+    text
 }
 
 pub(crate) fn health(health: &Health) -> String {
@@ -63,7 +68,14 @@ pub(crate) fn health(health: &Health) -> String {
         (true, false) => "The node is ready, but has problems:",
         (false, _) => "The node is not ready.",
     };
-    let problems = health.problems.iter().map(|of| line(&format!("  {}: {}", of.code, of.text)));
+    let problems = health.problems.iter().map(|of| {
+        let severity = match of.severity {
+            Severity::Info => "info",
+            Severity::Warning => "warning",
+            Severity::Error => "error",
+        };
+        line(&format!("  {severity}: {}: {}", of.code, of.text))
+    });
     line(summary) + &problems.collect::<String>()
 }
 
@@ -87,7 +99,9 @@ pub(crate) fn detail(detail: &ChildDetail) -> String {
     text + &events(&detail.history)
 }
 
-pub(crate) fn top(snapshot: &Snapshot) -> String {
+/// Returns one screen. If the terminal has a `size`, omits the oldest events and then the last
+/// lines, until the screen fits.
+pub(crate) fn top(snapshot: &Snapshot, size: Option<(usize, usize)>) -> String {
     let Snapshot { cluster, observer, supervisors, .. } = snapshot;
     let children: usize = supervisors.iter().map(|supervisor| supervisor.children).sum();
     let running: usize = snapshot.members.iter().map(|member| member.children).sum();
@@ -99,14 +113,28 @@ pub(crate) fn top(snapshot: &Snapshot) -> String {
         let moves = if of.moves_paused { "paused" } else { "" };
         [of.name.clone(), of.mode.clone(), of.children.to_string(), quorum, moves.to_owned()]
     });
-    format!(
-        "{}{}\n{}\n{}{}",
+    let head = format!(
+        "{}{}\n{}\n{}",
         line(&title),
         health(&snapshot.health),
         members(&snapshot.members),
         table(["SUPERVISOR", "MODE", "CHILDREN", "QUORUM", "MOVES"], supervisors),
-        events(&snapshot.events[latest.saturating_sub(EVENTS_SHOWN)..]),
-    )
+    );
+    let size = size.unwrap_or((usize::MAX, usize::MAX));
+    let screen = |count| head.clone() + &events(&snapshot.events[latest.saturating_sub(count)..]);
+    let mut screens = (1..=EVENTS_SHOWN).rev().map(screen);
+    screens.find(|text| visible(text, size) == *text).unwrap_or_else(|| visible(&head, size))
+}
+
+/// Returns the first lines of `text` that a terminal shows without scrolling. Long lines wrap, and
+/// the cursor needs the last row.
+fn visible(text: &str, (width, height): (usize, usize)) -> String {
+    let mut rows = 0;
+    let fits = |line: &&str| {
+        rows += line.chars().count().div_ceil(width.max(1)).max(1);
+        rows < height
+    };
+    text.lines().take_while(fits).map(line).collect()
 }
 
 fn events(events: &[Event]) -> String {

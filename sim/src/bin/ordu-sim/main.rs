@@ -14,6 +14,7 @@ mod run;
 mod shrink;
 mod soak;
 
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use crate::args::{Args, Task};
@@ -23,7 +24,8 @@ fn main() -> ExitCode {
     let args = match Args::parse(lexopt::Parser::from_env()) {
         Ok(args) => args,
         Err(wrong) => {
-            eprintln!("{wrong}\n\n{}", args::USAGE);
+            // `eprintln!` would panic on a closed pipe.
+            let _ = writeln!(io::stderr(), "{wrong}\n\n{}", args::USAGE);
             return ExitCode::from(2);
         }
     };
@@ -48,11 +50,11 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => code,
         // The reader closed the pipe, as `head` does.
-        Err(CommandError::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => {
+        Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }
         Err(err) => {
-            eprintln!("{err}");
+            let _ = writeln!(io::stderr(), "{err}");
             ExitCode::from(2)
         }
     }

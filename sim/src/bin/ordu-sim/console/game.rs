@@ -2,10 +2,10 @@
 //!
 //! A world cannot be copied. To go back, the game runs the script again from its seed.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ordu_console::Timeline;
-use ordu_console::convert::child_id;
+use ordu_console::convert::{check_action, child_id};
 use ordu_console::model::{
     Action, ApiError, Control, ErrorCode, File, Severity, Snapshot, SourceKind,
 };
@@ -22,6 +22,11 @@ use crate::console::test_file;
 const ABILITIES: &str = "restart release drain cordon uncordon pause_moves resume_moves \
                          cut heal kill freeze resume restart_node load";
 
+/// The real time after which a call of `go_to` returns, and the simulated time between two looks at
+/// the clock. Neither affects the run.
+const SLICE: Duration = Duration::from_millis(100);
+const STRIDE_MS: u64 = 10;
+
 /// A script, and its run up to some time.
 pub(super) struct Game {
     script: PlayScript,
@@ -37,8 +42,8 @@ struct Take {
     world: World,
     taps: Taps,
     children: Vec<ChildId>,
-    /// The true time at which the script begins.
-    zero: Time,
+    /// The true time at which the script begins; `None` while the children start.
+    zero: Option<Time>,
     /// The number of steps that have happened.
     done: usize,
     damage: Damage,
@@ -71,44 +76,55 @@ impl Take {
         let builder = World::builder(script.seed, script.nodes).configure(configure);
         let mut world = builder.machines(taps.maker()).joined();
         world.run_for(Duration::from_secs(6));
-        let mut children = Vec::new();
-        for number in 0..script.children {
-            let started = world.start_child(N1, named("counter", &format!("child/{number}")));
-            children.push(started.expect("the name is free").child);
+        let (children, damage) = (Vec::new(), Damage::default());
+        Self { world, taps, children, zero: None, done: 0, damage, broken: None }
+    }
+
+    /// Starts the next child. After the last one, lets the script begin.
+    fn prepare(&mut self, script: &PlayScript) {
+        let number = self.children.len();
+        if number < script.children.into() {
+            let started = self.world.start_child(N1, named("counter", &format!("child/{number}")));
+            self.children.push(started.expect("the name is free").child);
+        } else {
+            self.world.run_for(Duration::from_secs(1));
+            self.zero = Some(self.world.now());
+            self.taps.set_zero(self.world.now());
         }
-        world.run_for(Duration::from_secs(1));
-        let zero = world.now();
-        taps.set_zero(zero);
-        Self { world, taps, children, zero, done: 0, damage: Damage::default(), broken: None }
     }
 
     /// Returns the time of the script. Only a panic ends a run between two milliseconds.
     fn now(&self) -> u64 {
-        (self.world.now().since(self.zero).as_micros() as u64).div_ceil(1_000)
+        self.zero
+            .map_or(0, |zero| (self.world.now().since(zero).as_micros() as u64).div_ceil(1_000))
     }
 
-    /// Runs the script up to `time`, including the steps at that time.
-    fn advance(&mut self, script: &PlayScript, time: u64) {
+    /// Does a small part of the work up to `time`, which includes the steps at that time. Returns
+    /// whether no work remains.
+    fn advance(&mut self, script: &PlayScript, time: u64) -> bool {
         if self.broken.is_some() {
-            return;
+            return true;
         }
+        let (zero, stop) = (self.zero, time.min(self.now() + STRIDE_MS));
         let result = caught(&mut || {
-            while let Some(&(at, deed)) = script.steps.get(self.done).filter(|(at, _)| *at <= time)
+            let Some(zero) = zero else { return self.prepare(script) };
+            while let Some(&(at, deed)) = script.steps.get(self.done).filter(|(at, _)| *at <= stop)
             {
-                self.run_to(at);
+                self.run_to(zero + Duration::from_millis(at));
                 self.done += 1;
                 self.perform(deed);
             }
-            self.run_to(time);
+            self.run_to(zero + Duration::from_millis(stop));
         });
         if let Err(panic) = result {
             self.taps.note(self.now(), Severity::Error, "broken_promise", &panic);
             self.broken = Some(panic);
         }
+        self.broken.is_some() || (zero.is_some() && stop == time)
     }
 
-    fn run_to(&mut self, time: u64) {
-        self.world.run_for((self.zero + Duration::from_millis(time)).since(self.world.now()));
+    fn run_to(&mut self, time: Time) {
+        self.world.run_for(time.since(self.world.now()));
     }
 
     fn perform(&mut self, deed: Deed) {
@@ -140,20 +156,14 @@ impl Take {
 }
 
 impl Game {
-    pub(super) fn new(script: PlayScript) -> Result<Self, ApiError> {
+    fn new(script: PlayScript) -> Result<Self, ApiError> {
         Ok(Self { take: Take::new(&script)?, end: script.end(), script, chosen: N1 })
     }
 
-    fn load(text: &str) -> Result<Self, ApiError> {
-        let (script, now) = PlayScript::parse(text)?;
-        let mut damage = Damage::default();
-        for (number, &(_, deed)) in (1..).zip(&script.steps) {
-            let wrong = |why| invalid(format!("step {number} of the script is invalid: {why}"));
-            damage.check(deed).map_err(wrong)?;
-            damage.record(deed);
-        }
+    /// Returns the game after all its children have started.
+    pub(super) fn started(script: PlayScript) -> Result<Self, ApiError> {
         let mut game = Self::new(script)?;
-        game.go_to(now)?;
+        while !game.go_to(0)? {}
         Ok(game)
     }
 
@@ -161,6 +171,9 @@ impl Game {
     fn add(&mut self, deed: Deed) -> Result<String, ApiError> {
         if self.take.broken.is_some() {
             return Err(refused("a broken promise has ended the run; go back in time"));
+        }
+        if self.take.zero.is_none() {
+            return Err(refused("the children are still starting; try again"));
         }
         if STEPS_MAX <= self.take.done {
             return Err(refused(format!("a run has at most {STEPS_MAX} steps; go back in time")));
@@ -199,13 +212,18 @@ impl Stage for Game {
         (0, self.end)
     }
 
-    fn go_to(&mut self, time: u64) -> Result<(), ApiError> {
+    fn go_to(&mut self, time: u64) -> Result<bool, ApiError> {
         if time < self.now() {
             self.take = Take::new(&self.script)?;
         }
-        self.take.advance(&self.script, time.min(TIME_MAX_MS));
-        self.end = self.end.max(self.now());
-        Ok(())
+        let began = Instant::now();
+        loop {
+            let is_done = self.take.advance(&self.script, time.min(TIME_MAX_MS));
+            if is_done || SLICE <= began.elapsed() {
+                self.end = self.end.max(self.now());
+                return Ok(is_done);
+            }
+        }
     }
 
     fn position(&self) -> String {
@@ -264,6 +282,7 @@ impl Stage for Game {
 
     fn act(&mut self, action: Action) -> Result<String, ApiError> {
         let (host, script) = (self.observer(), &self.script);
+        self.machine().map_or(Ok(()), |machine| check_action(machine, &action))?;
         let deed = match action {
             Action::Restart { child } => Deed::Restart(host, self.child(&child)?),
             Action::Release { child } => Deed::Release(host, self.child(&child)?),
@@ -278,9 +297,22 @@ impl Stage for Game {
             }
             Action::PauseMoves { .. } => Deed::PauseMoves(host),
             Action::ResumeMoves { .. } => Deed::ResumeMoves(host),
-            Action::Dump => return Err(ApiError::unsupported("write a dump")),
+            Action::Dump {} => return Err(ApiError::unsupported("write a dump")),
         };
         self.add(deed)
+    }
+
+    fn load(&mut self, script: &str) -> Result<u64, ApiError> {
+        let (script, now) = PlayScript::parse(script)?;
+        let mut damage = Damage::default();
+        for (number, &(_, deed)) in (1..).zip(&script.steps) {
+            let wrong = |why| invalid(format!("step {number} of the script is invalid: {why}"));
+            damage.check(deed).map_err(wrong)?;
+            damage.record(deed);
+        }
+        *self = Self::new(script)?;
+        self.end = self.end.max(now);
+        Ok(now)
     }
 
     fn control(&mut self, control: Control) -> Result<String, ApiError> {
@@ -293,16 +325,13 @@ impl Stage for Game {
             Control::Freeze { node } => Deed::Freeze(host(node)?),
             Control::Resume { node } => Deed::Resume(host(node)?),
             Control::RestartNode { node } => Deed::RestartNode(host(node)?),
-            Control::Load { script } => {
-                *self = Self::load(&script)?;
-                return Ok("loaded the script".to_owned());
-            }
-            Control::Seek { .. }
-            | Control::StepBack
+            Control::Load { .. }
+            | Control::Seek { .. }
+            | Control::StepBack {}
             | Control::Speed { .. }
             | Control::Pause { .. }
             | Control::Observe { .. }
-            | Control::SaveTest => unreachable!("the player handles this control"),
+            | Control::SaveTest {} => unreachable!("the player handles this control"),
         };
         self.add(deed)
     }

@@ -64,6 +64,11 @@ impl Incident {
         Ok(incident)
     }
 
+    /// Returns whether a dump shows a mode, a child or a name of `domain`.
+    pub(super) fn mentions(&self, domain: Domain) -> bool {
+        self.tapes.iter().any(|tape| tape.domains.contains(&domain))
+    }
+
     /// Returns the last tape of the observer that has begun by `time`, or else its first one.
     fn tape_at(&self, time: u64) -> usize {
         let is_own = |tape: &Tape| tape.evidence.node == self.observer;
@@ -105,14 +110,14 @@ impl Stage for Incident {
         ranges.fold((u64::MAX, 0), |all, one| (all.0.min(one.0), all.1.max(one.1)))
     }
 
-    fn go_to(&mut self, time: u64) -> Result<(), ApiError> {
+    fn go_to(&mut self, time: u64) -> Result<bool, ApiError> {
         self.now = time.min(self.range().1);
         let index = self.tape_at(self.now);
         let cursor = self.shown.take().filter(|(of, _)| *of == index).map(|(_, cursor)| cursor);
         let cursor = self.tapes[index].seek(cursor, self.now);
         let cursor = cursor.map_err(|error| ApiError::new(ErrorCode::Unavailable, error))?;
         self.shown = Some((index, cursor));
-        Ok(())
+        Ok(true)
     }
 
     fn position(&self) -> String {
@@ -154,7 +159,7 @@ impl Stage for Incident {
         let tape = self.tapes.iter().find(|tape| tape.evidence.node.as_str() == node);
         let unknown = || ApiError::new(ErrorCode::NotFound, format!("{node:?} has no dump"));
         self.observer = tape.ok_or_else(unknown)?.evidence.node.clone();
-        self.go_to(self.now)
+        self.go_to(self.now).map(drop)
     }
 
     fn test(&self) -> Result<File, ApiError> {

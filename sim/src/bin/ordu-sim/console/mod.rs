@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use ordu_console::Console;
 use ordu_console::convert::ScopeNames;
+use ordu_core::{Domain, Scope};
 
 use crate::args::Args;
 use crate::console::game::Game;
@@ -29,19 +30,28 @@ pub(crate) fn play(args: &Args) -> Outcome {
     let page = &args.page;
     let (nodes, children) = (page.nodes.unwrap_or(5), page.children.unwrap_or(40));
     let mode = page.mode.as_deref().unwrap_or("eventual");
-    let game = PlayScript::new(args.seed.unwrap_or(1), nodes, children, mode).and_then(Game::new);
+    let game =
+        PlayScript::new(args.seed.unwrap_or(1), nodes, children, mode).and_then(Game::started);
     let game = game.map_err(|error| CommandError::Page(error.message))?;
-    serve(args, Player::new(Box::new(game), scope_names(args), false))
+    serve(args, Player::new(Box::new(game), ScopeNames::new(["default"], ["default"]), false))
 }
 
 /// Serves the replay of the dumps in `files` until the process ends.
 pub(crate) fn open(args: &Args, files: &[PathBuf]) -> Outcome {
-    serve(args, Player::new(Box::new(Incident::load(files)?), scope_names(args), true))
-}
-
-fn scope_names(args: &Args) -> ScopeNames {
-    let with_default = |names: &[String]| [names, &["default".to_owned()]].concat();
-    ScopeNames::new(with_default(&args.page.supervisors), with_default(&args.page.registries))
+    let incident = Incident::load(files)?;
+    let checked = |what: &str, names: &[String], domain: fn(Scope) -> Domain| {
+        let is_unknown =
+            |name: &&String| *name != "default" && !incident.mentions(domain(Scope::named(name)));
+        match names.iter().find(is_unknown) {
+            Some(name) => Err(CommandError::Page(format!(
+                "no dump contains the {what} {name:?}; correct or omit --{what}"
+            ))),
+            None => Ok([names, &["default".to_owned()]].concat()),
+        }
+    };
+    let supervisors = checked("supervisor", &args.page.supervisors, Domain::Supervisor)?;
+    let registries = checked("registry", &args.page.registries, Domain::Registry)?;
+    serve(args, Player::new(Box::new(incident), ScopeNames::new(supervisors, registries), true))
 }
 
 fn serve(args: &Args, player: Player) -> Outcome {

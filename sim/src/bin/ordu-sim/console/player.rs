@@ -9,13 +9,14 @@ use async_trait::async_trait;
 use ordu_console::Source;
 use ordu_console::convert::{self, ScopeNames};
 use ordu_console::model::{
-    Action, ApiError, ChildDetail, Control, ErrorCode, NameQuery, Names, Outcome, Plan, Snapshot,
+    Action, ApiError, ChildDetail, Control, ErrorCode, NameQuery, Names, Outcome, Plan, Severity,
+    Snapshot,
 };
 use ordu_core::{ChildId, Node, NodeId};
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::MissedTickBehavior;
 
-use crate::console::stage::Stage;
+use crate::console::stage::{Stage, add_problem, seconds};
 
 /// The real time between two advances. A machine that needs longer plays more slowly.
 const TICK_MS: u32 = 100;
@@ -32,22 +33,58 @@ pub(super) struct Player {
     scopes: ScopeNames,
     speed: f64,
     is_paused: bool,
+    /// The time to which a seek is on its way.
+    target: Option<u64>,
+    /// The number of controls and actions so far.
+    requests: u64,
 }
 
 impl Player {
     pub(super) fn new(stage: Box<dyn Stage>, scopes: ScopeNames, is_paused: bool) -> Self {
-        Self { stage, scopes, speed: 1.0, is_paused }
+        Self { stage, scopes, speed: 1.0, is_paused, target: None, requests: 0 }
     }
 
-    /// Lets the time of one tick pass. Returns whether time continues.
+    /// Continues a seek, or lets the time of one tick pass. Returns whether time continues.
     fn tick(&mut self) -> bool {
-        if !self.is_paused {
+        if let Some(time) = self.target {
+            self.is_paused |= self.seek(time).is_err();
+        } else if !self.is_paused {
             let time = self.stage.now() + (self.speed * f64::from(TICK_MS)).round() as u64;
             // This also pauses if the stage panics.
             self.is_paused = true;
-            self.is_paused = self.stage.go_to(time).is_err() || self.stage.now() < time;
+            let is_done = self.stage.go_to(time);
+            self.is_paused = is_done.map_or(true, |is_done| is_done && self.stage.now() < time);
         }
-        !self.is_paused
+        self.target.is_some() || !self.is_paused
+    }
+
+    /// Does one slice of a seek. An error or a panic ends the seek.
+    fn seek(&mut self, time: u64) -> Result<(), ApiError> {
+        self.target = None;
+        self.target = (!self.stage.go_to(time)?).then_some(time);
+        Ok(())
+    }
+
+    /// Cancels a seek, and returns the number of the new request. A simulation still starts its
+    /// children, because its time begins after that.
+    fn begin_request(&mut self) -> u64 {
+        self.target = self.target.map(|_| self.stage.now());
+        self.requests += 1;
+        self.requests
+    }
+
+    /// Continues the seek of `request`. Returns the outcome once the seek has ended.
+    fn follow(&mut self, request: u64) -> Result<Option<Outcome>, ApiError> {
+        if request != self.requests {
+            return Err(ApiError::new(
+                ErrorCode::Refused,
+                "a later request has cancelled the seek",
+            ));
+        }
+        if let Some(time) = self.target {
+            self.seek(time)?;
+        }
+        Ok(self.target.is_none().then(|| Outcome::new(self.stage.position())))
     }
 
     fn machine(&self) -> Result<&Node, ApiError> {
@@ -64,6 +101,10 @@ impl Player {
         (controls.start_ms, controls.end_ms) = self.stage.range();
         (controls.speed, controls.paused) = (self.speed, self.is_paused);
         self.stage.complete(&mut snapshot);
+        if let Some(time) = self.target {
+            let text = format!("the run is on its way to {}; any control stops it", seconds(time));
+            add_problem(&mut snapshot, Severity::Info, "seeking", text);
+        }
         snapshot
     }
 
@@ -74,17 +115,20 @@ impl Player {
         Ok(detail)
     }
 
-    fn control(&mut self, control: Control) -> Result<Outcome, ApiError> {
+    /// Returns no outcome if the control has begun a seek that has not ended yet.
+    fn control(&mut self, control: Control) -> Result<Option<Outcome>, ApiError> {
+        let seeks =
+            matches!(control, Control::Seek { .. } | Control::StepBack {} | Control::Load { .. });
         let (start, end) = self.stage.range();
         let invalid = |text: String| Err(ApiError::new(ErrorCode::BadRequest, text));
         match control {
             Control::Seek { time_ms } if (start..=end).contains(&time_ms) => {
-                self.stage.go_to(time_ms)?;
+                self.seek(time_ms)?;
             }
             Control::Seek { .. } => return invalid(format!("the time must be {start} to {end}")),
-            Control::StepBack => {
+            Control::StepBack {} => {
                 self.is_paused = true;
-                self.stage.go_to(self.stage.now().saturating_sub(STEP_BACK_MS).max(start))?;
+                self.seek(self.stage.now().saturating_sub(STEP_BACK_MS).max(start))?;
             }
             Control::Speed { speed } if (SPEED_MIN..=SPEED_MAX).contains(&speed) => {
                 self.speed = speed;
@@ -94,14 +138,14 @@ impl Player {
             }
             Control::Pause { paused } => self.is_paused = paused,
             Control::Observe { node } => self.stage.observe(&node)?,
-            Control::SaveTest => {
+            Control::SaveTest {} => {
                 let file = self.stage.test()?;
                 let mut outcome = Outcome::new(format!("created the test {}", file.name));
                 outcome.file = Some(file);
-                return Ok(outcome);
+                return Ok(Some(outcome));
             }
-            Control::Load { .. } => {
-                self.stage.control(control)?;
+            Control::Load { script } => {
+                self.target = Some(self.stage.load(&script)?);
                 self.is_paused = true;
             }
             Control::Cut { .. }
@@ -109,9 +153,11 @@ impl Player {
             | Control::Kill { .. }
             | Control::Freeze { .. }
             | Control::Resume { .. }
-            | Control::RestartNode { .. } => return self.stage.control(control).map(Outcome::new),
+            | Control::RestartNode { .. } => {
+                return self.stage.control(control).map(Outcome::new).map(Some);
+            }
         }
-        Ok(Outcome::new(self.stage.position()))
+        Ok((!seeks || self.target.is_none()).then(|| Outcome::new(self.stage.position())))
     }
 }
 
@@ -190,9 +236,18 @@ impl Source for Playback {
         self.ask(move |player| convert::names(player.machine()?, &player.scopes, &query)).await
     }
 
-    async fn plan(&self, supervisor: String, without: Option<NodeId>) -> Result<Plan, ApiError> {
+    async fn plan(
+        &self,
+        supervisor: Option<String>,
+        without: Option<NodeId>,
+    ) -> Result<Plan, ApiError> {
         self.ask(move |player| {
-            convert::plan(player.machine()?, &player.scopes, &supervisor, without.as_ref())
+            convert::plan(
+                player.machine()?,
+                &player.scopes,
+                supervisor.as_deref(),
+                without.as_ref(),
+            )
         })
         .await
     }
@@ -201,6 +256,7 @@ impl Source for Playback {
         let announce = self.announcer();
         self.ask(move |player| {
             announce();
+            player.begin_request();
             player.stage.act(action).map(Outcome::new)
         })
         .await
@@ -208,10 +264,17 @@ impl Source for Playback {
 
     async fn control(&self, control: Control) -> Result<Outcome, ApiError> {
         let announce = self.announcer();
-        self.ask(move |player| {
+        let begun = self.ask(move |player| {
             announce();
-            player.control(control)
-        })
-        .await
+            Ok((player.begin_request(), player.control(control)?))
+        });
+        let (request, mut outcome) = begun.await?;
+        // Other requests get their turn between two slices. If the client leaves, the ticks go on.
+        loop {
+            match outcome {
+                Some(outcome) => return Ok(outcome),
+                None => outcome = self.ask(move |player| player.follow(request)).await?,
+            }
+        }
     }
 }

@@ -14,8 +14,9 @@ pub(super) trait Stage: Send {
     /// Returns the earliest and the latest time that a seek can reach.
     fn range(&self) -> (u64, u64);
 
-    /// Goes to `time`, which can lie after the range. Stops earlier if the cluster cannot continue.
-    fn go_to(&mut self, time: u64) -> Result<(), ApiError>;
+    /// Goes towards `time`, which can lie after the range. The work of one call is bounded. Returns
+    /// whether the stage has arrived or cannot continue; else a further call goes on.
+    fn go_to(&mut self, time: u64) -> Result<bool, ApiError>;
 
     /// Describes the current moment for people.
     fn position(&self) -> String;
@@ -41,9 +42,14 @@ pub(super) trait Stage: Send {
         Err(ApiError::unsupported("change the cluster"))
     }
 
-    /// Causes or repairs a fault, or loads a script, and describes that.
+    /// Replaces the run by the beginning of `script`, and returns the time that the script shows.
+    fn load(&mut self, _script: &str) -> Result<u64, ApiError> {
+        Err(ApiError::unsupported("load a script"))
+    }
+
+    /// Causes or repairs a fault, and describes that.
     fn control(&mut self, _control: Control) -> Result<String, ApiError> {
-        Err(ApiError::unsupported("cause faults or load a script"))
+        Err(ApiError::unsupported("cause faults"))
     }
 }
 

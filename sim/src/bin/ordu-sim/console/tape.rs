@@ -1,11 +1,12 @@
 //! The replay of one dump, which can go to any time.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::iter;
 
 use ordu_console::Timeline;
 use ordu_core::flight::{Dump, ReplayError};
-use ordu_core::{ConfigError, Input, Node, Output, Time};
+use ordu_core::{ConfigError, Domain, Input, Node, Output, Time, ViewChange};
 
 use crate::console::inference::Evidence;
 use crate::console::stage::caught;
@@ -20,6 +21,8 @@ pub(super) struct Tape {
     inputs: Vec<(u64, Time, Input)>,
     checkpoints: Vec<Checkpoint>,
     pub(super) evidence: Evidence,
+    /// The supervisors and registries that have a mode, a child or a name at any time.
+    pub(super) domains: BTreeSet<Domain>,
     /// The message of the panic at which the dump ends. Its input is not in `inputs`.
     pub(super) panic: Option<String>,
 }
@@ -44,6 +47,9 @@ impl Tape {
         let mut inputs = on_wall_time(&dump).ok_or("the dump has no reading of the wall clock")?;
         let node = dump.initial_node().map_err(|error| reason(&error))?;
         let mut evidence = Evidence::new(&dump.config, &node, inputs[0].0);
+        let mut domains: BTreeSet<Domain> = dump.config.modes.keys().copied().collect();
+        domains.extend(node.children().map(|(scope, ..)| Domain::Supervisor(scope)));
+        domains.extend(node.names().map(|(scope, ..)| Domain::Registry(scope)));
         let mut cursor = Cursor { timeline: Timeline::starting_at(&node), node, done: 0 };
         let mut checkpoints = Vec::new();
         let replayed = caught(&mut || {
@@ -53,6 +59,7 @@ impl Tape {
                 for entry in part {
                     let outputs = cursor.handle(entry);
                     evidence.record(entry.0, &entry.2, &outputs);
+                    domains.extend(outputs.iter().filter_map(changed_domain));
                 }
             }
         });
@@ -71,7 +78,7 @@ impl Tape {
         };
         inputs.truncate(cursor.done);
         evidence.finish();
-        Ok(Self { dump, inputs, checkpoints, evidence, panic })
+        Ok(Self { dump, inputs, checkpoints, evidence, domains, panic })
     }
 
     /// Returns the times of the first and the last input.
@@ -105,6 +112,16 @@ impl Cursor {
         outputs.iter().for_each(|output| self.timeline.record(*time, output));
         self.done += 1;
         outputs
+    }
+}
+
+fn changed_domain(output: &Output) -> Option<Domain> {
+    if let Output::View(ViewChange::Child { scope, .. }) = output {
+        Some(Domain::Supervisor(*scope))
+    } else if let Output::View(ViewChange::Name { scope, .. }) = output {
+        Some(Domain::Registry(*scope))
+    } else {
+        None
     }
 }
 
