@@ -96,9 +96,8 @@ impl Node {
     /// timeout: 30 s.
     ///
     /// If the evicted member is down, the cluster forgets it, as if it had left. An evicted node
-    /// stops with [`ExitReason::Evicted`](crate::ExitReason::Evicted). The node can join again
-    /// after a restart, unless the list of members excludes it ([`Node::set_members`]). A node can
-    /// evict itself.
+    /// stops with [`ExitReason::Evicted`]. The node can join again after a restart, unless the list
+    /// of members excludes it ([`Node::set_members`]). A node can evict itself.
     ///
     /// The operation completes when this node knows that the member has left. Dropping the future
     /// does not cancel the eviction.
@@ -112,9 +111,9 @@ impl Node {
     /// Restricts the membership to `nodes`. Default timeout: 5 s.
     ///
     /// Members that are not on the list leave the cluster, and stop with
-    /// [`ExitReason::NotListed`](crate::ExitReason::NotListed). Nodes that are not on the list also
-    /// stop when they try to join. The list can contain nodes that have not joined yet. If two
-    /// lists are set concurrently, the later one applies.
+    /// [`ExitReason::NotListed`]. Nodes that are not on the list also stop when they try to join.
+    /// The list can contain nodes that have not joined yet. If two lists are set concurrently, the
+    /// later one applies.
     ///
     /// When the operation completes, the list applies on this node. Other members receive the list
     /// after a network delay, and can [wait](Node::wait_for) for it with the returned causal token.
