@@ -9,7 +9,7 @@ use ordu_core::{
 };
 use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, World, name, named, seeds, spec};
 
-use crate::{CONVERGENCE, home, others, start_children};
+use crate::{CONVERGENCE, home, others, start_children, start_known};
 
 /// Time in which three nodes use up their restart budgets.
 const THREE_BUDGETS: Duration = Duration::from_secs(30);
@@ -224,7 +224,7 @@ fn failures_on_both_partition_sides_add_up() {
         let mut world = World::builder(seed, 4)
             .kind("works-once", Behaviour::fails_on(&FAILING_STARTS))
             .joined();
-        let started = world.start_child(N1, spec("works-once")).unwrap();
+        let started = start_known(&mut world, N1, spec("works-once"));
         let home = home(&world, started.child);
         let near = others(&world, home)[0];
         let far: Vec<Host> = others(&world, home)[1..].to_vec();
