@@ -18,9 +18,12 @@ use crate::verdict::Class;
 pub(crate) struct RingDecidesPlacement {
     /// The last ring. It is reused while the members stay the same.
     ring: Ring,
-    /// The machines that fetch the state of a child, or take over such a fetch. The members can
-    /// change between the claim and the start of such a child.
+    /// The machines that fetch the state of a child. The members can change between the claim and
+    /// the start of such a child.
     moves: BTreeSet<(Host, ChildId)>,
+    /// The machines to which an aborted move has assigned a child. A machine that misses the
+    /// deletion of the assignment can follow it again.
+    assignments: BTreeSet<(Host, ChildId)>,
 }
 
 impl RingDecidesPlacement {
@@ -74,10 +77,11 @@ impl Invariant for RingDecidesPlacement {
         {
             self.moves.insert((context.host, chunk.child));
         } else if let Output::Event(Event::MoveAborted { child, next: Some(next), .. }) = output {
-            self.moves.extend(Host::of(next).map(|next| (next, *child)));
+            self.assignments.extend(Host::of(next).map(|next| (next, *child)));
         }
         let Output::Start(start) = output else { return Ok(()) };
-        let has_moved = self.moves.remove(&(context.host, start.child));
+        let key = (context.host, start.child);
+        let has_moved = self.moves.remove(&key) || self.assignments.contains(&key);
         // The members can also change while the node searches for copies.
         if has_moved || start.state.is_some() || start.copies.is_some() {
             return Ok(());
