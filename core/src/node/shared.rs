@@ -141,6 +141,9 @@ impl Node {
                 self.update_child((scope, child), |child| {
                     child.set_given_up(&node, decode(value.as_ref()));
                 });
+                if value.is_none() {
+                    self.supervisor.handle_release(self.now, &(scope, child));
+                }
             }
             SharedKey::Cordon(node) => self.handle_cordon(node, value.as_ref()),
             SharedKey::Rollout(kind) => self.handle_rollout(&kind, value.as_ref()),

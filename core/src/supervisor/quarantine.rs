@@ -9,7 +9,7 @@ use crate::api::{ChildView, Config, Quarantined};
 use crate::placement::candidates::CandidateSet;
 use crate::supervisor::Supervisor;
 use crate::supervisor::runs::Instance;
-use crate::types::{Scope, Time};
+use crate::types::{ChildKey, Scope, Time};
 use crate::wire::entry::DeletionReason;
 
 impl Instance {
@@ -30,6 +30,14 @@ impl Supervisor {
             self.replacement_runs.insert(instance.key, None);
         }
         self.drop_instance(number, DeletionReason::GivenUp);
+    }
+
+    /// Schedules rebalancing if the child `key` runs here. The child may belong on a node that had
+    /// given it up, and that may now run it again.
+    pub(crate) fn handle_release(&mut self, now: Time, key: &ChildKey) {
+        if self.process_of(key).is_some() {
+            self.misplaced_since = Some(now);
+        }
     }
 
     pub(crate) fn quarantined(&self, scope: Scope, candidates: &CandidateSet) -> Vec<Quarantined> {
