@@ -190,3 +190,6 @@ fn output_of_router<T>(output: RouterOutput<T>) -> DriverOutput<T> {
         | RouterOutput::Dropped { .. } => DriverOutput::Router(output),
     }
 }
+
+#[cfg(test)]
+mod tests;

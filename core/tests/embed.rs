@@ -272,3 +272,66 @@ fn invalid_frame_ends_the_session() {
         assert_eq!(driver.poll_output(), Some(DriverOutput::Node(disconnect)));
     }
 }
+
+/// Frames that a newer version could send, in hexadecimal, and whether the session survives them.
+///
+/// The ids label kinds of input. W-11: an unknown type or flag. D-7: an unknown variant of an enum,
+/// each beside the last known variant. D-10: a flag that announces another encoding.
+const FUTURE_FRAMES: &[(&str, &str, bool)] = &[
+    ("W-11 skippable control message", "3001 00000000 07", true),
+    ("W-11 skippable control message without a body", "3f01", true),
+    ("W-11 mandatory control message", "1f00 00000000 07", false),
+    ("W-11 mandatory control message with reserved flags", "1ffe 00000000 07", false),
+    ("W-11 skippable data message", "c001 01 07", true),
+    ("W-11 mandatory data message", "4700 01 07", false),
+    ("W-11 mandatory data message with reserved flags", "47fe 01 07", false),
+    ("W-11 known control message with reserved flags", "0ffe 00000000 01", true),
+    ("W-11 known data message with reserved flags", "46fe 01 05", true),
+    ("W-11 malformed known message that is marked as skippable", "0f01 00000000", false),
+    ("D-7 known exclusion", "1200 00000000 02 014d", true),
+    ("D-7 unknown exclusion", "1200 00000000 03 014d", false),
+    ("D-7 known refusal", "0b00 00000000 01 01 03 0178", true),
+    ("D-7 unknown refusal", "0b00 00000000 01 01 04 0178", false),
+    ("D-7 known write", "0600 00000000 01630202 0001010000 01 01 016b 01 0178", true),
+    ("D-7 unknown write", "0600 00000000 01630202 0001010000 01 01 016b 02 0178", false),
+    ("D-7 known end of a process", "4500 01 05 04", true),
+    ("D-7 unknown end of a process", "4500 01 05 05", false),
+    ("D-7 known failure of a call", "4100 01 05 01 07", true),
+    ("D-7 unknown failure of a call", "4100 01 05 01 08", false),
+    ("D-10 compressed control message", "0f02 789c636060606004000006 0002", false),
+    ("D-10 compressed data message", "4602 789c6364050000090007", false),
+];
+
+#[test]
+fn frames_of_a_newer_version_are_skipped_or_end_the_session() {
+    for &(row, hex, survives) in FUTURE_FRAMES {
+        let mut cluster = Cluster::new(&["a", "b"]);
+        cluster.run_for(Duration::from_secs(1));
+        let digits: Vec<u32> = hex.chars().filter_map(|digit| digit.to_digit(16)).collect();
+        let frame: Vec<u8> = digits.chunks(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect();
+        // Any known message of the control plane updates the time at which the peer was heard.
+        let is_heard = survives && frame[0] < 48;
+
+        cluster.feed(&id("a"), Work::Input(Input::Tick));
+        let driver = cluster.members.get_mut(&id("a")).unwrap();
+        let before = driver.node().state_hash();
+        driver.handle_frame(cluster.now, id("b"), Blob::from(frame));
+        let outputs: Vec<_> = std::iter::from_fn(|| driver.poll_output()).collect();
+        let disconnect = DriverOutput::Node(Output::Disconnect { peer: id("b") });
+        assert_eq!(outputs, Vec::from_iter((!survives).then_some(disconnect)), "{row}");
+        assert!(is_heard || driver.node().state_hash() == before, "{row} changes the state");
+    }
+}
+
+#[test]
+fn session_continues_after_skipped_frames() {
+    let mut cluster = Cluster::new(&["a", "b"]);
+    cluster.run_for(Duration::from_secs(3));
+    let reply = cluster.request("a", Command::Spawn { precedence: Precedence::default() });
+    let Reply::Spawn(Ok(process)) = reply else { panic!("{reply:?}") };
+    for kind in [48, 192] {
+        cluster.feed(&id("a"), Work::Frame { from: id("b"), frame: Blob::from([kind, 1, 200]) });
+    }
+    assert_eq!(cluster.call("b", Target::Process(process), "2"), Ok(Blob::from("2").into()));
+    assert_eq!(cluster.request("b", Command::Converged), Reply::Converged(Ok(())));
+}

@@ -1,11 +1,14 @@
 //! Bytes and hashes that must never change, because other versions of Ordu depend on them.
+//!
+//! The folder `golden` has the frames and the journal entries of each protocol version. A unit test
+//! of `wire::entry` checks the entries, because their types are private.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu_core::crdt::{Delta, DeltaEntry, Written};
+use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
 use ordu_core::message::{
     Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, CopyHeader,
     CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion, Digest, DigestRow, Envelope, Excluded,
@@ -14,7 +17,10 @@ use ordu_core::message::{
     VoteAnswer, VoterSet, Welcome,
 };
 use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Peer, TraceContext};
-use ordu_core::wire::{Greeting, Plane, decode, decode_frame, encode, encode_frame, plane_of};
+use ordu_core::wire::{
+    Greeting, PROTOCOL_MAX, PROTOCOL_MIN, Plane, ProtocolRange, WireError, decode, decode_frame,
+    encode, encode_frame, plane_of,
+};
 use ordu_core::{
     Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NameHolder, NodeId, ProcessId,
     Scope, SharedSettings, Stamp, Time, WallTime, hash64, hash64_seeded, hash128,
@@ -24,7 +30,8 @@ fn member_id() -> MemberId {
     MemberId::new(NodeId::new("a").unwrap(), Incarnation { counter: 2, nonce: 300 })
 }
 
-fn messages() -> Vec<Message> {
+/// Returns messages of a node that supports the versions up to `protocol`.
+fn messages(protocol: u16) -> Vec<Message> {
     let scope = Scope::named("default");
     let name = Name::new("cart/7").unwrap();
     let child = ChildId::from_bytes([9; 16]);
@@ -56,6 +63,7 @@ fn messages() -> Vec<Message> {
             ring: 1,
             shared_settings,
             superseded: Some((Incarnation::NONE, Incarnation { counter: 1, nonce: 2 })),
+            protocols: ProtocolRange { min: 1, max: protocol },
         }),
         Message::Join,
         Message::Welcome(Welcome {
@@ -174,20 +182,36 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Compares one frame of each type with version 1 of the protocol.
+/// Returns the frames in a golden file of `protocol`.
+fn golden(protocol: u16, file: &str) -> Vec<Vec<u8>> {
+    let path = format!("{}/tests/golden/protocol-{protocol}/{file}", env!("CARGO_MANIFEST_DIR"));
+    let bytes = |line: &str| {
+        let pairs = (0..line.len()).step_by(2).map(|start| &line[start..start + 2]);
+        pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
+    };
+    std::fs::read_to_string(path).unwrap().lines().map(bytes).collect()
+}
+
+#[track_caller]
+fn assert_golden(protocol: u16, file: &str, frames: &[Vec<u8>]) {
+    let lines: Vec<String> = frames.iter().map(|frame| hex(frame)).collect();
+    let is_same = frames == golden(protocol, file);
+    assert!(is_same, "{file} of protocol {protocol} has changed:\n{}\n", lines.join("\n"));
+}
+
 #[test]
 fn frame_encoding_is_stable() {
-    let golden: Vec<&str> = include_str!("golden/frames.txt").lines().collect();
     let incarnation = Incarnation { counter: 1, nonce: 77 };
-    let frames = messages().into_iter().chain(copy_messages()).map(|message| {
-        let envelope = Envelope { incarnation, heartbeat: 6, to: Some(MemberKey(5)), message };
-        let frame = encode_frame(&envelope);
-        assert_eq!(plane_of(&frame), Plane::Control);
-        assert_eq!(decode_frame(&frame), Ok(Some(envelope)));
-        hex(&frame)
-    });
-    let frames: Vec<String> = frames.collect();
-    assert_eq!(frames, golden, "the wire format changed:\n{}\n", frames.join("\n"));
+    for protocol in PROTOCOL_MIN..=PROTOCOL_MAX {
+        let frames = messages(protocol).into_iter().chain(copy_messages()).map(|message| {
+            let envelope = Envelope { incarnation, heartbeat: 6, to: Some(MemberKey(5)), message };
+            let frame = encode_frame(&envelope);
+            assert_eq!(plane_of(&frame), Plane::Control);
+            assert_eq!(decode_frame(&frame), Ok(Some(envelope)));
+            frame
+        });
+        assert_golden(protocol, "frames.txt", &frames.collect::<Vec<_>>());
+    }
 }
 
 /// Returns one frame of each type of the data plane, in the order of their type bytes.
@@ -217,12 +241,33 @@ fn data_frames() -> [Blob; 7] {
     [call, reply.unwrap(), send, publish, monitor, ended.unwrap(), forget.unwrap()]
 }
 
+/// Decodes a frame of either plane.
+fn decode_any(frame: &[u8]) -> Result<(), WireError> {
+    if plane_of(frame) == Plane::Control {
+        return decode_frame(frame).map(drop);
+    }
+    let mut peer = Peer::<()>::new();
+    assert!(peer.handle_connected().is_empty());
+    peer.handle_frame(member_id().key(), &Blob::from(frame)).map(drop)
+}
+
 #[test]
 fn data_frame_encoding_is_stable() {
-    let golden: Vec<&str> = include_str!("golden/messages.txt").lines().collect();
-    let frames: Vec<String> = data_frames().iter().map(|frame| hex(frame)).collect();
-    assert_eq!(frames, golden, "the wire format changed:\n{}\n", frames.join("\n"));
-    assert!(data_frames().iter().all(|frame| plane_of(frame) == Plane::Data));
+    let frames = data_frames().map(|frame| frame.to_vec());
+    for protocol in PROTOCOL_MIN..=PROTOCOL_MAX {
+        assert_golden(protocol, "messages.txt", &frames);
+    }
+    for frame in frames {
+        assert_eq!((plane_of(&frame), decode_any(&frame)), (Plane::Data, Ok(())));
+    }
+}
+
+#[test]
+fn each_type_has_a_golden_frame() {
+    let frames = ["frames.txt", "messages.txt"].map(|file| golden(PROTOCOL_MAX, file)).concat();
+    let types: BTreeSet<u8> = frames.iter().map(|frame| frame[0]).collect();
+    let is_known = |&kind: &u8| decode_any(&[kind, 0]) != Err(WireError::UnknownType { kind });
+    assert_eq!(types, (0..=u8::MAX).filter(is_known).collect());
 }
 
 #[test]
@@ -235,13 +280,46 @@ fn encoding_of_failures_is_stable() {
         CallFailure::OtherKind { kind: "a".into(), expected: "b".into() },
         CallFailure::NoReply,
         CallFailure::ReplyTooLarge { bytes: 300 },
+        CallFailure::NotCopied,
     ];
-    assert_eq!(hex(&encode(&failures)), "0001020304016101620506fb2c01");
+    assert_eq!(hex(&encode(&failures)), "0001020304016101620506fb2c0107");
+}
+
+/// Covers the variants that the golden frames lack.
+#[test]
+fn encoding_of_other_variants_is_stable() {
+    let answers = [
+        VoteAnswer::Accepted,
+        VoteAnswer::Rejected { ballot: Ballot { round: 3, proposer: MemberKey(7) } },
+        VoteAnswer::TooEarly { remaining_ms: 9 },
+        VoteAnswer::NoStore,
+        VoteAnswer::NotStored,
+    ];
+    assert_eq!(hex(&encode(&answers)), "0102030703090405");
+    let ends = [EndReason::Finished, EndReason::Stopped, EndReason::NodeDown, EndReason::Unknown];
+    assert_eq!(hex(&encode(&ends)), "00020304");
+    let delisted = Excluded::Delisted(Incarnation { counter: 1, nonce: 77 });
+    let others = (delisted, Refusal::NoProcess, Link::Open, Link::Closed, AnswerWhen::Delivered);
+    assert_eq!(hex(&encode(&others)), "02014d00000101");
+}
+
+/// Checks the rules that `docs/src/versions.md` gives for the encoding of values.
+#[test]
+fn encoding_follows_its_specification() {
+    let unsigned = (250_u16, 251_u16, 1_u32 << 16, 1_u64 << 32, 255_u8);
+    assert_eq!(hex(&encode(&unsigned)), "fafbfb00fc00000100fd0000000001000000ff");
+    assert_eq!(hex(&encode(&(1_u128 << 64))), "fe00000000000000000100000000000000");
+    assert_eq!(hex(&encode(&(0_i32, -1_i32, 1_i64, -2_i16, -1_i8))), "00010203ff");
+    assert_eq!(hex(&encode(&(true, 1.0_f32, 'ä', "ä", ()))), "010000803fc3a402c3a4");
+    let (result, map) = (Err::<u8, u8>(7), BTreeMap::from([(1_u8, 2_u8)]));
+    let nested = (None::<u8>, Some(5_u8), result, vec![8_u8, 9], [8_u8, 9], map);
+    assert_eq!(hex(&encode(&nested)), "00010501070208090809010102");
+    assert_eq!(hex(&encode(&Duration::new(2, 3))), "0203");
 }
 
 #[test]
 fn frames_of_wrong_length_are_rejected() {
-    for message in messages() {
+    for message in messages(PROTOCOL_MAX) {
         let incarnation = Incarnation::NONE;
         let frame = encode_frame(&Envelope { incarnation, heartbeat: 0, to: None, message });
         for end in 0..frame.len() {
@@ -262,8 +340,28 @@ fn unknown_messages_are_skipped_or_rejected() {
 #[test]
 fn greeting_encoding_is_stable() {
     let greeting = Greeting::new("shop", NodeId::new("a").unwrap());
-    assert_eq!(hex(&encode(&greeting)), "0473686f7001610101");
+    assert_eq!(hex(&encode(&greeting)), "0473686f7001610102");
     assert_eq!(decode::<Greeting>(&encode(&greeting)), Ok(greeting));
+}
+
+#[test]
+fn greetings_agree_on_the_newest_common_version() {
+    let ours = Greeting::new("shop", NodeId::new("b").unwrap());
+    for (protocol_min, protocol_max, version) in
+        [(1, 1, Some(1)), (1, 2, Some(2)), (2, 3, Some(2)), (3, 4, None), (2, 1, None)]
+    {
+        let theirs = Greeting::new("shop", NodeId::new("a").unwrap());
+        let theirs = Greeting { protocol_min, protocol_max, ..theirs };
+        assert_eq!((ours.agree(&theirs).ok(), theirs.agree(&ours).ok()), (version, version));
+    }
+}
+
+#[test]
+fn fingerprints_are_stable() {
+    let mut journal = Journal::new();
+    journal.put(Blob::from("ordu"), Blob::from("xyz"));
+    assert_eq!(journal.key_fingerprint(), 0x01b5_8f9f_eb31_7d51);
+    assert_eq!(journal.fingerprint(), hash64_seeded(b"xyz", 0x01b5_8f9f_eb31_7d51));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use ordu_core::message::{
     Digest, DigestRow, Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message,
 };
 use ordu_core::placement::Ring;
+use ordu_core::wire::ProtocolRange;
 use ordu_core::{Blob, Incarnation, MemberId, Node, Random, SharedSettings, Time, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +103,7 @@ impl Byzantine {
                     ring,
                     shared_settings: SharedSettings::default(),
                     superseded: None,
+                    protocols: ProtocolRange::OURS,
                 })
             }
         };

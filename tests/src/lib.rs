@@ -20,6 +20,9 @@ mod documents {
     #[doc = include_str!("../../docs/src/deploys.md")]
     pub struct Deploys;
 
+    #[doc = include_str!("../../docs/src/versions.md")]
+    pub struct Versions;
+
     #[doc = include_str!("../../docs/src/kubernetes.md")]
     pub struct Kubernetes;
 
@@ -34,6 +37,9 @@ mod documents {
 
     #[doc = include_str!("../../docs/src/conflict-rules.md")]
     pub struct ConflictRules;
+
+    #[doc = include_str!("../../docs/src/hostile-members.md")]
+    pub struct HostileMembers;
 
     #[doc = include_str!("../../docs/src/simulation.md")]
     pub struct Simulation;

@@ -15,8 +15,8 @@ use crate::placement::Rebalance;
 use crate::quorum::{Domain, Mode, Quorum, SharedSettings};
 use crate::spec::{Rule, UserStrategies, VoterSet, VoterStore, Voters, VotersError, Weight};
 use crate::types::limits::{
-    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, MEMBERS_MAX, METADATA_ENTRIES_MAX, STRATEGIES_MAX,
-    VALUE_BYTES_MAX,
+    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, JOURNAL_BYTES_MAX, MEMBERS_MAX, METADATA_ENTRIES_MAX,
+    STRATEGIES_MAX, VALUE_BYTES_MAX,
 };
 use crate::types::{Address, Blob, Labels, Name, NodeId, Role, Scope, hash64};
 
@@ -151,6 +151,16 @@ pub struct Config {
     /// Maximum bytes of keys and values in one delta. Default and upper limit: 256 KiB. An entry
     /// that is larger than this setting is sent in its own delta.
     pub delta_bytes_max: usize,
+    /// The [size](crate::crdt::Journal::size) at which the journal of a node is full. Default: 256
+    /// MiB, or about two million names. Maximum: 1 GiB. Values below 1 MiB count as 1 MiB. Set the
+    /// same value on all nodes.
+    ///
+    /// The journal contains the node's names, groups and claims, the children and metadata that the
+    /// node has accepted, and its records of ended children. A full node refuses requests that add
+    /// to its journal ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). The
+    /// setting also limits the memory that a faulty member can take: a node accepts four times this
+    /// size from each member.
+    pub journal_bytes_max: usize,
     /// Up to this cluster size, a node sends its writes directly to all members. Default: 16. In
     /// larger clusters, members relay the writes. Set the same value on all nodes, or some writes
     /// may be delayed until the next heartbeat.
@@ -214,6 +224,7 @@ impl Config {
             strategies: UserStrategies::default(),
             delta_entries_max: DELTA_ENTRIES_MAX,
             delta_bytes_max: DELTA_BYTES_MAX,
+            journal_bytes_max: 256 << 20,
             push_to_all_max: 16,
             rule: Rule::default(),
             voters: None,
@@ -249,6 +260,7 @@ impl Config {
             ("members", self.members.as_ref().map_or(1, |listed| listed.len().max(1)), MEMBERS_MAX),
             ("delta_entries_max", self.delta_entries_max, DELTA_ENTRIES_MAX),
             ("delta_bytes_max", self.delta_bytes_max, DELTA_BYTES_MAX),
+            ("journal_bytes_max", self.journal_bytes_max, JOURNAL_BYTES_MAX),
             ("strategies", self.strategies.names().count().max(1), STRATEGIES_MAX),
             ("metadata keys", metadata_keys.unwrap_or(1), METADATA_ENTRIES_MAX),
             ("metadata value", metadata_bytes.unwrap_or(1), VALUE_BYTES_MAX),
@@ -321,6 +333,11 @@ impl Config {
             return Err(ConfigError::VoterSetMismatch { stored, named });
         }
         Ok(())
+    }
+
+    /// Returns the effective value of [`journal_bytes_max`](Self::journal_bytes_max).
+    pub(crate) fn journal_limit(&self) -> usize {
+        self.journal_bytes_max.max(1 << 20)
     }
 
     /// Returns whether the children of the supervisor `scope` run under leases.

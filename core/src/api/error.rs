@@ -51,6 +51,19 @@ pub enum RequestError {
     /// correct the name.
     #[error(transparent)]
     UnknownRegistry(#[from] UnknownRegistry),
+    /// The request would add to a journal that is full. Nothing was changed. Remove names, groups,
+    /// children or metadata of that node, use another node, or raise
+    /// [`Config::journal_bytes_max`](crate::Config::journal_bytes_max) on all nodes.
+    #[error(
+        "the journal of node {node} has reached {max} bytes; remove names or children there, or \
+         raise journal_bytes_max on all nodes"
+    )]
+    JournalFull {
+        /// The node that would write the change.
+        node: NodeId,
+        /// The limit in bytes.
+        max: usize,
+    },
 }
 
 impl RequestError {

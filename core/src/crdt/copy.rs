@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::crdt::delta::{Change, Delta, DeltaError, Version, Written};
 use crate::crdt::journal::Journal;
-use crate::types::limits::JOURNAL_ENTRIES_MAX;
+use crate::types::limits::JOURNAL_BYTES_MAX;
 use crate::types::{Blob, Map};
 
 /// A copy of a journal that another node writes.
@@ -54,6 +54,8 @@ struct Staged {
     floor: Version,
     /// The staged entries, sorted by version.
     entries: Vec<(Version, Blob, Written)>,
+    /// The size of `entries`, counted like [`Journal::size`].
+    size: usize,
 }
 
 /// The effect of a delta on a copy.
@@ -118,14 +120,32 @@ impl JournalCopy {
     ///
     /// # Errors
     ///
-    /// Fails if the delta is invalid, or if the journal would become too large. An error leaves the
-    /// copy unchanged.
+    /// Fails if the delta is invalid, or if the copy would exceed four times
+    /// [`JOURNAL_BYTES_MAX`]. An error leaves the copy unchanged.
     pub fn apply(&mut self, delta: Delta) -> Result<Applied, DeltaError> {
+        self.apply_within(delta, Some(JOURNAL_BYTES_MAX.saturating_mul(4)))
+    }
+
+    /// Returns the size of the visible and the staged entries, counted like [`Journal::size`].
+    pub(crate) fn size(&self) -> usize {
+        self.closed.size() + self.staged.as_ref().map_or(0, |staged| staged.size)
+    }
+
+    /// Like [`apply`](Self::apply), with `size_max` as the limit of [`size`](Self::size).
+    ///
+    /// A staged entry takes memory even if it overwrites a visible one. The limit must therefore be
+    /// at least twice the size of the original journal. Content that a replacement discards does
+    /// not count, so that a full copy can still be replaced.
+    pub(crate) fn apply_within(
+        &mut self,
+        delta: Delta,
+        size_max: Option<usize>,
+    ) -> Result<Applied, DeltaError> {
         delta.check()?;
-        let entries = self.staged.as_ref().map_or(0, |staged| staged.entries.len());
-        if entries.max(self.closed.len()) + delta.entries.len() > JOURNAL_ENTRIES_MAX {
-            return Err(DeltaError::JournalFull);
-        }
+        let check_room = |kept: usize| {
+            let is_full = size_max.is_some_and(|max| max < kept.saturating_add(delta.growth_max()));
+            if is_full { Err(DeltaError::JournalFull) } else { Ok(()) }
+        };
         let (reach, floor_max) = self.reach();
         let head_min = if self.refetch.is_some() { 0 } else { self.head() };
         let fits = delta.from <= reach
@@ -136,8 +156,11 @@ impl JournalCopy {
             self.collect_tombstones(delta.floor);
             Applied::Known
         } else if fits {
+            let replacement = self.staged.as_ref().filter(|staged| staged.replaces);
+            check_room(replacement.map_or(self.size(), |staged| staged.size))?;
             self.extend(delta)
         } else if delta.from == 0 {
+            check_room(0)?;
             // The delta starts a replacement of the whole journal. The sender can be behind this
             // copy, so require a minimum version. The minimum is `refetch` if that is set, or else
             // the latest version of the copy.
@@ -202,7 +225,10 @@ impl JournalCopy {
             Some((*version, entry.key, entry.written))
         });
         let mut staged = self.staged.take().unwrap_or_else(|| Staged::new(false, 0));
-        staged.entries.extend(entries.filter(|&(version, ..)| reach < version));
+        for (version, key, written) in entries.filter(|&(version, ..)| reach < version) {
+            staged.size += written.size(&key);
+            staged.entries.push((version, key, written));
+        }
         staged.to = to;
         staged.until = staged.until.max(until);
         staged.until_min = staged.until_min.min(until);
@@ -269,6 +295,7 @@ impl From<Journal> for JournalCopy {
 
 impl Staged {
     fn new(replaces: bool, until: Version) -> Self {
-        Self { replaces, to: 0, until, until_min: Version::MAX, floor: 0, entries: Vec::new() }
+        let entries = Vec::new();
+        Self { replaces, to: 0, until, until_min: Version::MAX, floor: 0, entries, size: 0 }
     }
 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::types::limits::{
-    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, FRAME_BYTES_MAX, JOURNAL_ENTRIES_MAX,
+    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, ENTRY_OVERHEAD_BYTES, FRAME_BYTES_MAX,
 };
 use crate::types::{Blob, MemberId};
 
@@ -63,6 +63,11 @@ impl Written {
     pub const fn value(&self) -> Option<&Blob> {
         if let Self::Value(value) = self { Some(value) } else { None }
     }
+
+    /// Returns the bytes that this write of `key` adds to the size of a journal.
+    pub(crate) fn size(&self, key: &Blob) -> usize {
+        ENTRY_OVERHEAD_BYTES + key.len() + self.value().map_or(0, |value| value.len())
+    }
 }
 
 impl Delta {
@@ -98,6 +103,11 @@ impl Delta {
     pub fn bytes(&self) -> usize {
         let costs = self.entries.iter().map(|e| DeltaEntry::cost(&e.key, e.written.value()));
         costs.fold(0, usize::saturating_add)
+    }
+
+    /// Returns the most that the delta can add to [`Journal::size`](crate::crdt::Journal::size).
+    pub(crate) fn growth_max(&self) -> usize {
+        self.entries.iter().map(|entry| entry.written.size(&entry.key)).sum()
     }
 }
 
@@ -164,7 +174,7 @@ pub enum DeltaError {
     /// The delta has more entries or bytes than a node accepts.
     #[error("the delta has more than {DELTA_ENTRIES_MAX} entries or {FRAME_BYTES_MAX} bytes")]
     TooLarge,
-    /// The journal would exceed the maximum number of entries.
-    #[error("the journal would have more than {JOURNAL_ENTRIES_MAX} entries")]
+    /// The copy would exceed its size limit.
+    #[error("the journal exceeds its size limit; set the same journal_bytes_max on all nodes")]
     JournalFull,
 }

@@ -23,12 +23,14 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most half of the
 /// slots are empty. `places` contains the positions of the non-empty slots, indexed by the hash of
 /// the key. `tombstones` contains the versions of the entries without a value. All these versions
-/// are above `floor`. `fingerprint` is the sum of `entry_hash` over the entries with a value.
+/// are above `floor`. The two fingerprints are the sums of `entry_hashes` over the live entries.
 #[derive(Clone, Default)]
 pub struct Journal {
     head: Version,
     floor: Version,
     fingerprint: u64,
+    key_fingerprint: u64,
+    size: usize,
     slots: Vec<Slot>,
     places: HashTable<u32>,
     tombstones: Set<Version>,
@@ -67,17 +69,30 @@ impl Journal {
     }
 
     /// Returns a checksum of the entries that have a value: the sum of
-    /// `hash64_seeded(key, version)`, modulo 2⁶⁴.
+    /// `hash64_seeded(value, hash64_seeded(key, version))`, modulo 2⁶⁴.
     ///
-    /// Correct copies at the same version have the same fingerprint. The fingerprint does not cover
-    /// the values, because the version of an entry identifies its value. Takes O(1) time.
+    /// Correct copies at the same version have the same fingerprint. The hash is not cryptographic,
+    /// so an attacker can construct other entries with the same fingerprint. Takes O(1) time.
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
+    }
+
+    /// Returns the checksum of protocol 1, which does not cover the values: the sum of
+    /// `hash64_seeded(key, version)`, modulo 2⁶⁴. Takes O(1) time.
+    pub const fn key_fingerprint(&self) -> u64 {
+        self.key_fingerprint
     }
 
     /// Returns the number of entries, including tombstones.
     pub fn len(&self) -> usize {
         self.places.len()
+    }
+
+    /// Returns the size in bytes: the keys and values, plus
+    /// [`ENTRY_OVERHEAD_BYTES`](crate::limits::ENTRY_OVERHEAD_BYTES) for each entry and tombstone.
+    /// Takes O(1) time.
+    pub const fn size(&self) -> usize {
+        self.size
     }
 
     /// Returns whether the journal has neither live entries nor tombstones.
@@ -217,11 +232,14 @@ impl Journal {
         assert!(self.head < version, "versions only increase");
         let hash = self.secret.hash_bytes(&key);
         let replaced = self.remove(&key, hash);
-        if written.value().is_some() {
-            self.fingerprint = self.fingerprint.wrapping_add(entry_hash(&key, version));
+        if let Some(value) = written.value() {
+            let (of_key, of_entry) = entry_hashes(&key, version, value);
+            self.key_fingerprint = self.key_fingerprint.wrapping_add(of_key);
+            self.fingerprint = self.fingerprint.wrapping_add(of_entry);
         } else {
             assert!(self.tombstones.insert(version), "each version belongs to one write");
         }
+        self.size += written.size(&key);
         let place = u32::try_from(self.slots.len()).expect("a journal has under 2^32 slots");
         self.slots.push((version, Some((key, written))));
         let hash_at = |&place: &u32| self.secret.hash_bytes(entry_at(&self.slots, place).1);
@@ -248,9 +266,12 @@ impl Journal {
         let (place, _) = known.remove();
         let (version, entry) = &mut self.slots[place as usize];
         let (version, (key, written)) = (*version, entry.take().expect("the slot is not empty"));
+        self.size -= written.size(&key);
         let value = written.value().cloned();
-        if value.is_some() {
-            self.fingerprint = self.fingerprint.wrapping_sub(entry_hash(&key, version));
+        if let Some(value) = &value {
+            let (of_key, of_entry) = entry_hashes(&key, version, value);
+            self.key_fingerprint = self.key_fingerprint.wrapping_sub(of_key);
+            self.fingerprint = self.fingerprint.wrapping_sub(of_entry);
         } else {
             assert!(self.tombstones.remove(&version), "every tombstone is indexed");
         }
@@ -297,8 +318,13 @@ impl Journal {
             assert_eq!(self.tombstones.contains(&version), value.is_none());
             assert!(value.is_some() || self.floor < version, "no tombstone below the floor");
         }
-        let hashes = self.iter().map(|(key, version, _)| entry_hash(key, version));
-        assert_eq!(self.fingerprint, hashes.fold(0, u64::wrapping_add), "the hash is up to date");
+        let hashes = self.iter().map(|(key, version, value)| entry_hashes(key, version, value));
+        let sums = hashes.fold((0, 0), |sums: (u64, u64), (of_key, of_entry)| {
+            (sums.0.wrapping_add(of_key), sums.1.wrapping_add(of_entry))
+        });
+        assert_eq!((self.key_fingerprint, self.fingerprint), sums, "the hashes are up to date");
+        let sizes = self.entries().map(|(_, key, written)| written.size(key));
+        assert_eq!(self.size, sizes.sum::<usize>(), "the size is up to date");
         assert_eq!(self.entries().count(), self.len(), "every entry has a place");
         assert_eq!(self.iter().count(), self.live_count(), "the number of live entries is correct");
     }
@@ -355,7 +381,9 @@ fn entry_at(slots: &[Slot], place: u32) -> (Version, &Blob, &Written) {
     (*version, key, written)
 }
 
-/// Returns the hash that a live entry adds to the fingerprint.
-fn entry_hash(key: &[u8], version: Version) -> u64 {
-    hash64_seeded(key, version)
+/// Returns the hashes that a live entry adds to [`Journal::key_fingerprint`] and to
+/// [`Journal::fingerprint`].
+fn entry_hashes(key: &[u8], version: Version, value: &[u8]) -> (u64, u64) {
+    let of_key = hash64_seeded(key, version);
+    (of_key, hash64_seeded(value, of_key))
 }

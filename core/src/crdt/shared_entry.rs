@@ -4,7 +4,11 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Blob, MemberId, MemberKey, Stamp};
+use crate::types::{Blob, MemberId, MemberKey, Set, Stamp};
+
+/// Maximum length of [`Write::seen`] in a new write. A faulty member can list any number of writers
+/// in its own writes. Without this limit, the superseding write would not fit into a frame.
+const SEEN_MAX: usize = 16 << 10;
 
 /// Identifies a write of a shared entry. A member other than the writer can adopt the write, which
 /// means copying the write into that member's journal. The copy has the same `Dot`.
@@ -128,6 +132,11 @@ impl SharedEntry {
         seen.retain(|(other, _)| *other != writer);
         seen.sort_unstable_by(|a, b| (a.0, b.1).cmp(&(b.0, a.1)));
         seen.dedup_by_key(|(other, _)| *other);
+        if SEEN_MAX < seen.len() {
+            let writers: Set<MemberKey> = self.writes.iter().map(|held| held.dot.writer).collect();
+            seen.retain(|(other, _)| writers.contains(other));
+            seen.truncate(SEEN_MAX);
+        }
         Write { value, seen }
     }
 

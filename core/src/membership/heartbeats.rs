@@ -90,6 +90,11 @@ impl Membership {
         self.raise_counter(key, heartbeat, Duration::ZERO);
         let record = self.incarnations.get_mut(&key).expect("it was found or admitted");
         record.session_since = Some(session_since);
+        // Several forged reports can add up to a gap that neither node would ever close. The
+        // member's own counter then replaces the known one.
+        if JUMP_MAX < record.counter.abs_diff(heartbeat) {
+            record.counter = heartbeat;
+        }
         if record.state == Liveness::Retired {
             // After a node has left, it keeps sending messages until the other members have copied
             // its journal.

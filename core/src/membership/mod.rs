@@ -36,6 +36,7 @@ use crate::wire::entry::MemberEntry;
 use crate::api::{Config, Event, ExitReason, Output};
 use crate::crdt::Version;
 use crate::quorum::SharedSettings;
+use crate::replication::token_bucket::TokenBucket;
 use crate::types::{
     Address, Incarnation, Map, MemberId, MemberKey, NodeId, Random, Role, Stamp, Time, WallTime,
 };
@@ -100,6 +101,14 @@ const JUMP_MAX: u64 = 1 << 32;
 /// The time between two greetings ([`Message::Hello`]) on an open session, in heartbeat intervals.
 /// Greetings measure the round-trip time.
 const GREETING_INTERVAL: u32 = 20;
+
+/// How many complaints about one peer a node reports in a burst. After a burst, the node reports
+/// one complaint every [`COMPLAINTS_EVERY`].
+const COMPLAINTS_MAX: u32 = 16;
+const COMPLAINTS_EVERY: Duration = Duration::from_secs(1);
+
+/// Maximum characters of the reason in a complaint. The reason can quote text of the peer.
+const REASON_CHARS_MAX: usize = 4_096;
 
 /// The state machine for joining, heartbeats and failure detection.
 ///
@@ -234,6 +243,8 @@ struct NodeRecord {
     /// Set when a new incarnation of the peer joins while the old incarnation is still up. Holds
     /// the old incarnation, and a time by which the old incarnation had started.
     superseded: Option<(Incarnation, Time)>,
+    /// Limits the events about invalid messages, settings and clocks of the peer.
+    complaints: TokenBucket,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -434,8 +445,25 @@ impl Membership {
         self.outputs.push_back(MembershipOutput::Emit(output));
     }
 
-    fn report(&mut self, event: Event) {
+    fn report(&mut self, mut event: Event) {
+        if let Event::Refused { peer, .. }
+        | Event::Incompatible { peer, .. }
+        | Event::ClockDiffers { peer, .. } = &event
+            && !self.may_complain(peer)
+        {
+            return;
+        }
+        if let Event::Incompatible { reason, .. } = &mut event {
+            *reason = reason.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
+        }
         self.emit(Output::Event(event));
+    }
+
+    /// Returns whether this node may report another event about a fault of `peer`. The limit keeps
+    /// a faulty peer from flooding the log.
+    pub(crate) fn may_complain(&mut self, peer: &NodeId) -> bool {
+        let (now, known) = (self.now, self.nodes.get_mut(peer));
+        known.is_none_or(|known| known.complaints.take(now, COMPLAINTS_MAX, COMPLAINTS_EVERY))
     }
 
     /// Stores a reading of the wall clock. The node sends no [`Message::Hello`] before the first

@@ -74,9 +74,12 @@ impl Membership {
         let reason = exit_reason(excluded);
         match excluded {
             Excluded::NotListed => self.handle_join_refusal(Some(from), reason),
+            // A correct peer names the incarnation from which it has received a message.
             Excluded::Evicted(last) | Excluded::Delisted(last) => {
-                if self.is_joined() && self.incarnation() <= *last {
+                if self.is_joined() && self.incarnation() == *last {
                     self.exit_with(reason);
+                } else if self.is_joined() && self.incarnation() < *last {
+                    self.report_refusal(from, "it excludes an incarnation that has not started");
                 }
             }
         }

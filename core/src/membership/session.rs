@@ -16,6 +16,7 @@ use crate::placement::Ring;
 use crate::spec::VoterSet;
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Address, Incarnation, NodeId, Set, Time, WallTime};
+use crate::wire::ProtocolRange;
 use crate::wire::message::{Hello, Link, Message};
 
 /// Minimum time between two heartbeats, even if many links fail in a short time.
@@ -111,6 +112,9 @@ impl Membership {
         let since = session.since;
         if session.ending {
             return;
+        }
+        if let Err(error) = ProtocolRange::OURS.agree(peer, hello.protocols) {
+            return self.reject(peer, format!("{error}"));
         }
         if hello.rule != self.settings.rule {
             let (theirs, ours) = (&hello.rule, &self.settings.rule);
@@ -301,7 +305,8 @@ impl Membership {
         let (sent, rule) = (self.now, self.settings.rule.clone());
         let shared_settings = self.settings.shared_settings.clone();
         let (ring, superseded) = (Ring::VERSION, self.succession(to));
-        let hello = Hello { sent, wall, rule, echo, ring, shared_settings, superseded };
+        let protocols = ProtocolRange::OURS;
+        let hello = Hello { sent, wall, rule, echo, ring, shared_settings, superseded, protocols };
         self.send(to, Message::Hello(hello));
     }
 

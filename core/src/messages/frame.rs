@@ -15,8 +15,8 @@ use crate::api::ProcessEvent;
 use crate::codec::{INITIAL_CAPACITY, WireError, decode_with_limit, encode_onto};
 use crate::types::limits::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::types::{Blob, MemberKey, Name, Scope};
-use crate::wire::decode_frame_with;
 use crate::wire::message::CallFailure;
+use crate::wire::{decode_frame_with, frame_header};
 
 /// Maximum bytes of the header of a frame.
 const HEADER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAYLOAD_BYTES_MAX;
@@ -143,7 +143,7 @@ macro_rules! headers {
             let mut frame = Vec::with_capacity(INITIAL_CAPACITY + payload.len());
             match header {
                 $(Header::$name { $($field,)* } => {
-                    frame.extend_from_slice(&[$kind, 0]);
+                    frame.extend_from_slice(&frame_header($kind));
                     encode_onto(&(sequence, $($field,)*), &mut frame);
                 })*
             }
@@ -152,7 +152,7 @@ macro_rules! headers {
         }
 
         /// Decodes the part of a frame after the flags. Returns `None` if the type is unknown.
-        fn decode_body(kind: u8, body: &[u8]) -> Option<Result<Body, WireError>> {
+        fn decode_body(kind: u8, _flags: u8, body: &[u8]) -> Option<Result<Body, WireError>> {
             Some(match kind {
                 $($kind => {
                     decode_with_limit::<(u64, $($type,)*), HEADER_BYTES_MAX>(body).map(

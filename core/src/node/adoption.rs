@@ -5,6 +5,9 @@
 //! of the entry to its own journal. If no copy appears, the next member on the ring copies the
 //! entry after a delay. Once every member has the copies, the members delete the journal of the
 //! stopped writer.
+//!
+//! A node also adopts shared entries of newer versions of Ordu. It cannot tell when such an entry
+//! is obsolete, so it keeps the entry until it stops.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -16,15 +19,22 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::effect::Effect;
 use crate::node::Node;
+use crate::types::limits::{ENTRY_OVERHEAD_BYTES, PAYLOAD_BYTES_MAX};
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::Key;
 
 /// How long a member has to copy an entry, before the next member on the ring copies the entry.
 const ADOPTION_DELAY: Duration = Duration::from_secs(2);
 
+/// A node adopts no further entries that it cannot decode once their size reaches this limit. Users
+/// cannot delete such entries, so a faulty member could otherwise fill the journal for good.
+const UNKNOWN_BYTES_MAX: usize = 4 << 20;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Adoption {
     writers: Map<MemberId, InactiveWriter>,
+    /// The size of the adopted entries that this node cannot decode.
+    unknown_bytes: usize,
     /// Effects that the node has not carried out yet, in order.
     pub(super) effects: VecDeque<Effect>,
 }
@@ -65,6 +75,18 @@ impl Adoption {
         writer.adopted_at.clear();
     }
 
+    /// Copies an entry to this node's journal, unless [`UNKNOWN_BYTES_MAX`] forbids that.
+    fn copy(&mut self, key: &Blob, value: &Blob) {
+        if Key::is_unknown_shared(key, value) {
+            if UNKNOWN_BYTES_MAX <= self.unknown_bytes {
+                return;
+            }
+            let sizes = [key.len(), value.len(), ENTRY_OVERHEAD_BYTES];
+            self.unknown_bytes = sizes.into_iter().fold(self.unknown_bytes, usize::saturating_add);
+        }
+        self.effects.push_back(Effect::Put { key: key.clone(), value: value.clone() });
+    }
+
     /// Cancels the adoption of entries from `member_id`, which was silent and is up again.
     pub(super) fn handle_recovered(&mut self, member_id: &MemberId) {
         if self.writers.get(member_id).is_some_and(|writer| !writer.has_stopped) {
@@ -95,16 +117,23 @@ impl Node {
         let Some(me) = self.me.clone() else { return };
         self.adopt_from_silent();
         let mut writers = mem::take(&mut self.retention.adoption.writers);
+        let mut room = self.reserve_bytes();
         for (member_id, writer) in writers.iter_mut() {
-            writer.orphans.retain(|key| !self.is_held(key));
+            writer.orphans.retain(|key| !self.is_held(member_id, key));
             let turn = quotient(self.now.since(writer.since), ADOPTION_DELAY);
             let turn = usize::try_from(turn).unwrap_or(usize::MAX);
             for key in &writer.orphans {
                 let is_ours = (0..=turn.min(8))
                     .any(|turn| self.view.candidates.candidate(key, turn) == Some(me.node()));
                 if is_ours && let Some(value) = self.replication.value(member_id, key) {
-                    let (key, value) = (key.clone(), value.clone());
-                    self.retention.adoption.effects.push_back(Effect::Put { key, value });
+                    // An entry that does not fit stays in the journal of its writer. A faulty
+                    // writer can make an entry so large that this node could not send a copy.
+                    let bytes = ENTRY_OVERHEAD_BYTES + key.len() + value.len();
+                    if room.min(PAYLOAD_BYTES_MAX) < bytes {
+                        continue;
+                    }
+                    room -= bytes;
+                    self.retention.adoption.copy(key, value);
                 }
             }
             let is_adopted = writer.has_stopped
@@ -163,10 +192,16 @@ impl Node {
         writer.adopted_at.iter().all(|(journal, head)| self.is_everywhere(journal, *head))
     }
 
-    /// Returns `true` if the shared entry `key` is obsolete, or is in the journal of a live member.
-    /// Such an entry needs no adoption.
-    fn is_held(&self, key: &Blob) -> bool {
+    /// Returns `true` if the shared entry `key` of `writer` is obsolete, or is in the journal of a
+    /// live member. Such an entry needs no adoption.
+    fn is_held(&self, writer: &MemberId, key: &Blob) -> bool {
         let is_up = |journal: &MemberId| self.membership.is_visible(journal);
+        let value = self.replication.value(writer, key);
+        if value.is_some_and(|value| Key::is_unknown_shared(key, value)) {
+            let has_it = |of: &MemberId| is_up(of) && self.replication.value(of, key).is_some();
+            return UNKNOWN_BYTES_MAX <= self.retention.adoption.unknown_bytes
+                || self.replication.writers().any(has_it);
+        }
         let Some(key) = Key::decode(key) else { return true };
         if let Key::Spec(scope, child) = key {
             let child = self.supervisor.child(&(scope, child));

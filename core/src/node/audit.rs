@@ -11,7 +11,8 @@ use crate::node::changes::claims;
 use crate::quorum::Domain;
 use crate::types::{Blob, Map, Set, TableSecret};
 use crate::wire::entry::{
-    AssignedEntry, ClaimEntry, DeletionReason, Entry, HandoverEntry, Key, SharedKey,
+    AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry, HandoverEntry, Key, SharedKey,
+    SpecEntry,
 };
 
 impl Node {
@@ -91,7 +92,8 @@ impl Node {
             let is_visible = self.view.visible.contains(member_id);
             for (key, value) in self.decoded(member_id) {
                 let state = match &key {
-                    Key::Spec(..) | Key::Ended(..) => Some((false, Blob::default())),
+                    Key::Spec(..) => SpecEntry::decode(value).map(|_| (false, Blob::default())),
+                    Key::Ended(..) => EndedEntry::decode(value).map(|_| (false, Blob::default())),
                     Key::Claim(..) => {
                         let entry = ClaimEntry::decode(value).filter(|_| counts);
                         entry.map(|entry| (is_visible, entry.encode()))
@@ -290,8 +292,7 @@ mod tests {
         let me = node.me.clone().unwrap();
         let key = (Scope::named("default"), crate::types::ChildId::from_bytes([1; 16]));
         let spec = crate::spec::ChildSpec::new("ok", Blob::default()).into();
-        let entry =
-            crate::wire::entry::SpecEntry { stamp: node.clock.stamp(), spec, is_repeatable: false };
+        let entry = SpecEntry { stamp: node.clock.stamp(), spec, is_repeatable: false };
         node.with_supervisor(|supervisor, context| {
             supervisor.handle_spec(context, &me, key, Some(entry));
         });

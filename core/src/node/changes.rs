@@ -8,16 +8,29 @@ use crate::crdt::{Change, Written};
 use crate::node::Node;
 use crate::spec::FencingToken;
 use crate::supervisor::Child;
+use crate::types::limits::SPEC_BYTES_MAX;
 use crate::types::{Blob, ChildKey, MemberId, ProcessId};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, Entry, HandoverEntry, Key, MemberEntry, NameEntry,
 };
 use crate::wire::message::ClaimKey;
 
+/// Maximum bytes of the entry of a specification, including its format, stamp and flag.
+const SPEC_ENTRY_BYTES_MAX: usize = SPEC_BYTES_MAX + 16;
+
 impl Node {
     pub(super) fn handle_change(&mut self, member_id: &MemberId, change: &Change) {
-        let Some(key) = Key::decode(&change.key) else { return };
         let after = change.after.value();
+        let Some(key) = Key::decode(&change.key) else {
+            let adoption = &mut self.retention.adoption;
+            if after.is_some_and(|value| Key::is_unknown_shared(&change.key, value))
+                && adoption.has_stopped(member_id)
+            {
+                let unknown = Vec::from([change.key.clone()]);
+                adoption.handle_inactive(self.now, member_id, true, unknown);
+            }
+            return;
+        };
         self.mark_for_store(&key, &change.key);
         if self.retention.adoption.has_stopped(member_id) {
             if !Key::is_shared_key(&change.key) {
@@ -37,6 +50,8 @@ impl Node {
                 }
             }
             Key::Spec(scope, child) => {
+                // A claim contains parts of the specification, and must fit into a frame.
+                let after = after.filter(|entry| entry.len() <= SPEC_ENTRY_BYTES_MAX);
                 self.with_supervisor(|supervisor, context| {
                     supervisor.handle_spec(context, member_id, (scope, child), decode(after));
                 });
@@ -229,11 +244,13 @@ impl Node {
         self.check_journal_requests(member_id);
     }
 
-    /// Returns the keys of the shared entries of `member_id`. Skips unknown keys.
+    /// Returns the keys of the shared entries of `member_id`. Skips malformed keys.
     pub(super) fn shared_keys(&self, member_id: &MemberId) -> Vec<Blob> {
-        let keys = self.replication.entries(member_id).map(|(key, ..)| key);
-        let shared = keys.filter(|key| Key::is_shared_key(key) && Key::decode(key).is_some());
-        shared.cloned().collect()
+        let shared = self.replication.entries(member_id).filter(|(key, _, value)| {
+            Key::is_shared_key(key) && Key::decode(key).is_some()
+                || Key::is_unknown_shared(key, value)
+        });
+        shared.map(|(key, ..)| key.clone()).collect()
     }
 
     /// Iterates over the entries of `member_id`. Skips entries with unknown keys.

@@ -32,6 +32,17 @@ fn write_error(refusal: Refusal, name: Name, process: ProcessId) -> WriteError {
     }
 }
 
+/// Returns whether `operation` makes the journal larger.
+fn is_addition(operation: &Operation) -> bool {
+    match operation {
+        Operation::Register { .. } | Operation::JoinGroup { .. } => true,
+        Operation::Update { expected, value, .. } => expected.len() < value.len(),
+        Operation::Unregister { .. }
+        | Operation::LeaveGroup { .. }
+        | Operation::RestartChild { .. } => false,
+    }
+}
+
 impl Node {
     pub(super) fn handle_request(&mut self, request_id: u64, timeout: Duration, command: Command) {
         if let Some(refusal) = self.refusal(&command) {
@@ -205,6 +216,7 @@ impl Node {
         replicas: Replicas,
     ) -> Result<Wait, WriteError> {
         RequestError::check_size("value", value.len(), VALUE_BYTES_MAX)?;
+        self.check_room(&process.member_id)?;
         let number = process.number;
         if self.is_own(&process) {
             let runs_child =
@@ -262,6 +274,9 @@ impl Node {
         if holder.is_none_or(|holder| holder.process != process) {
             return Err(WriteError::NotHolder { name, process });
         }
+        if expected.len() < value.len() {
+            self.check_room(&process.member_id)?;
+        }
         let (number, of) = (process.number, name.clone());
         let operation = Operation::Update { scope, name: of, number, expected, value };
         self.change(request_id, name, process, Replicas::One, operation)
@@ -275,6 +290,7 @@ impl Node {
         metadata: Blob,
     ) -> Result<Wait, WriteError> {
         RequestError::check_size("metadata", metadata.len(), VALUE_BYTES_MAX)?;
+        self.check_room(&process.member_id)?;
         if !self.view.visible.contains(&process.member_id) {
             return Err(WriteError::NoProcess { process });
         }
@@ -386,7 +402,9 @@ impl Node {
             forward.operation,
             Operation::Register { scope, .. } if self.config.excludes_children(scope)
         );
-        let result = if self.me.is_none() || is_excluded {
+        // A correct peer stops forwarding additions long before the reserve is used up.
+        let is_too_much = self.reserve_bytes() == 0 && is_addition(&forward.operation);
+        let result = if self.me.is_none() || is_excluded || is_too_much {
             Err(Refusal::NoProcess)
         } else {
             self.apply_operation(forward.operation)
@@ -406,6 +424,8 @@ impl Node {
             (Some(Wait::Restarted { key, at: Some(at), after: None }), result) if at == *from => {
                 Wait::Restarted { key, at: Some(at), after: result.ok() }
             }
+            // Only the node that has received the operation can answer it.
+            (Some(Wait::Forwarded { process, .. }), _) if process.node() != from.node() => return,
             (Some(Wait::Forwarded { replicas, .. }), Ok(version)) => {
                 Wait::Written { journal: from.clone(), version, replicas }
             }

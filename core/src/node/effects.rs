@@ -71,6 +71,7 @@ impl Node {
                 && self.supervisor.may_place(&self.view.candidates)
             {
                 self.own.steps += 1;
+                self.supervisor.is_journal_full = self.reserve_bytes() == 0;
                 self.with_supervisor(|supervisor, context| supervisor.place(context));
             } else {
                 return;

@@ -9,8 +9,9 @@ use crate::crdt::Delta;
 use crate::membership::SenderStatus;
 use crate::node::Node;
 use crate::types::{MemberId, NodeId};
+use crate::wire::ProtocolRange;
 use crate::wire::message::{
-    Ack, Digest, DigestRow, Envelope, Forwarded, Heartbeat, Message, Refusal,
+    Ack, Digest, DigestRow, Envelope, Forwarded, Heartbeat, Hello, Message, Refusal,
 };
 
 impl Node {
@@ -25,18 +26,7 @@ impl Node {
             return;
         }
         match (verdict, message) {
-            (_, Message::Hello(hello)) => {
-                let was_open = self.membership.is_open(&from);
-                self.membership.handle_hello(&from, &hello);
-                if was_open != self.membership.is_open(&from) {
-                    self.supervisor.recheck_copies();
-                }
-                if let Some(voter_set) = hello.shared_settings.voter_set
-                    && self.membership.is_open(&from)
-                {
-                    self.handle_voter_set(&from, voter_set);
-                }
-            }
+            (_, Message::Hello(hello)) => self.handle_hello(&from, hello),
             (SenderStatus::NotJoined | SenderStatus::Member(_), Message::Join) => {
                 let stamp = self.clock.last();
                 self.membership.handle_join(&from, stamp);
@@ -65,6 +55,25 @@ impl Node {
             (SenderStatus::Stale, Message::Digest(digest)) => self.learn_own_incarnations(&digest),
             // Ignore messages that only members may send.
             (SenderStatus::Unverified | SenderStatus::Stale | SenderStatus::NotJoined, _) => (),
+        }
+    }
+
+    /// Handles a greeting. The greeting that opens a session determines its protocol version.
+    fn handle_hello(&mut self, from: &NodeId, hello: Hello) {
+        let was_open = self.membership.is_open(from);
+        self.membership.handle_hello(from, &hello);
+        let is_open = self.membership.is_open(from);
+        if was_open != is_open {
+            self.supervisor.recheck_copies();
+        }
+        if !is_open {
+            return;
+        }
+        if !was_open && let Ok(protocol) = ProtocolRange::OURS.agree(from, hello.protocols) {
+            self.replication.set_protocol(from, protocol);
+        }
+        if let Some(voter_set) = hello.shared_settings.voter_set {
+            self.handle_voter_set(from, voter_set);
         }
     }
 
@@ -219,7 +228,9 @@ impl Node {
 
     pub(super) fn refuse(&mut self, from: &MemberId, reason: &str) {
         let peer = from.node().clone();
-        let reason = format!("{from}: {reason}");
-        self.outputs.push_back(Output::Event(Event::Refused { peer, reason }));
+        if self.membership.may_complain(&peer) {
+            let reason = format!("{from}: {reason}");
+            self.outputs.push_back(Output::Event(Event::Refused { peer, reason }));
+        }
     }
 }

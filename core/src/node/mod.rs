@@ -25,6 +25,7 @@ mod inspect;
 mod lease;
 mod lease_requests;
 mod leave;
+mod limits;
 mod message;
 mod quorum;
 mod ready;
@@ -178,6 +179,7 @@ impl Node {
             forget_after: config.forget_after,
             budget: config.delta_limits(),
             push_to_all_max: config.push_to_all_max,
+            quota_bytes: limits::quota_bytes(&config),
         };
         Self {
             now,
@@ -443,4 +445,9 @@ impl Node {
         };
         self.replication.put(Key::Member.encode(), entry.encode());
     }
+}
+
+#[cfg(test)]
+mod tests {
+    mod versions;
 }

@@ -22,6 +22,9 @@ impl Node {
     ) -> Result<Wait, WriteError> {
         let bytes = value.as_ref().map_or(0, |value| value.len());
         RequestError::check_size("value", bytes, VALUE_BYTES_MAX)?;
+        if value.is_some() {
+            self.check_own_room()?;
+        }
         let shared_key = SharedKey::Meta(scope, key);
         let is_known = self.view.shared_entries.is_known(&shared_key);
         let is_full = METADATA_ENTRIES_MAX <= self.view.shared_entries.count(scope);

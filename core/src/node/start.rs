@@ -162,6 +162,7 @@ impl Node {
         if let Some((up, of)) = self.quorums.missing(Domain::Supervisor(scope)) {
             return Err(StartChildError::NoQuorum { up, of, child: None });
         }
+        self.check_own_room()?;
         if let Some(parent) = spec.parent
             && self.active_child((scope, parent)).is_none()
         {

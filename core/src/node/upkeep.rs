@@ -76,6 +76,7 @@ impl Node {
             self.leasing.proposer.finish(self.now, nodes);
         }
         let can_lease = self.can_lease();
+        self.supervisor.is_journal_full = self.reserve_bytes() == 0;
         self.announce(self.supervisor.is_full(), can_lease);
         self.supervisor.escalate(&self.view.candidates);
         self.check_fitness();

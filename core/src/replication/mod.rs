@@ -26,12 +26,13 @@
 //! The periodic work of replication takes time proportional to the number of members, not to the
 //! number of names.
 
+mod quota;
 mod receive;
 mod relay;
 pub(crate) mod retention;
 mod send;
 pub(crate) mod shared_entries;
-mod token_bucket;
+pub(crate) mod token_bucket;
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -67,6 +68,8 @@ pub struct ReplicationSettings {
     /// A node sends its writes directly to all peers if the cluster has at most this many live
     /// members. In larger clusters, members relay writes.
     pub push_to_all_max: usize,
+    /// Maximum size of the copies that count towards one [`quota`], in bytes.
+    pub quota_bytes: usize,
 }
 
 /// An action that [`Replication`] requests from the node. The node must carry out the actions in
@@ -108,6 +111,8 @@ pub struct Replication {
     held: Map<MemberId, CopyState>,
     keys: Map<MemberKey, MemberId>,
     peers: Map<NodeId, PeerState>,
+    /// The protocol version of each open session.
+    protocols: Map<NodeId, u16>,
     /// The highest acknowledged version, keyed first by the acknowledging member and then by the
     /// owner of the journal.
     acks: Map<MemberId, Map<MemberId, Version>>,
@@ -124,6 +129,8 @@ pub struct Replication {
     /// For each peer, the journals that this node must acknowledge at the next flush.
     acks_due: Map<NodeId, Set<MemberId>>,
     next_digest: Option<Time>,
+    /// The copies can grow by at least this many bytes before any of them exceeds its [`quota`].
+    spare_bytes: usize,
     /// Actions that the node has not carried out yet, in order.
     pub(crate) outputs: VecDeque<ReplicationOutput>,
 }
@@ -143,6 +150,8 @@ struct CopyState {
     /// Set while the journal's owner reports a head below the head of this copy. Contains the time
     /// of the first such report, and the head of the copy at that time.
     ahead_of_owner: Option<(Time, Version)>,
+    /// Whether the journal's owner has had a session with this node, which proves that it exists.
+    is_direct: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -181,6 +190,7 @@ impl Replication {
             held: Map::new(),
             keys: Map::new(),
             peers: Map::new(),
+            protocols: Map::new(),
             acks: Map::new(),
             listed: Map::new(),
             members: Set::new(),
@@ -190,6 +200,7 @@ impl Replication {
             unsent: false,
             acks_due: Map::new(),
             next_digest: None,
+            spare_bytes: 0,
             outputs: VecDeque::new(),
         }
     }
@@ -229,7 +240,9 @@ impl Replication {
         let before = self.me.take().expect("the node has an earlier incarnation");
         let empty = Journal::with_secret(self.own.secret());
         let journal = mem::replace(&mut self.own, empty);
-        self.held.insert(before.clone(), CopyState::new(now, Duration::ZERO, journal));
+        let held = CopyState { is_direct: true, ..CopyState::new(now, Duration::ZERO, journal) };
+        self.held.insert(before.clone(), held);
+        self.spare_bytes = 0;
         self.acks.remove(&before);
         self.listed.remove(&before);
         for peer in self.peers.values_mut() {
@@ -263,6 +276,11 @@ impl Replication {
     /// more tombstones than live entries.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
+    }
+
+    /// Sets the protocol version of the session with `peer`. The default is the newest version.
+    pub fn set_protocol(&mut self, peer: &NodeId, protocol: u16) {
+        self.protocols.insert(peer.clone(), protocol);
     }
 
     /// Sets the time since the last direct or relayed heartbeat of `member_id`.
@@ -336,6 +354,11 @@ impl Replication {
         self.own.head()
     }
 
+    /// Returns the size of this node's journal in bytes.
+    pub fn own_size(&self) -> usize {
+        self.own.size()
+    }
+
     /// Iterates over the owners of all journals on this node, including this node itself.
     pub fn writers(&self) -> impl Iterator<Item = &MemberId> {
         self.me.iter().chain(self.held.keys())
@@ -366,9 +389,19 @@ impl Replication {
         self.journal(member_id).map_or(0, Journal::head)
     }
 
-    /// Returns a hash of the entries that readers see in `member_id`'s journal.
+    /// Returns a hash of the keys and versions that readers see in `member_id`'s journal. Nodes of
+    /// all protocol versions compute the same hash.
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {
-        self.journal(member_id).map_or(0, Journal::fingerprint)
+        self.journal(member_id).map_or(0, Journal::key_fingerprint)
+    }
+
+    /// Returns the function that computes the fingerprints in digests to and from `peer`.
+    fn fingerprint_for(&self, peer: &NodeId) -> fn(&Journal) -> u64 {
+        if self.protocols.get(peer) == Some(&1) {
+            Journal::key_fingerprint
+        } else {
+            Journal::fingerprint
+        }
     }
 
     /// Returns the version up to which the member `by` has acknowledged a journal. The parameter
@@ -477,7 +510,8 @@ impl PeerState {
 impl CopyState {
     fn new(now: Time, silence: Duration, journal: Journal) -> Self {
         let (copy, request) = (journal.into(), None);
-        Self { copy, silence, request, last_progress: now, confirmed: None, ahead_of_owner: None }
+        let (confirmed, ahead_of_owner, is_direct) = (None, None, false);
+        Self { copy, silence, request, last_progress: now, confirmed, ahead_of_owner, is_direct }
     }
 }
 

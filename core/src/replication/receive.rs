@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::crdt::{Applied, Change, Delta, Journal, Version};
+use crate::crdt::{Applied, Change, Delta, DeltaError, Journal, Version};
 use crate::replication::send::Stream;
 use crate::replication::{CopyState, PeerState, PendingRequest, Replication, ReplicationOutput};
 use crate::types::limits::INCARNATIONS_MAX;
@@ -61,6 +61,7 @@ impl Replication {
     /// Handles the end of the session with `peer`.
     pub fn handle_disconnected(&mut self, _now: Time, peer: &NodeId) {
         self.peers.remove(peer);
+        self.protocols.remove(peer);
         self.acks_due.remove(peer);
         for held in self.held.values_mut() {
             held.request.take_if(|request| request.of == *peer);
@@ -168,9 +169,13 @@ impl Replication {
         if *from == member_id {
             self.record_ack(now, from, &member_id, delta.until);
         }
+        let size_max = self.size_max(from, &delta);
         let held = self.held.get_mut(&member_id).expect("just admitted");
+        held.is_direct |= *from == member_id;
         let refetched = held.copy.refetching().is_some();
-        match held.copy.apply(delta) {
+        match held.copy.apply_within(delta, size_max) {
+            // A correct peer can relay more than the quota allows.
+            Err(DeltaError::JournalFull) if *from != member_id => (),
             Err(error) => self.refuse(from, format!("it sent an invalid delta: {error}")),
             Ok(Applied::Known) => self.schedule_ack(peer, member_id),
             Ok(Applied::Missing(need)) => self.send_need(now, &peer, &member_id, need),
@@ -195,7 +200,7 @@ impl Replication {
     /// Handles an acknowledgement, which contains the new heads of copies on the peer `from`.
     pub fn handle_ack(&mut self, now: Time, from: &MemberId, ack: &Ack) {
         let Some(peer) = self.peer_of(from) else { return };
-        for &(key, head) in &ack.heads {
+        for &(key, head) in ack.heads.iter().take(INCARNATIONS_MAX) {
             if let Some(of) = self.keys.get(&key).cloned() {
                 self.record_ack(now, from, &of, head);
             }
@@ -205,7 +210,7 @@ impl Replication {
 
     /// Handles a heartbeat, which contains the head of each journal on the peer `from`.
     pub fn handle_heartbeat(&mut self, now: Time, from: &MemberId, heartbeat: &Heartbeat) {
-        for row in &heartbeat.heartbeat_rows {
+        for row in heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX) {
             if let Some(of) = self.keys.get(&row.member_id).cloned() {
                 self.handle_head(now, from, &of, row.head);
             }
@@ -221,7 +226,7 @@ impl Replication {
     pub(super) fn handle_head(&mut self, now: Time, from: &MemberId, of: &MemberId, head: Version) {
         let Some(peer) = self.peer_of(from) else { return };
         if from == of {
-            self.admit(now, of, Duration::ZERO);
+            self.admit_peer(now, of);
         }
         if !self.record_ack(now, from, of, head) {
             return;
@@ -240,7 +245,7 @@ impl Replication {
     }
 
     /// Returns the node id of the peer `from`, if this node has a session with that incarnation.
-    fn peer_of(&self, from: &MemberId) -> Option<NodeId> {
+    pub(super) fn peer_of(&self, from: &MemberId) -> Option<NodeId> {
         let peer = self.peers.get(from.node())?;
         (peer.member_id == *from).then(|| from.node().clone())
     }
@@ -365,8 +370,9 @@ impl Replication {
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
+        let fingerprint_of = self.fingerprint_for(from.node());
         let held = self.held.get_mut(&row.member_id).expect("the row was admitted");
-        let (head, fingerprint) = (held.copy.head(), held.copy.journal().fingerprint());
+        let (head, fingerprint) = (held.copy.head(), fingerprint_of(held.copy.journal()));
         let is_confirmed = !of_owner && held.confirmed == Some(head);
         if row.head != head || held.copy.refetching().is_some() || is_confirmed {
             return;

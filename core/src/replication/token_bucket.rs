@@ -8,7 +8,7 @@ use crate::types::{Time, quotient};
 
 /// A token bucket, which limits the work that a faulty or malicious peer can cause.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct TokenBucket {
+pub(crate) struct TokenBucket {
     used: u32,
     /// The time of the last refill. The next refill interval starts at this time.
     counted: Time,
@@ -17,7 +17,7 @@ pub(super) struct TokenBucket {
 impl TokenBucket {
     /// Takes a token from the bucket. Returns `false` if the bucket is empty. `most` is the
     /// capacity of the bucket, and `every` is the time to refill one token.
-    pub(super) fn take(&mut self, now: Time, most: u32, every: Duration) -> bool {
+    pub(crate) fn take(&mut self, now: Time, most: u32, every: Duration) -> bool {
         assert!(!every.is_zero(), "the refill interval is not zero");
         let back = quotient(now.since(self.counted), every);
         let back = u32::try_from(back).unwrap_or(u32::MAX);

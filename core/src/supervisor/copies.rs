@@ -27,7 +27,7 @@ use crate::effect::Effect;
 use crate::supervisor::children::Child;
 use crate::supervisor::transfers::Transfers;
 use crate::supervisor::{Context, Supervisor};
-use crate::types::limits::STATE_BYTES_MAX;
+use crate::types::limits::{STATE_BYTES_MAX, UNKNOWN_COPIES_BYTES_MAX};
 use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time};
 use crate::wire::entry::Entry as _;
 use crate::wire::message::{
@@ -46,6 +46,9 @@ const INLINE_BYTES_MAX: usize = 8 << 10;
 /// How long a node keeps a copy of a state if it does not know the child. The specification of the
 /// child can arrive later than the copy.
 const UNKNOWN_CHILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// The bytes that a copy counts towards [`UNKNOWN_COPIES_BYTES_MAX`], besides its state.
+const COPY_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// A chunk request names either a copy or a process by number. This bit marks the numbers of
 /// copies.
@@ -76,6 +79,10 @@ pub(super) struct HeldCopies {
     /// The offered copies that this node is fetching in chunks.
     offered: Map<ChildKey, CopyHeader>,
     transfers: Transfers,
+    /// The size of each copy that was offered while its child was unknown. `unknown_bytes` is the
+    /// sum of these sizes.
+    unknown: Map<ChildKey, usize>,
+    unknown_bytes: usize,
     /// The key at which the next check for deletion continues.
     cursor: Option<ChildKey>,
     last_number: u64,
@@ -90,6 +97,20 @@ impl HeldCopies {
 
     pub(super) fn get(&self, key: &ChildKey) -> Option<&StateCopy> {
         self.held.get(key).map(|(copy, _)| copy)
+    }
+
+    /// Reserves room for a state of `bytes` bytes for the unknown child `key`. Returns `false` if
+    /// there is no room.
+    fn reserve(&mut self, key: ChildKey, bytes: usize) -> bool {
+        let before = self.unknown.get(&key).copied().unwrap_or(0);
+        let size = before.max(bytes + COPY_OVERHEAD_BYTES);
+        let total = self.unknown_bytes - before + size;
+        if UNKNOWN_COPIES_BYTES_MAX < total {
+            return false;
+        }
+        self.unknown.insert(key, size);
+        self.unknown_bytes = total;
+        true
     }
 
     fn insert(&mut self, now: Time, key: ChildKey, header: CopyHeader, state: Blob) {
@@ -129,6 +150,11 @@ impl Child {
     pub(super) fn rejects(&self, copy: &CopyHeader) -> bool {
         self.end.is_some() || self.spec.as_ref().is_some_and(|entry| copy.origin < entry.stamp)
     }
+}
+
+/// Returns whether this node has neither the specification nor the end of a child.
+fn is_unknown(child: Option<&Child>) -> bool {
+    child.is_none_or(|child| child.spec.is_none() && child.end.is_none())
 }
 
 fn held_message((scope, child): ChildKey, version: CopyVersion) -> Message {
@@ -192,8 +218,13 @@ impl Supervisor {
             return;
         };
         let known = self.usable_copy(&key).filter(|known| header.version <= known.header.version);
+        let known = known.cloned();
+        // The owner repeats an ignored offer, and the specification has usually arrived by then.
+        if known.is_none() && is_unknown(self.child(&key)) && !self.copies.reserve(key, bytes) {
+            return;
+        }
         let inline = state.filter(|state| state.len() == bytes);
-        if let Some(copy) = known.cloned().or(inline.map(|state| StateCopy { header, state })) {
+        if let Some(copy) = known.or(inline.map(|state| StateCopy { header, state })) {
             self.hold_and_confirm(now, from, key, copy);
         } else if self.copies.offered.get(&key).is_none_or(|other| other.version < header.version) {
             self.copies.offered.insert(key, header);
@@ -243,6 +274,12 @@ impl Supervisor {
             self.copies.transfers.remove(&key, &mut self.effects);
         }
         self.copies.transfers.retry(now, config.heartbeat_interval / 2, &mut self.effects);
+        let HeldCopies { held, offered, unknown, unknown_bytes, .. } = &mut self.copies;
+        unknown.retain(|key, _| {
+            let is_kept = held.contains_key(key) || offered.contains_key(key);
+            is_kept && is_unknown(self.children.child(key))
+        });
+        *unknown_bytes = unknown.values().sum();
 
         let Some(first) = self.copies.cursor.or(self.held_copies().next()) else { return };
         let rest = self.copies.held.range(first..).map(|(key, _)| *key);

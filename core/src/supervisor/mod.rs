@@ -98,6 +98,8 @@ pub(crate) struct Supervisor {
     conflict_grace: Duration,
     starts_at_once: usize,
     children_max: usize,
+    /// Whether the journal of this node has no room for more claims.
+    pub(crate) is_journal_full: bool,
     /// The failure timeout. An unclaimed child ends if another process holds its name for this
     /// long.
     detection_time: Duration,
@@ -150,6 +152,7 @@ impl Supervisor {
             conflict_grace: config.conflict_grace,
             starts_at_once: config.starts_at_once,
             children_max: config.max_children.unwrap_or(usize::MAX),
+            is_journal_full: false,
             detection_time: config.failure_timeout,
             random,
             children: Children::new(secret),
@@ -288,7 +291,7 @@ impl Supervisor {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.children_max <= self.instances.len()
+        self.children_max <= self.instances.len() || self.is_journal_full
     }
 
     pub(crate) fn end(&mut self, context: &mut Context<'_>, key: ChildKey, outcome: Outcome) {

@@ -45,8 +45,15 @@ pub const LOSER_STATE_BYTES_MAX: usize = 512 << 10;
 pub const DELTA_BYTES_MAX: usize = 256 << 10;
 /// Maximum entries in one delta.
 pub const DELTA_ENTRIES_MAX: usize = 8 << 10;
-/// Maximum entries in a journal (the replicated data that one node writes), including tombstones.
-pub const JOURNAL_ENTRIES_MAX: usize = 8 << 20;
+/// Maximum value of [`Config::journal_bytes_max`](crate::Config::journal_bytes_max). A journal is
+/// the replicated data that one node writes.
+pub const JOURNAL_BYTES_MAX: usize = 1 << 30;
+/// The bytes that each entry or tombstone adds to the size of a journal, besides its key and value.
+/// A limit on the size of a journal therefore also limits the number of entries.
+pub const ENTRY_OVERHEAD_BYTES: usize = 64;
+/// Maximum bytes of the copies of states that a node keeps for children that it does not know. Each
+/// copy counts with 1 KiB more than its length.
+pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
 /// Maximum labels of a member.
 pub const LABELS_MAX: usize = 32;
 /// Maximum bytes of a label's key.

@@ -5,6 +5,9 @@
 //! a child, outlives its writer, because other members copy the entry into their journals. The
 //! first byte of a key is its class, which identifies the kind of entry. The first byte of an entry
 //! is the version of its format. A node also stores and relays entries that it cannot decode.
+//!
+//! The classes 17 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
+//! Older nodes can thus tell which unknown entries must outlive their writer.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -168,6 +171,13 @@ impl Key {
     /// Returns whether `bytes` are the key of a shared entry. Reads only the class byte.
     pub(crate) fn is_shared_key(bytes: &[u8]) -> bool {
         matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14..=16))
+    }
+
+    /// Returns whether `key` and `value` are a shared entry of a newer class or format, which this
+    /// version cannot decode.
+    pub(crate) fn is_unknown_shared(key: &[u8], value: &[u8]) -> bool {
+        matches!(key.first(), Some(128..=254))
+            || Self::is_shared_key(key) && value.first().is_some_and(|format| FORMAT < *format)
     }
 
     /// Returns whether `bytes` are the key of an [`EndedEntry`]. Reads only the class byte.
@@ -496,76 +506,4 @@ pub(crate) enum Presence {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::WallTime;
-
-    #[test]
-    fn encoded_keys_are_decoded() {
-        let scope = Scope::named("default");
-        let child = ChildId::from_bytes([7; 16]);
-        let dot = Dot { stamp: Stamp::first_of(WallTime::from_millis(5)), writer: MemberKey(9) };
-        let keys = [
-            Key::Member,
-            Key::Name(scope, Name::new("cart/7").unwrap()),
-            Key::Claim(scope, child),
-            Key::Spec(scope, child),
-            Key::Ended(scope, child),
-            Key::Merged(MemberKey(9), 4),
-            Key::Group(scope, Name::new("room/1").unwrap(), 4),
-            Key::SharedEntry(SharedKey::Meta(scope, Name::new("owner").unwrap()), dot),
-            Key::SharedEntry(SharedKey::Members, dot),
-            Key::SharedEntry(SharedKey::Evicted(NodeId::new("b").unwrap()), dot),
-            Key::SharedEntry(SharedKey::GivenUp(scope, child, NodeId::new("b").unwrap()), dot),
-            Key::SharedEntry(SharedKey::MovesPaused(scope), dot),
-            Key::SharedEntry(SharedKey::Cordon(NodeId::new("b").unwrap()), dot),
-            Key::SharedEntry(SharedKey::Rollout(Name::new("cart").unwrap()), dot),
-            Key::SharedEntry(SharedKey::ClusterRun, dot),
-            Key::Assigned(scope, child),
-            Key::Handover(scope, child, 4),
-        ];
-        for key in keys {
-            let bytes = key.encode();
-            let is_shared = matches!(key, Key::Spec(..) | Key::Ended(..) | Key::SharedEntry(..));
-            assert_eq!(Key::is_shared_key(&bytes), is_shared);
-            assert_eq!(Key::is_end_key(&bytes), matches!(key, Key::Ended(..)));
-            assert_eq!(Key::decode(&bytes), Some(key));
-        }
-    }
-
-    #[test]
-    fn spec_entry_contains_the_encoded_specification() {
-        let (stamp, spec) = (Stamp::from_u64(300), codec::encode(&ChildSpec::new("cart", "40")));
-        for is_repeatable in [false, true] {
-            let bytes = SpecEntry::encode_parts(stamp, &spec, is_repeatable);
-            let entry = SpecEntry::decode(&bytes).unwrap();
-            assert_eq!((entry.stamp, entry.is_repeatable), (stamp, is_repeatable));
-            assert_eq!(codec::encode(&entry.spec), spec);
-            assert_eq!(entry.encode(), bytes);
-        }
-    }
-
-    #[test]
-    fn name_entry_is_small() {
-        let entry = NameEntry {
-            rank_inputs: RankInputs::unsupervised(
-                70_000,
-                Stamp::first_of(WallTime::from_millis(1_800_000_000_000)),
-                Precedence::default(),
-            ),
-            granted: None,
-            value: Blob::default(),
-        };
-        let key = Key::Name(Scope::named("default"), Name::new("cart/7").unwrap()).encode();
-        assert!(entry.encode().len() + key.len() - "cart/7".len() <= 45 - 4, "{entry:?}");
-    }
-
-    #[test]
-    fn entries_of_unknown_format_are_not_decoded() {
-        let entry = MergedEntry { winner: 1, round: 2 };
-        let mut bytes = entry.encode().as_bytes().to_vec();
-        assert_eq!(MergedEntry::decode(&bytes), Some(entry));
-        bytes[0] = FORMAT + 1;
-        assert_eq!(MergedEntry::decode(&bytes), None);
-    }
-}
+mod tests;

@@ -1,4 +1,4 @@
-//! The greeting with which two transports exchange their identities and protocol versions.
+//! Protocol versions, and the greeting with which two transports exchange their identities.
 
 use alloc::string::String;
 
@@ -9,9 +9,45 @@ use crate::types::NodeId;
 /// The oldest supported protocol version.
 pub const PROTOCOL_MIN: u16 = 1;
 /// The newest supported protocol version.
-pub const PROTOCOL_MAX: u16 = 1;
+///
+/// | version | change |
+/// |---|---|
+/// | 1 | The first protocol. |
+/// | 2 | [`DigestRow::fingerprint`](crate::message::DigestRow::fingerprint) covers the values. |
+pub const PROTOCOL_MAX: u16 = 2;
+
+/// The protocol versions that a node supports. A session uses the newest version that both of its
+/// nodes support.
+///
+/// A frame can carry a range of up to four versions between 1 and 32.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct ProtocolRange {
+    /// The oldest version.
+    pub min: u16,
+    /// The newest version.
+    pub max: u16,
+}
+
+impl ProtocolRange {
+    /// The versions that this release supports.
+    pub const OURS: Self = Self { min: PROTOCOL_MIN, max: PROTOCOL_MAX };
+
+    /// Returns the version of a session with the peer `node`, which supports `theirs`.
+    pub(crate) fn agree(self, node: &NodeId, theirs: Self) -> Result<u16, GreetingError> {
+        let version = self.max.min(theirs.max);
+        if version < self.min.max(theirs.min) {
+            let Self { min, max } = theirs;
+            return Err(GreetingError::NoCommonVersion { node: node.clone(), min, max });
+        }
+        Ok(version)
+    }
+}
 
 /// The first message that each side of a session sends, once the connection is encrypted.
+///
+/// The greeting lets a transport refuse an incompatible peer before a session starts. A transport
+/// need not report the agreed version, because the state machines exchange the same ranges in
+/// [`Hello`](crate::message::Hello).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Greeting {
     /// The cluster that the sender belongs to.
@@ -46,12 +82,11 @@ impl Greeting {
         if theirs.node == self.node {
             return Err(GreetingError::DuplicateNodeName { node: self.node.clone() });
         }
-        let version = self.protocol_max.min(theirs.protocol_max);
-        if version < self.protocol_min.max(theirs.protocol_min) {
-            let (node, min, max) = (theirs.node.clone(), theirs.protocol_min, theirs.protocol_max);
-            return Err(GreetingError::NoCommonVersion { node, min, max });
-        }
-        Ok(version)
+        self.protocols().agree(&theirs.node, theirs.protocols())
+    }
+
+    const fn protocols(&self) -> ProtocolRange {
+        ProtocolRange { min: self.protocol_min, max: self.protocol_max }
     }
 }
 
@@ -76,7 +111,8 @@ pub enum GreetingError {
     },
     /// The nodes have no protocol version in common. Upgrade the older node.
     #[error(
-        "node {node} supports protocols {min} to {max}, this node {PROTOCOL_MIN} to {PROTOCOL_MAX}"
+        "node {node} supports protocols {min} to {max}, this node {PROTOCOL_MIN} to \
+         {PROTOCOL_MAX}; upgrade the older node"
     )]
     NoCommonVersion {
         /// The node id of the peer.

@@ -13,6 +13,7 @@ use crate::types::{
     Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NameHolder, NodeId, Scope,
     Stamp, Time, WallTime,
 };
+use crate::wire::greeting::ProtocolRange;
 
 pub use crate::spec::{Accepted, Ballot, VoterSet};
 pub use crate::wire::copies::{CopyHeader, CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion};
@@ -117,6 +118,8 @@ pub struct Hello {
     /// Set if two nodes with the receiver's name were up at the same time. The pair contains the
     /// incarnations of these two nodes, the earlier one first. The earlier incarnation must stop.
     pub superseded: Option<(Incarnation, Incarnation)>,
+    /// The protocol versions that the sender supports. The flags of the frame carry this field.
+    pub protocols: ProtocolRange,
 }
 
 /// A request for leases on the children and names that the sender claims in its journal. A granted
@@ -251,7 +254,8 @@ pub struct DigestRow {
     pub member_id: MemberId,
     /// The copy includes all changes to the journal up to this version.
     pub head: Version,
-    /// A hash of the keys and versions of all entries that are not deleted.
+    /// A hash of the keys, versions and values of all entries that are not deleted. In protocol 1,
+    /// the hash does not cover the values.
     pub fingerprint: u64,
     /// All tombstones up to and including this version have been removed from the copy.
     pub floor: Version,

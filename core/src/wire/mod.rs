@@ -1,7 +1,8 @@
 //! Messages between nodes, entries of journals, and their encoding in frames.
 //!
 //! A frame consists of a type byte, a flags byte and a body. A receiver that does not know the type
-//! skips the frame, if the flags mark the frame as skippable.
+//! skips the frame, if the lowest flag marks the frame as skippable. The other flags of a
+//! [`Hello`](message::Hello) contain a [`ProtocolRange`]. A receiver ignores all further flags.
 
 mod copies;
 pub(crate) mod entry;
@@ -10,6 +11,8 @@ mod greeting;
 pub mod message;
 
 pub use crate::codec::{WireError, decode, decode_first_text, decode_state, encode, encode_onto};
-pub(crate) use crate::wire::frame::decode_frame_with;
 pub use crate::wire::frame::{Plane, decode_frame, encode_frame, plane_of};
-pub use crate::wire::greeting::{Greeting, GreetingError, PROTOCOL_MAX, PROTOCOL_MIN};
+pub(crate) use crate::wire::frame::{decode_frame_with, frame_header};
+pub use crate::wire::greeting::{
+    Greeting, GreetingError, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolRange,
+};

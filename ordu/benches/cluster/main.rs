@@ -4,6 +4,7 @@
 //! cargo bench -p ordu --bench cluster                # all measurements
 //! cargo bench -p ordu --bench cluster -- messages    # or children, states, or names
 //! cargo bench -p ordu --bench cluster -- --json
+//! cargo bench -p ordu --bench cluster -- attacks     # a hostile member; runs only on request
 //! ```
 //!
 //! Times depend on the machine, so compare them only with other times of the same run.
@@ -13,6 +14,7 @@
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![allow(clippy::disallowed_methods, reason = "real processes need the real clock")]
 
+mod attacks;
 mod comparison;
 mod counting;
 mod node;
@@ -32,6 +34,11 @@ fn main() {
     let has = |flag: &str| flags.iter().any(|word| word == flag);
     if has(NODE_FLAG) {
         return node::main();
+    }
+    if let [first, names @ ..] = &groups[..]
+        && first == "attacks"
+    {
+        return attacks::print_table(names);
     }
     let (json, mut rows) = (has("--json"), Vec::new());
     rows::measure(&groups, |row| {

@@ -114,6 +114,9 @@ impl Bench {
         let mut builder = Node::builder(setup.node).kind::<Sum>().kind::<Page>().seeds(setup.seeds);
         // Rebalancing would add its work to whatever a row measures.
         builder = builder.rebalance(ordu::placement::Rebalance::Passive);
+        if let Some(max) = setup.journal_bytes_max {
+            builder = builder.configure(|config| config.journal_bytes_max = max);
+        }
         let (mut counter, mut faults) = (ByteCounter::default(), FaultControl::default());
         if setup.is_observed {
             let net = Arc::new(TokioNet::new(tokio::runtime::Handle::current()));
@@ -184,6 +187,8 @@ impl Bench {
                 })
                 .await?;
             }
+            Request::CallFor { to, duration } => return self.call_for(&to, duration).await,
+            Request::Incarnation => return Ok(Answer::Count(self.incarnation().await)),
             Request::Leave => self.node.leave().await?,
             Request::Measure { work, to } => return self.measure(work, &to).await,
             Request::AwaitNames { count } => {
@@ -262,6 +267,28 @@ impl Bench {
             }
         };
         Ok(Answer::Measured { value, lost })
+    }
+
+    /// Calls a child on the node `to` at a fixed rate, and counts the calls that fail or take more
+    /// than a second.
+    async fn call_for(&self, to: &str, duration: Duration) -> Result<Answer, Failure> {
+        const INTERVAL: Duration = Duration::from_millis(5);
+        let spec = ChildSpec::new::<Sum>(&()).needs_node(NodeId::new(to)?);
+        let child = self.node.supervisor("default").ensure(format!("sum/{to}"), spec).await?;
+        let (mut ticks, mut calls) = (tokio::time::interval(INTERVAL), JoinSet::new());
+        for _ in 0..=duration.as_millis() / INTERVAL.as_millis() {
+            ticks.tick().await;
+            calls.spawn(child.call(&1).timeout(Duration::from_secs(1)).into_future());
+        }
+        let results = calls.join_all().await;
+        let (value, failed) = (results.len() as f64, results.iter().filter(|of| of.is_err()));
+        Ok(Answer::Measured { value, lost: failed.count() as f64 / value })
+    }
+
+    /// Returns the counter of this node's incarnation, or 0 if the node has stopped.
+    async fn incarnation(&self) -> u64 {
+        let process = self.node.spawn(|_: Context| async {}).await;
+        process.map_or(0, |process| process.member_id.incarnation().counter)
     }
 
     /// Returns a process on the node `to`. Starts the process if it does not run yet.

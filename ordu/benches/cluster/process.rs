@@ -21,26 +21,33 @@ pub(crate) struct NodeProcess {
 pub(crate) struct Cluster {
     /// The nodes, in the order in which they joined.
     pub nodes: Vec<NodeProcess>,
-    secret: Vec<u8>,
+    /// The secret of the cluster.
+    pub secret: Vec<u8>,
     is_observed: bool,
+    journal_bytes_max: Option<usize>,
 }
 
 impl Cluster {
     /// Starts `count` nodes as users do, and waits until the cluster has converged.
     pub(crate) fn start(count: usize) -> Self {
-        Self::start_with(count, false)
+        Self::start_with(count, false, None)
     }
 
     /// Starts `count` nodes with a transport that counts bytes and can be cut off, and waits until
     /// the cluster has converged.
     pub(crate) fn start_observed(count: usize) -> Self {
-        Self::start_with(count, true)
+        Self::start_with(count, true, None)
     }
 
-    fn start_with(count: usize, is_observed: bool) -> Self {
+    /// Like [`Cluster::start`], with another size limit for journals.
+    pub(crate) fn start_limited(count: usize, journal_bytes_max: usize) -> Self {
+        Self::start_with(count, false, Some(journal_bytes_max))
+    }
+
+    fn start_with(count: usize, is_observed: bool, journal_bytes_max: Option<usize>) -> Self {
         let mut secret = vec![0; 32];
         getrandom::fill(&mut secret).expect("the system has random bytes");
-        let mut cluster = Self { nodes: Vec::new(), secret, is_observed };
+        let mut cluster = Self { nodes: Vec::new(), secret, is_observed, journal_bytes_max };
         for _ in 0..count {
             cluster.join();
         }
@@ -53,7 +60,9 @@ impl Cluster {
         let seeds = self.nodes.iter().map(|node| node.address.clone()).collect();
         let node = format!("n{}", self.nodes.len() + 1);
         let (secret, is_observed) = (self.secret.clone(), self.is_observed);
-        self.nodes.push(NodeProcess::start(&Setup { node, seeds, secret, is_observed }));
+        let journal_bytes_max = self.journal_bytes_max;
+        let setup = Setup { node, seeds, secret, is_observed, journal_bytes_max };
+        self.nodes.push(NodeProcess::start(&setup));
     }
 
     /// Cuts all nodes off from each other, and waits until each considers all others down.
@@ -131,6 +140,11 @@ impl NodeProcess {
     /// Waits for the answer to the last request.
     pub(crate) fn await_answer(&mut self) -> Answer {
         self.read()
+    }
+
+    /// Returns the id of the process in the operating system.
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
     }
 
     /// Kills the process.

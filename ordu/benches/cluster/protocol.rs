@@ -1,5 +1,7 @@
 //! The protocol between the benchmark and its node processes: one JSON value per line.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::comparison::Work;
@@ -16,6 +18,8 @@ pub(crate) struct Setup {
     /// Whether the node uses a transport that counts bytes and can be cut off, instead of the
     /// default one.
     pub is_observed: bool,
+    /// The size limit for journals, if it is not the default.
+    pub journal_bytes_max: Option<usize>,
 }
 
 /// A request to a node process. The process answers each request before it reads the next one.
@@ -52,6 +56,11 @@ pub(crate) enum Request {
     StartStateful { count: usize },
     /// Start a child with 1 kB of state on this node, and change its state by `count` calls.
     CallStateful { count: usize, has_copy: bool },
+    /// Call a child on the node `to` every 5 ms. The answer has the number of calls, and the share
+    /// that failed.
+    CallFor { to: String, duration: Duration },
+    /// Return the counter of the node's incarnation, or 0 if the node has stopped.
+    Incarnation,
     /// Leave the cluster.
     Leave,
     /// Measure `work`. Messages go to a process on the node `to`.
@@ -75,6 +84,8 @@ pub(crate) enum Answer {
     Mean { nanos: f64 },
     /// A number of bytes.
     Bytes(u64),
+    /// Another number.
+    Count(u64),
     /// The result of [`Work::measure`], and the share of messages that were lost.
     Measured { value: f64, lost: f64 },
 }
@@ -85,7 +96,9 @@ impl Answer {
         match self {
             Self::Elapsed { began, ended } => ended.saturating_sub(began) as f64,
             Self::Mean { nanos } => nanos,
-            Self::Bytes(_) | Self::Measured { .. } => panic!("expected a duration, got {self:?}"),
+            Self::Bytes(_) | Self::Count(_) | Self::Measured { .. } => {
+                panic!("expected a duration, got {self:?}")
+            }
         }
     }
 
@@ -93,17 +106,23 @@ impl Answer {
     pub(crate) fn ended(self) -> u64 {
         match self {
             Self::Elapsed { ended, .. } => ended,
-            Self::Mean { .. } | Self::Bytes(_) | Self::Measured { .. } => {
+            Self::Mean { .. } | Self::Bytes(_) | Self::Count(_) | Self::Measured { .. } => {
                 panic!("expected a point in time, got {self:?}")
             }
         }
+    }
+
+    /// Returns the number in [`Answer::Count`].
+    pub(crate) fn count(self) -> u64 {
+        let Self::Count(count) = self else { panic!("expected a count, got {self:?}") };
+        count
     }
 
     /// Returns the number of bytes.
     pub(crate) fn bytes(self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
-            Self::Elapsed { .. } | Self::Mean { .. } | Self::Measured { .. } => {
+            Self::Elapsed { .. } | Self::Mean { .. } | Self::Count(_) | Self::Measured { .. } => {
                 panic!("expected a number of bytes, got {self:?}")
             }
         }

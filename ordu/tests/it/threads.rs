@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use ordu::{CallError, ChildSpec, Context, Node, NodeBuilder, Replicas};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -97,4 +98,31 @@ async fn callers_can_wait_after_the_end_of_the_runtime() {
     tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
     assert_eq!(stopped.await.unwrap(), Ok(None));
     clock.sleep(Duration::from_millis(10)).await;
+}
+
+/// A runtime that shuts down drops its tasks, and a destructor in a task can use the node.
+#[tokio::test]
+async fn destructor_can_call_while_the_runtime_shuts_down() {
+    struct OnDrop<F: FnOnce()>(Option<F>);
+
+    impl<F: FnOnce()> Drop for OnDrop<F> {
+        fn drop(&mut self) {
+            self.0.take().into_iter().for_each(|run| run());
+        }
+    }
+
+    let (a, runtime) = node_with_runtime().await;
+    let child = a.supervisor("default").start_child(ChildSpec::new::<Echo>(&())).await.unwrap();
+    let ((sender, polled), handle) = (oneshot::channel(), child.clone());
+    let guard =
+        OnDrop(Some(move || drop(sender.send(handle.call(&1).into_future().now_or_never()))));
+    runtime.spawn(async move {
+        std::future::pending::<()>().await;
+        drop(guard);
+    });
+    tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
+    polled.await.expect("the destructor does not panic");
+    assert_eq!(a.wait_stopped().await, Ok(None));
+    let late = child.call(&2).await;
+    assert!(!matches!(late, Ok(_) | Err(CallError::TimedOut { .. })), "{late:?}");
 }

@@ -18,8 +18,8 @@ pub enum MessageRun {
 /// Decodes `bytes` as a frame and as a greeting, as a transport does with bytes from a peer.
 ///
 /// A decoded value is encoded and decoded again. Its encoding is the shortest one and is unique: if
-/// it is as long as `bytes`, it equals them, except for the flags, which have no meaning for known
-/// kinds. Truncated frames and trailing bytes are refused with the matching error.
+/// it is as long as `bytes`, it equals them, except for the flags, some of which have no meaning.
+/// Truncated frames and trailing bytes are refused with the matching error.
 ///
 /// # Panics
 ///

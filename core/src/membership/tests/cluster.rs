@@ -13,6 +13,7 @@ use crate::membership::{Membership, MembershipOutput, SenderStatus};
 use crate::placement::Ring;
 use crate::spec::Weight;
 use crate::types::{Address, Incarnation, MemberId, NodeId, Random, Stamp, Time, WallTime};
+use crate::wire::ProtocolRange;
 use crate::wire::entry::{MemberEntry, Presence};
 use crate::wire::message::{Hello, Message};
 use core::time::Duration;
@@ -46,15 +47,8 @@ fn number_of_node(node: &NodeId) -> usize {
 pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     let wall = WallTime::from_millis(1_790_000_000_000);
     let (ring, shared_settings) = (Ring::VERSION, Config::new(id(1), address(1)).shared_settings());
-    Hello {
-        sent: Time::ZERO,
-        wall,
-        rule: rule.into(),
-        echo,
-        ring,
-        shared_settings,
-        superseded: None,
-    }
+    let (sent, rule, protocols) = (Time::ZERO, rule.into(), ProtocolRange::OURS);
+    Hello { sent, wall, rule, echo, ring, shared_settings, superseded: None, protocols }
 }
 
 /// Connects `membership` with `peer`, and delivers the peer's answer to the greeting of

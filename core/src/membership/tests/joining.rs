@@ -163,15 +163,7 @@ fn clock_difference_within_the_round_trip_is_ignored() {
         // The peer reads its clock when it answers. That can be at any time during the round trip.
         let later = now + ms(round_trip_ms);
         let theirs = (wall + round_trip_ms).saturating_add_signed(offset_ms);
-        let answer = Hello {
-            sent: Time::ZERO,
-            wall: WallTime::from_millis(theirs),
-            rule: RULE.into(),
-            echo: Some(now),
-            ring: crate::placement::Ring::VERSION,
-            shared_settings: config.shared_settings(),
-            superseded: None,
-        };
+        let answer = Hello { wall: WallTime::from_millis(theirs), ..greeting(RULE, Some(now)) };
         membership.at(later).handle_hello(&id(2), &answer);
         assert!(membership.is_open(&id(2)), "{offset_ms} ms in {round_trip_ms} ms");
         let is_reported = core::iter::from_fn(|| membership.poll_output()).any(|output| {

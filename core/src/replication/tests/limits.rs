@@ -160,3 +160,20 @@ fn removed_copy_is_fetched_again() {
     world.run_for(3 * SECOND);
     assert_eq!(value_on(&world, 1, 0, "a"), Some(blob("1")));
 }
+
+#[test]
+fn invented_journals_do_not_keep_a_member_out() {
+    let mut world = World::new(1, 3, DeltaLimits::default());
+    world.connect(0, 1);
+    world.run_until_idle();
+    let (now, node) = (world.now, &mut world.nodes[0]);
+    while node.admit(now, &member_id(10 + node.outputs.len()), Duration::ZERO) {}
+
+    let (real, message) = (member_id(2), Digest { rows: Vec::new(), answer: false });
+    node.handle_peer(now, &real);
+    node.handle_digest(now, &real, &message);
+    assert_eq!(node.journal(&real), None);
+    node.handle_head(now, &real, &real, 0);
+    assert!(node.journal(&real).is_some() && node.journal(&member_id(1)).is_some());
+    assert_eq!(node.writers().count(), crate::types::limits::INCARNATIONS_MAX);
+}

@@ -70,7 +70,10 @@ pub(crate) fn measure(groups: &[String], mut report: impl FnMut(Row)) {
 fn compare(cluster: &mut Cluster, work: Work, to: &str) -> (f64, f64) {
     match cluster.nodes[0].call(&Request::Measure { work, to: to.to_owned() }) {
         Answer::Measured { value, lost } => (value, lost),
-        answer @ (Answer::Elapsed { .. } | Answer::Mean { .. } | Answer::Bytes(_)) => {
+        answer @ (Answer::Elapsed { .. }
+        | Answer::Mean { .. }
+        | Answer::Bytes(_)
+        | Answer::Count(_)) => {
             panic!("expected a measurement, got {answer:?}")
         }
     }

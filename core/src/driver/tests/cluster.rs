@@ -1,0 +1,524 @@
+//! A cluster on virtual time, with two correct nodes and a scripted attacker.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use core::time::Duration;
+use std::format;
+use std::string::{String, ToString as _};
+use std::vec::Vec;
+
+use serde::Serialize;
+
+use crate::api::{
+    Command, Config, Event, ExitReason, Input, MemberStatus, Output, ProcessEvent, Replicas, Reply,
+    Target,
+};
+use crate::codec::{encode, encode_onto};
+use crate::crdt::{DeltaLimits, Journal};
+use crate::driver::tests::SECOND;
+use crate::driver::{Driver, DriverOutput};
+use crate::messages::{CallInfo, RouterInput, RouterOutput};
+use crate::node::Node;
+use crate::spec::{Precedence, Voters, Weight};
+use crate::types::{
+    Address, Blob, Incarnation, Labels, MemberId, Name, NodeId, ProcessId, Role, Scope, Stamp,
+    Time, WallTime,
+};
+use crate::wire::entry::{Entry as _, Key, MemberEntry, Presence};
+use crate::wire::message::{Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message};
+use crate::wire::{Plane, decode_frame, encode_frame, plane_of};
+
+/// The value of `journal_bytes_max` on the correct nodes.
+pub(super) const LIMIT: usize = 1 << 20;
+
+const NODES: [&str; 2] = ["a", "b"];
+
+pub(super) fn id(node: &str) -> NodeId {
+    NodeId::new(node).expect("the id is valid")
+}
+
+pub(super) fn member(node: &str, counter: u64) -> MemberId {
+    MemberId::new(id(node), Incarnation { counter, nonce: 1 })
+}
+
+pub(super) fn name(text: &str) -> Name {
+    Name::new(text).expect("the name is valid")
+}
+
+pub(super) fn scope() -> Scope {
+    Scope::named("default")
+}
+
+enum Work {
+    Input(Input),
+    Route(RouterInput<u64>),
+    Frame(NodeId, Blob),
+}
+
+/// What has happened since the last [`Cluster::mark`]. Most fields describe only the victim.
+#[derive(Default)]
+pub(super) struct Seen {
+    /// The reasons in the events about refusals.
+    pub(super) refusals: Vec<String>,
+    /// Why the victim has ended sessions with the attacker.
+    pub(super) closes: Vec<String>,
+    /// The errors of requests and calls, on any node.
+    pub(super) errors: Vec<String>,
+    /// The control messages and the data frames that the attacker has received from the victim.
+    pub(super) messages: Vec<Message>,
+    pub(super) frames: Vec<Blob>,
+    pub(super) events: Vec<Event>,
+    pub(super) dials: Vec<Address>,
+    pub(super) exit: Option<ExitReason>,
+    pub(super) deliveries: usize,
+    pub(super) ticks: usize,
+    /// The processes that were started, and the calls that were answered, on any node.
+    pub(super) starts: usize,
+    pub(super) answers: usize,
+}
+
+/// The victim `a`, the correct node `b`, and the attacker `x`. Frames arrive without delay.
+///
+/// The attacker answers greetings, sends heartbeats, and connects again when a session ends. A
+/// process replies to each call, unless the message is empty. A child of the kind `crash` fails.
+pub(super) struct Cluster {
+    now: Time,
+    drivers: BTreeMap<NodeId, Driver<u64>>,
+    queue: VecDeque<(NodeId, Work)>,
+    sessions: BTreeSet<(NodeId, NodeId)>,
+    replies: BTreeMap<u64, Reply>,
+    /// The last id of a request, and the last sequence number of a frame.
+    serial: u64,
+    /// The next reason to record in `seen.closes`.
+    reason: Option<String>,
+    marked: Vec<u8>,
+    heartbeat: u64,
+    next_heartbeat: Time,
+    is_silent: bool,
+    /// The version up to which the attacker has sent its journal.
+    pushed: u64,
+    pub(super) journal: Journal,
+    pub(super) a: MemberId,
+    pub(super) b: MemberId,
+    pub(super) x: MemberId,
+    /// The last greeting of the victim.
+    pub(super) hello: Option<Hello>,
+    /// A process on the victim that holds the name `cart`.
+    pub(super) cart: ProcessId,
+    pub(super) seen: Seen,
+}
+
+impl Cluster {
+    pub(super) fn new(configure: impl Fn(&mut Config)) -> Self {
+        let driver = |(seed, node): (u64, &str)| {
+            let mut config = Config::new(id(node), Address::new(node).expect("it is valid"));
+            config.seeds.extend(Address::new("a").ok().filter(|_| node != "a"));
+            config.kinds = ["cart".into(), "crash".into()].into();
+            config.voters = Some(Voters { epoch: 2, ..Voters::new(NODES.map(id)) });
+            config.journal_bytes_max = LIMIT;
+            configure(&mut config);
+            (id(node), Driver::new(config, seed, Time::ZERO))
+        };
+        let x = member("x", 5);
+        let mut cluster = Self {
+            now: Time::ZERO,
+            drivers: (1..).zip(NODES).map(driver).collect(),
+            queue: VecDeque::new(),
+            sessions: BTreeSet::new(),
+            replies: BTreeMap::new(),
+            serial: 0,
+            reason: None,
+            marked: Vec::new(),
+            heartbeat: 0,
+            next_heartbeat: Time::ZERO,
+            is_silent: true,
+            pushed: 0,
+            journal: Journal::new(),
+            a: x.clone(),
+            b: x.clone(),
+            hello: None,
+            cart: ProcessId { member_id: x.clone(), number: 0 },
+            x,
+            seen: Seen::default(),
+        };
+        for node in NODES {
+            cluster.input(node, Input::WallTime(WallTime::from_millis(1_000_000)));
+        }
+        cluster.run_for(SECOND);
+        [cluster.a, cluster.b] =
+            NODES.map(|node| cluster.node(node).member_id().expect("it has joined").clone());
+        cluster.cart = cluster.spawn("a");
+        cluster.request("a", cluster.register("cart", Blob::default()));
+        cluster.connect();
+        cluster.write_member("x", Presence::Active);
+        cluster.run_for(SECOND);
+        assert_eq!(cluster.status("x"), Some(MemberStatus::Alive));
+        assert!(cluster.seen.errors.is_empty(), "{:?}", cluster.seen.errors);
+        cluster.mark();
+        cluster
+    }
+
+    pub(super) fn node(&self, node: &str) -> &Node {
+        self.drivers[&id(node)].node()
+    }
+
+    /// Returns the status of `node` as the victim sees it.
+    pub(super) fn status(&self, node: &str) -> Option<MemberStatus> {
+        let mut members = self.node("a").members();
+        members.find(|(other, _)| other.as_str() == node).map(|(_, view)| view.status)
+    }
+
+    /// Returns the holder of a name as the victim sees it.
+    pub(super) fn holder(&self, text: &str) -> Option<ProcessId> {
+        let mut names = self.node("a").names();
+        names.find(|(_, other, _)| **other == name(text)).map(|(.., holder)| holder.process)
+    }
+
+    /// Returns the victim's copy of a journal.
+    pub(super) fn copy(&self, of: &MemberId) -> &Journal {
+        self.node("a").journal(of).expect("the victim has the journal")
+    }
+
+    /// Counts the control messages that the attacker has received.
+    pub(super) fn received(&self, counts: impl Fn(&Message) -> bool) -> usize {
+        self.seen.messages.iter().filter(|message| counts(message)).count()
+    }
+
+    /// Ends the preparation of an attack: records the victim's state, and clears `seen`.
+    pub(super) fn mark(&mut self) {
+        (self.marked, self.seen) = (self.state(), Seen::default());
+    }
+
+    pub(super) fn is_unchanged(&self) -> bool {
+        self.marked == self.state()
+    }
+
+    /// Encodes the journals, members, names, voters and copies of states on the victim.
+    fn state(&self) -> Vec<u8> {
+        let node = self.node("a");
+        let mut state = encode(&node.voter_set());
+        for (of, journal) in node.journals() {
+            encode_onto(&(of, journal.head(), journal.iter().collect::<Vec<_>>()), &mut state);
+        }
+        node.members().for_each(|member| encode_onto(&member, &mut state));
+        node.names().for_each(|name| encode_onto(&name, &mut state));
+        node.held_copies().for_each(|key| encode_onto(&key, &mut state));
+        state
+    }
+
+    /// Disconnects the attacker. Checks that the correct nodes then replicate, converge and answer.
+    pub(super) fn assert_recovery(&mut self) {
+        assert_eq!(self.seen.exit, None);
+        self.disconnect();
+        self.run_for(4 * SECOND);
+        self.mark();
+        let (key, value, replicas) = (name("last"), Some(Blob::from("1")), Replicas::Two);
+        self.request("b", Command::WriteMeta { scope: scope(), key, value, replicas });
+        let process = self.spawn("a");
+        self.call("b", &process, Blob::from("ping"), SECOND);
+        for node in NODES {
+            self.request(node, Command::Converged);
+            assert_eq!(self.node(node).audit(), Ok(()));
+        }
+        assert_eq!((self.seen.answers, &self.seen.errors), (1, &Vec::new()));
+    }
+
+    /// Opens new sessions between the attacker and both correct nodes.
+    pub(super) fn connect(&mut self) {
+        self.disconnect();
+        self.is_silent = false;
+        NODES.into_iter().for_each(|node| self.link(&id(node), &id("x")));
+        self.settle();
+    }
+
+    pub(super) fn disconnect(&mut self) {
+        self.fall_silent();
+        NODES.into_iter().for_each(|node| self.unlink(&id(node), &id("x")));
+        self.settle();
+    }
+
+    /// Makes the attacker stop its heartbeats and greetings.
+    pub(super) fn fall_silent(&mut self) {
+        self.is_silent = true;
+    }
+
+    /// Gives the attacker a higher incarnation, with an empty journal.
+    pub(super) fn reincarnate(&mut self) {
+        self.x = member("x", self.x.incarnation().counter + 1);
+        (self.journal, self.pushed) = (Journal::new(), 0);
+        self.write_member("x", Presence::Active);
+    }
+
+    /// Returns a message of the attacker.
+    pub(super) fn envelope(&self, message: Message) -> Envelope {
+        Envelope { incarnation: self.x.incarnation(), heartbeat: self.heartbeat, to: None, message }
+    }
+
+    /// Sends a message of the attacker to the victim.
+    pub(super) fn send(&mut self, message: Message) {
+        self.send_frame(encode_frame(&self.envelope(message)));
+    }
+
+    pub(super) fn send_frame(&mut self, frame: Vec<u8>) {
+        self.reason = decode_frame(&frame).err().map(|error| error.to_string());
+        self.send_frame_as("x", frame);
+    }
+
+    pub(super) fn send_frame_as(&mut self, from: &str, frame: Vec<u8>) {
+        self.queue.push_back((id("a"), Work::Frame(id(from), frame.into())));
+        self.settle();
+    }
+
+    /// Sends a frame of the data plane to the victim.
+    pub(super) fn send_data(&mut self, kind: u8, fields: &impl Serialize, payload: &[u8]) {
+        self.serial += 1;
+        let mut frame = encode(&(kind, 0_u8, self.serial, fields));
+        frame.extend_from_slice(payload);
+        self.reason = Some("invalid data frame".into());
+        self.send_frame_as("x", frame);
+    }
+
+    /// Sends a control message of the type `kind` with any body, which must end the session.
+    pub(super) fn send_invalid(&mut self, kind: u8, body: &impl Serialize) {
+        let (mut frame, closes) =
+            (encode_frame(&self.envelope(Message::Join)), self.seen.closes.len());
+        frame[0] = kind;
+        encode_onto(body, &mut frame);
+        self.send_frame(frame);
+        assert_eq!(self.seen.closes.len(), closes + 1, "the session ends");
+    }
+
+    /// Writes an entry to the attacker's journal, and sends the new entries to both correct nodes.
+    pub(super) fn write(&mut self, key: &Key, value: Blob) {
+        self.journal.put(key.encode(), value);
+        self.push();
+    }
+
+    pub(super) fn push(&mut self) {
+        while let Some(delta) = self.journal.delta(&self.x, self.pushed, DeltaLimits::default()) {
+            self.pushed = delta.to;
+            let message = Message::Delta(crate::crdt::Delta { until: delta.to, ..delta });
+            self.broadcast(message);
+        }
+    }
+
+    pub(super) fn write_member(&mut self, address: &str, presence: Presence) {
+        self.write(&Key::Member, Self::member_entry(address, presence));
+    }
+
+    pub(super) fn member_entry(address: &str, presence: Presence) -> Blob {
+        let entry = MemberEntry {
+            address: Address::new(address).expect("the address is valid"),
+            kinds: Vec::new(),
+            replaced_kinds: Vec::new(),
+            presence,
+            role: Role::Client,
+            labels: Labels::new(),
+            is_full: false,
+            strategies: Vec::new(),
+            weight: Weight::DEFAULT,
+            can_lease: false,
+            joined: Stamp::default(),
+        };
+        entry.encode()
+    }
+
+    /// Queues a request, and returns its id.
+    pub(super) fn submit(&mut self, node: &str, command: Command) -> u64 {
+        self.serial += 1;
+        let input = Input::Request { request_id: self.serial, timeout: 3 * SECOND, command };
+        self.queue.push_back((id(node), Work::Input(input)));
+        self.serial
+    }
+
+    pub(super) fn reply(&mut self, request_id: u64) -> Reply {
+        for _ in 0..40 {
+            self.settle();
+            if let Some(reply) = self.replies.remove(&request_id) {
+                return reply;
+            }
+            self.run_for(SECOND / 10);
+        }
+        panic!("the request was not answered by its deadline");
+    }
+
+    pub(super) fn request(&mut self, node: &str, command: Command) -> Reply {
+        let request_id = self.submit(node, command);
+        self.reply(request_id)
+    }
+
+    pub(super) fn spawn(&mut self, node: &str) -> ProcessId {
+        let reply = self.request(node, Command::Spawn { precedence: Precedence::default() });
+        let Reply::Spawn(Ok(process)) = reply else { panic!("{reply:?}") };
+        process
+    }
+
+    pub(super) fn call(&mut self, node: &str, to: &ProcessId, payload: Blob, timeout: Duration) {
+        self.serial += 1;
+        let info = CallInfo { remaining: timeout, ..CallInfo::default() };
+        let (tag, to) = (self.serial, Target::Process(to.clone()));
+        self.queue.push_back((id(node), Work::Route(RouterInput::Call { tag, to, info, payload })));
+        self.settle();
+    }
+
+    pub(super) fn input(&mut self, node: &str, input: Input) {
+        self.queue.push_back((id(node), Work::Input(input)));
+        self.settle();
+    }
+
+    pub(super) fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
+        loop {
+            self.settle();
+            let timers = self.drivers.iter();
+            let timers = timers.filter_map(|(node, of)| Some((of.poll_timeout()?, Some(node))));
+            let (at, node) = timers.fold((self.next_heartbeat, None), Ord::min);
+            self.now = self.now.max(at.min(end));
+            if end < at {
+                return;
+            }
+            match node.cloned() {
+                Some(node) => {
+                    self.seen.ticks += usize::from(node.as_str() == "a");
+                    self.queue.push_back((node, Work::Input(Input::Tick)));
+                }
+                None => self.beat(),
+            }
+        }
+    }
+
+    fn beat(&mut self) {
+        self.next_heartbeat = self.now + SECOND / 2;
+        if !self.is_silent {
+            self.heartbeat += 1;
+            let (member_id, counter, head) = (self.x.key(), self.heartbeat, self.pushed);
+            let link = Link::Open;
+            let row = HeartbeatRow { member_id, counter, age_ms: 0, head, link, silent_ms: 0 };
+            self.broadcast(Message::Heartbeat(Heartbeat { heartbeat_rows: [row].into() }));
+        }
+    }
+
+    fn broadcast(&mut self, message: Message) {
+        let frame = Blob::from(encode_frame(&self.envelope(message)));
+        self.queue.extend(NODES.map(|node| (id(node), Work::Frame(id("x"), frame.clone()))));
+        self.settle();
+    }
+
+    fn link(&mut self, one: &NodeId, other: &NodeId) {
+        for (node, peer) in [(one, other), (other, one)] {
+            if self.sessions.insert((node.clone(), peer.clone())) {
+                let input = Input::Connected { peer: peer.clone() };
+                self.queue.push_back((node.clone(), Work::Input(input)));
+            }
+        }
+    }
+
+    fn unlink(&mut self, one: &NodeId, other: &NodeId) {
+        for (node, peer) in [(one, other), (other, one)] {
+            if self.sessions.remove(&(node.clone(), peer.clone())) {
+                let input = Input::Disconnected { peer: peer.clone() };
+                self.queue.push_back((node.clone(), Work::Input(input)));
+            }
+        }
+    }
+
+    /// Handles all queued work, without advancing the time.
+    pub(super) fn settle(&mut self) {
+        while let Some((node, work)) = self.queue.pop_front() {
+            let Some(driver) = self.drivers.get_mut(&node) else { continue };
+            match work {
+                Work::Input(input) => driver.handle(self.now, input),
+                Work::Route(input) => driver.route(self.now, input),
+                Work::Frame(from, frame) => driver.handle_frame(self.now, from, frame),
+            }
+            for output in core::iter::from_fn(|| driver.poll_output()).collect::<Vec<_>>() {
+                match output {
+                    DriverOutput::Send { to, frame, .. } => self.carry(&node, to, frame),
+                    DriverOutput::Router(output) => self.carry_out_routed(&node, output),
+                    DriverOutput::Node(output) => self.carry_out(&node, output),
+                }
+            }
+        }
+    }
+
+    fn carry(&mut self, from: &NodeId, to: NodeId, frame: Blob) {
+        assert!(frame.len() <= crate::types::limits::FRAME_BYTES_MAX, "{from} sends a huge frame");
+        if !self.sessions.contains(&(from.clone(), to.clone())) {
+            return;
+        }
+        if to.as_str() != "x" {
+            return self.queue.push_back((to, Work::Frame(from.clone(), frame)));
+        }
+        if plane_of(&frame) == Plane::Data {
+            return self.seen.frames.push(frame);
+        }
+        let Ok(Some(Envelope { message, .. })) = decode_frame(&frame) else {
+            panic!("{from} sends an invalid frame")
+        };
+        if let Message::Hello(hello @ Hello { echo: None, .. }) = &message
+            && !self.is_silent
+        {
+            let answer = Hello { echo: Some(hello.sent), superseded: None, ..hello.clone() };
+            let frame = encode_frame(&self.envelope(Message::Hello(answer.clone())));
+            self.queue.push_back((from.clone(), Work::Frame(to, frame.into())));
+            self.hello = self.hello.take().filter(|_| from.as_str() != "a").or(Some(answer));
+        }
+        if from.as_str() == "a" {
+            self.seen.messages.push(message);
+        }
+    }
+
+    fn carry_out_routed(&mut self, node: &NodeId, output: RouterOutput<u64>) {
+        if let RouterOutput::Deliver { payload, call, .. } = output {
+            self.seen.deliveries += usize::from(node.as_str() == "a");
+            if let Some(call) = call.filter(|_| !payload.is_empty()) {
+                let answer = RouterInput::Answer { call, result: Ok(Blob::from("pong")) };
+                self.queue.push_back((node.clone(), Work::Route(answer)));
+            }
+        } else if let RouterOutput::Reply { result, .. } = output {
+            self.seen.answers += usize::from(result.is_ok());
+            self.seen.errors.extend(result.err().map(|error| format!("{error:?}")));
+        }
+    }
+
+    fn carry_out(&mut self, node: &NodeId, output: Output) {
+        let is_victim = node.as_str() == "a";
+        let mut report = |number, event| {
+            self.queue.push_back((node.clone(), Work::Input(Input::Process { number, event })));
+        };
+        if let Output::Start(start) = output {
+            self.seen.starts += 1;
+            report(start.number, ProcessEvent::Started);
+            if start.kind == "crash" {
+                report(start.number, ProcessEvent::Exited { failure: Some("it fails".into()) });
+            }
+        } else if let Output::Stop { number, .. } = output {
+            report(number, ProcessEvent::Stopped { state: None });
+        } else if let Output::Reply { request_id, reply } = output {
+            let text = format!("{reply:?}");
+            self.seen.errors.extend(text.contains("(Err(").then_some(text));
+            self.replies.insert(request_id, reply);
+        } else if let Output::Dial { address } = output {
+            if NODES.contains(&address.as_str()) && address.as_str() != node.as_str() {
+                self.link(node, &id(address.as_str()));
+            }
+            self.seen.dials.extend(is_victim.then_some(address));
+        } else if let Output::Disconnect { peer } = output {
+            if is_victim {
+                self.seen.closes.push(self.reason.take().unwrap_or_else(|| "silence".into()));
+            }
+            self.unlink(node, &peer);
+            if !self.is_silent {
+                self.link(node, &peer);
+            }
+        } else if let Output::Exit(reason) = output {
+            self.seen.exit = Some(reason);
+        } else if let (Output::Event(event), true) = (output, is_victim) {
+            if let Event::Refused { reason, .. } = &event {
+                self.seen.refusals.push(reason.clone());
+            } else if let Event::Incompatible { reason, .. } = &event {
+                self.reason = Some(reason.clone());
+            }
+            self.seen.events.push(event);
+        }
+    }
+}

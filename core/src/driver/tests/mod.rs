@@ -1,0 +1,157 @@
+//! Tables of bad inputs. Each row attacks a new [`Cluster`], and states what the victim must do.
+//!
+//! The letter in the id of a row names its subject: decoding (D), frames (W), journals (C),
+//! membership (M), supervisors and leases (Q), messages to processes (G), resources (R), and
+//! configuration (A). Rows with the same id are variants of one input.
+
+mod cluster;
+mod decoding;
+mod journals;
+mod members;
+mod messages;
+mod resources;
+mod supervisors;
+
+use core::time::Duration;
+use std::panic::catch_unwind;
+use std::string::String;
+use std::vec::Vec;
+use std::{eprintln, format, vec};
+
+use self::Expect::{Bounded, Closes, Fails, Harms, Ignored, Reported};
+use self::cluster::{Cluster, LIMIT, id, member, name, scope};
+use crate::api::{Command, Replicas, Reply};
+use crate::crdt::{Delta, DeltaEntry, Dot, Write, Written};
+use crate::spec::{ChildSpec, Precedence};
+use crate::types::limits::*;
+use crate::types::{Blob, ChildId, Incarnation, MemberId, MemberKey, Stamp};
+use crate::wire::entry::{Entry as _, Key, NameEntry, Presence, RankInputs, SharedKey, SpecEntry};
+use crate::wire::message::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The id of an input, its description, the expected outcome, and the attack.
+type Row = (&'static str, &'static str, Expect, fn(&mut Cluster));
+
+/// What the victim does with an input. The first four outcomes leave its replicated state
+/// unchanged.
+#[derive(Clone, Copy, Debug)]
+enum Expect {
+    /// The victim ignores the input, and keeps the session.
+    Ignored,
+    /// The victim keeps the session, and reports a refusal that contains this text.
+    Reported(&'static str),
+    /// The victim ends the session, for a reason that contains this text.
+    Closes(&'static str),
+    /// The request fails with an error that contains this variant.
+    Fails(&'static str),
+    /// The victim accepts the input. The row asserts the bound on its effect.
+    Bounded,
+    /// The input does harm that the guide describes. The row asserts the harm.
+    Harms,
+}
+
+/// Runs all rows, and panics with the names of those that fail.
+fn run(rows: &[Row]) {
+    let fails = |row: &&Row| {
+        eprintln!("{} {}: {:?}", row.0, row.1, row.2);
+        catch_unwind(|| run_row(row)).is_err()
+    };
+    let failed: Vec<_> = rows.iter().filter(fails).map(|row| (row.0, row.1)).collect();
+    assert!(failed.is_empty(), "these rows have another outcome: {failed:#?}");
+}
+
+fn run_row(&(_, _, expected, attack): &Row) {
+    let mut cluster = Cluster::new(|_| ());
+    attack(&mut cluster);
+    cluster.run_for(SECOND);
+    let (seen, none) = (&cluster.seen, Vec::new());
+    let are_all = |texts: &[String], part: &str| {
+        !texts.is_empty() && texts.iter().all(|text| text.contains(part))
+    };
+    match expected {
+        Ignored => assert_eq!((&seen.refusals, &seen.closes, &seen.errors), (&none, &none, &none)),
+        Reported(part) => {
+            assert!(are_all(&seen.refusals, part), "{:?}", seen.refusals);
+            assert_eq!(seen.closes, none);
+        }
+        Closes(part) => assert!(are_all(&seen.closes, part), "{:?}", seen.closes),
+        Fails(part) => assert!(are_all(&seen.errors, part), "{:?}", seen.errors),
+        Bounded => (),
+        Harms => return,
+    }
+    if !matches!(expected, Bounded) {
+        assert!(cluster.is_unchanged(), "the replicated state of the victim has changed");
+    }
+    cluster.assert_recovery();
+}
+
+fn bytes(count: usize) -> Blob {
+    Blob::from(vec![7; count])
+}
+
+fn entry(step: u64, key: impl Into<Blob>, value: Blob) -> DeltaEntry {
+    DeltaEntry { step, key: key.into(), written: Written::Value(value) }
+}
+
+/// Returns a key of a class that no node decodes.
+fn opaque_key(number: u64) -> Blob {
+    Blob::from(format!("~{number}").as_str())
+}
+
+/// Returns a delta that ends at the head of its sender.
+fn delta(of: &MemberId, from: u64, to: u64, entries: Vec<DeltaEntry>) -> Delta {
+    Delta { member_id: of.clone(), from, to, until: to, floor: 0, silence_ms: 0, entries }
+}
+
+fn digest_row(of: &MemberId, head: u64, silence_ms: u64) -> DigestRow {
+    DigestRow { member_id: of.clone(), head, fingerprint: 1, floor: 0, silence_ms }
+}
+
+fn digest(rows: Vec<DigestRow>) -> Message {
+    Message::Digest(Digest { rows, answer: true })
+}
+
+/// Returns a heartbeat that reports one member as silent for `silent_ms`.
+fn heartbeat(of: &MemberId, counter: u64, silent_ms: u64, link: Link) -> Message {
+    let (member_id, age_ms) = (of.key(), silent_ms);
+    let row = HeartbeatRow { member_id, counter, age_ms, head: 0, link, silent_ms };
+    Message::Heartbeat(Heartbeat { heartbeat_rows: vec![row] })
+}
+
+fn name_entry(number: u64, stamp: u64, value: Blob) -> NameEntry {
+    let stamp = Stamp::from_u64(stamp);
+    let rank_inputs = RankInputs::unsupervised(number, stamp, Precedence::default());
+    NameEntry { rank_inputs, granted: None, value }
+}
+
+fn child(key: &str) -> ChildId {
+    ChildId::of_key(scope(), key.as_bytes())
+}
+
+impl Cluster {
+    /// Writes the specification of the child `key` to the attacker's journal.
+    fn write_spec(&mut self, key: &str, spec: ChildSpec) {
+        let entry = SpecEntry { stamp: Stamp::default(), spec: spec.into(), is_repeatable: true };
+        self.write(&Key::Spec(scope(), child(key)), entry.encode());
+    }
+
+    /// Writes a shared entry to the attacker's journal.
+    fn write_shared(&mut self, key: SharedKey, stamp: u64, write: &Write) {
+        let dot = Dot { stamp: Stamp::from_u64(stamp), writer: self.x.key() };
+        self.write(&Key::SharedEntry(key, dot), write.encode());
+    }
+
+    /// Asks the victim to register a name for its process.
+    fn forward_name(&mut self, id: u64, value: Blob) {
+        let (name, number) = (name(&format!("forwarded/{id}")), self.cart.number);
+        let operation = Operation::Register { scope: scope(), name, number, value };
+        self.send(Message::Forward(Forward { id, operation }));
+    }
+
+    /// Returns the command that registers a name for the victim's process.
+    fn register(&self, text: &str, value: Blob) -> Command {
+        let (process, replicas) = (self.cart.clone(), Replicas::One);
+        Command::Register { scope: scope(), name: name(text), process, value, replicas }
+    }
+}

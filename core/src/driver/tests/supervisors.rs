@@ -1,0 +1,207 @@
+//! Invalid children, forged leases, and invalid settings.
+
+use super::*;
+use crate::api::Config;
+use crate::quorum::{Domain, Mode};
+use crate::spec::{Budget, Voters};
+use crate::types::{Address, Scope};
+use crate::wire::entry::ClaimEntry;
+
+fn start_once(key: &str, spec: ChildSpec) -> Command {
+    Command::StartOnce { scope: scope(), key: key.into(), spec }
+}
+
+fn running(c: &Cluster) -> usize {
+    c.node("a").children().filter(|(.., view)| view.process.is_some()).count()
+}
+
+const CHILDREN: &[Row] = &[
+    ("Q-1", "a request for an unknown kind", Fails("UnknownKind"), |c| {
+        c.request("a", start_once("job", ChildSpec::new("unknown", "")));
+    }),
+    ("Q-1", "a specification of an unknown kind", Bounded, |c| {
+        c.write_spec("job", ChildSpec::new("unknown", ""));
+        c.run_for(SECOND);
+        assert_eq!((c.node("a").children().count(), c.seen.starts), (1, 0));
+    }),
+    ("Q-2", "a request with an oversized specification", Fails("TooLarge"), |c| {
+        c.request("a", start_once("job", ChildSpec::new("cart", bytes(SPEC_BYTES_MAX + 1))));
+    }),
+    ("Q-2", "a specification that fills a frame", Bounded, |c| {
+        let value = bytes(FRAME_BYTES_MAX - 400);
+        c.write_spec("job", ChildSpec { value, ..ChildSpec::new("cart", "") });
+        c.run_for(SECOND);
+        assert_eq!((c.copy(&c.x).len(), c.node("a").children().count()), (2, 0));
+        c.journal.delete(&Key::Spec(scope(), child("job")).encode(), 0);
+        c.push();
+    }),
+    ("Q-3", "one child with two specifications at once", Bounded, |c| {
+        for node in ["a", "b"] {
+            c.submit(node, start_once("job", ChildSpec::new("cart", node)));
+        }
+        c.run_for(2 * SECOND);
+        let [on_a, on_b] = ["a", "b"].map(|node| c.node(node).spec(scope(), child("job")));
+        assert_eq!((on_a, running(c), c.node("a").tables().contested), (on_b, 1, 0));
+    }),
+    ("Q-4", "the end of an unknown child, or of another supervisor's", Fails("Unknown"), |c| {
+        c.request("a", start_once("job", ChildSpec::new("cart", "")));
+        c.mark();
+        c.request("a", Command::Terminate { scope: scope(), child: child("unknown") });
+        c.request("a", Command::Terminate { scope: Scope::named("other"), child: child("job") });
+        assert_eq!(c.seen.errors.len(), 2);
+    }),
+    ("Q-4", "the end of a child that is ending", Bounded, |c| {
+        c.request("a", start_once("job", ChildSpec::new("cart", "")));
+        let end = Command::Terminate { scope: scope(), child: child("job") };
+        for request_id in ["a", "b"].map(|node| c.submit(node, end.clone())) {
+            assert!(matches!(c.reply(request_id), Reply::Terminate(Ok(_))));
+        }
+        assert_eq!((c.node("a").children().count(), c.seen.starts), (0, 1));
+    }),
+    ("Q-5", "a restart budget of zero", Bounded, |c| {
+        let budget = Some(Budget { failures: 0, within: Duration::ZERO, nodes: 0 });
+        c.write_spec("job", ChildSpec { budget, ..ChildSpec::new("crash", "") });
+        c.run_for(3 * SECOND);
+        assert_eq!(c.seen.starts, 1);
+    }),
+    ("Q-5", "the highest restart budget and epoch", Bounded, |c| {
+        let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
+        let (epoch, value, includes) = (u64::MAX, bytes(0), vec![]);
+        let (running, name, failure) = (false, None, None);
+        let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
+        let key = Key::Claim(scope(), child("job"));
+        c.write(&key, claim.encode());
+        let budget = Some(Budget { failures: u16::MAX, within: Duration::MAX, nodes: u16::MAX });
+        c.write_spec("job", ChildSpec { budget, ..ChildSpec::new("crash", "") });
+        c.journal.delete(&key.encode(), 0);
+        c.push();
+        c.run_for(3 * SECOND);
+        assert!((3..=8).contains(&c.seen.starts), "{}", c.seen.starts);
+        c.request("a", Command::Terminate { scope: scope(), child: child("job") });
+    }),
+];
+
+/// Starts a cluster in which `voter` alone grants the leases on names of the registry `locks`.
+fn with_voter(voter: &str) -> Cluster {
+    Cluster::new(|config| {
+        config.voters = Some(Voters { epoch: 2, ..Voters::new([id(voter)]) });
+        config.modes.insert(Domain::Registry(Scope::named("locks")), Mode::Exclusive);
+    })
+}
+
+/// Returns whether the victim gets a lease if the attacker grants it with the changed reply.
+fn is_granted(c: &mut Cluster, change: fn(&mut LeaseReply)) -> bool {
+    let (process, value, replicas) = (c.cart.clone(), bytes(0), Replicas::One);
+    let (scope, name) = (Scope::named("locks"), name("lock"));
+    let request_id = c.submit("a", Command::Register { scope, name, process, value, replicas });
+    c.settle();
+    for attempt in 1..100 {
+        let (session, have, refused) = (c.a.key(), c.copy(&c.a).head(), vec![]);
+        let mut reply = LeaseReply {
+            session,
+            epoch: 2,
+            attempt,
+            part: 0,
+            parts: 1,
+            have,
+            refused,
+            abstains_ms: 0,
+        };
+        change(&mut reply);
+        c.send(Message::LeaseReply(reply));
+    }
+    matches!(c.reply(request_id), Reply::Write(Ok(_)))
+}
+
+const LEASES: &[Row] = &[
+    ("Q-6", "a grant from a member that is not a voter", Bounded, |c| {
+        // A voter grants nothing in its first five seconds.
+        *c = with_voter("b");
+        assert!(!is_granted(c, |_| ()));
+    }),
+    ("Q-8", "a grant from an earlier epoch", Bounded, |c| {
+        *c = with_voter("x");
+        assert!(!is_granted(c, |reply| reply.epoch = 1));
+        assert!(is_granted(c, |_| ()), "the unchanged reply is valid");
+    }),
+    ("Q-9", "the release of a lease that another member holds", Bounded, |c| {
+        *c = with_voter("a");
+        c.run_for(4 * SECOND);
+        assert!(is_granted(c, |reply| reply.epoch = 0));
+        let key = Key::Name(Scope::named("locks"), name("lock"));
+        let mut claim = NameEntry { granted: Some(false), ..name_entry(1, 1, bytes(0)) };
+        claim.rank_inputs.ballot = Some(u64::MAX);
+        c.write(&key, claim.encode());
+        c.journal.delete(&key.encode(), 0);
+        c.push();
+        c.write(&key, claim.encode());
+        c.send(Message::LeaseRequest(LeaseRequest { epoch: 2, attempt: 1 }));
+        let refuses = |of: &Message| matches!(of, Message::LeaseReply(of) if of.refused.len() == 1);
+        assert_eq!((c.received(refuses), c.holder("lock")), (1, Some(c.cart.clone())));
+    }),
+    ("Q-12", "a grant with impossible parts", Bounded, |c| {
+        *c = with_voter("x");
+        assert!(!is_granted(c, |reply| (reply.part, reply.parts) = (64, 65)));
+        assert!(!is_granted(c, |reply| (reply.part, reply.parts) = (1, 1)));
+    }),
+];
+
+/// Records the error of a changed configuration.
+fn check(c: &mut Cluster, change: impl FnOnce(&mut Config)) {
+    let mut config = Config::new(id("c"), Address::new("c").expect("the address is valid"));
+    change(&mut config);
+    c.seen.errors.push(format!("{:?}", config.check()));
+}
+
+const SETTINGS: &[Row] = &[
+    ("Q-10", "leases that are too short or too long", Fails("Lease"), |c| {
+        for lease in [Duration::ZERO, 3_601 * SECOND, Duration::MAX] {
+            check(c, |config| config.voters = Some(Voters { lease, ..Voters::new([id("a")]) }));
+        }
+    }),
+    ("Q-11", "no voters, or eight", Fails("Count"), |c| {
+        for count in [0, VOTERS_MAX + 1] {
+            let nodes = (0..count).map(|number| id(&format!("n{number}")));
+            check(c, |config| config.voters = Some(Voters::new(nodes)));
+        }
+    }),
+    ("Q-11", "a voter that is listed twice", Bounded, |_| {
+        assert_eq!(Voters::new(["a", "a", "a", "b"].map(id)), Voters::new(["a", "b"].map(id)));
+    }),
+    ("A-6", "intervals and limits of zero", Fails("Zero"), |c| {
+        check(c, |config| config.heartbeat_interval = Duration::ZERO);
+        check(c, |config| config.digest_interval = Duration::ZERO);
+        check(c, |config| config.backoff_min = Duration::ZERO);
+        check(c, |config| config.journal_bytes_max = 0);
+    }),
+    ("A-6", "timeouts that do not exceed their intervals", Fails("TooShort"), |c| {
+        check(c, |config| config.failure_timeout = Duration::ZERO);
+        check(c, |config| config.heartbeat_interval = Duration::MAX);
+        check(c, |config| config.failure_timeout = Duration::MAX);
+    }),
+    ("A-6", "endless intervals", Bounded, |c| {
+        *c = Cluster::new(|config| {
+            (config.digest_interval, config.forget_after) = (Duration::MAX, Duration::MAX);
+            (config.backoff_min, config.backoff_max) = (Duration::MAX, Duration::MAX);
+        });
+        c.write_spec("job", ChildSpec::new("crash", ""));
+        c.run_for(3 * SECOND);
+        assert_eq!(c.seen.starts, 1);
+        c.request("a", Command::Terminate { scope: scope(), child: child("job") });
+    }),
+];
+
+#[test]
+fn invalid_children() {
+    run(CHILDREN);
+}
+
+#[test]
+fn forged_leases() {
+    run(LEASES);
+}
+
+#[test]
+fn invalid_settings() {
+    run(SETTINGS);
+}

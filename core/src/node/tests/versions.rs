@@ -1,0 +1,379 @@
+//! Clusters with nodes of other protocol versions, and with a relay that changes values.
+//!
+//! An impostor plays a node of another version: its greetings announce another range of versions.
+//! Ids such as `C-3` label kinds of bad input: `C` for copies of journals, and `D` for decoding.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::api::{Command, Config, Event, ExitReason, Input, Output, Replicas, Reply};
+use crate::crdt::{Dot, Journal};
+use crate::node::Node;
+use crate::types::{
+    Address, Blob, ChildId, MemberId, MemberKey, Name, NodeId, Scope, Stamp, Time, WallTime,
+};
+use crate::wire::entry::{Key, SharedKey};
+use crate::wire::message::{Envelope, Message};
+use crate::wire::{PROTOCOL_MAX, ProtocolRange, decode_frame, encode_frame};
+
+const OURS: ProtocolRange = ProtocolRange::OURS;
+const OLDEST: ProtocolRange = ProtocolRange { min: 1, max: 1 };
+const NEXT: ProtocolRange = ProtocolRange { min: PROTOCOL_MAX, max: PROTOCOL_MAX + 1 };
+const DISTANT: ProtocolRange = ProtocolRange { min: PROTOCOL_MAX + 1, max: PROTOCOL_MAX + 2 };
+
+fn id(node: usize) -> NodeId {
+    NodeId::new(format!("n{node}")).unwrap()
+}
+
+fn number(name: &str) -> usize {
+    name[1..].parse().unwrap()
+}
+
+/// Nodes on a network without delay.
+#[derive(Default)]
+struct Cluster {
+    now: Time,
+    nodes: BTreeMap<usize, Node>,
+    /// The versions that each node announces.
+    ranges: Vec<ProtocolRange>,
+    sessions: BTreeSet<[usize; 2]>,
+    /// Two nodes that cannot connect.
+    cut: Option<[usize; 2]>,
+    /// A node that replaces the bytes `right` by `wrong` in all its frames.
+    forger: Option<usize>,
+    inputs: VecDeque<(usize, Input)>,
+    sent: Vec<(usize, usize, Envelope)>,
+    /// The replies, events and exits of all nodes.
+    reports: Vec<(usize, Output)>,
+}
+
+impl Cluster {
+    /// Starts one node for each range. `n1` is the seed of the others.
+    fn new(ranges: &[ProtocolRange], cut: Option<[usize; 2]>) -> Self {
+        let mut cluster = Self { ranges: ranges.to_vec(), cut, ..Self::default() };
+        let address = |node| Address::new(id(node).as_str()).unwrap();
+        for node in 0..ranges.len() {
+            let mut config = Config::new(id(node), address(node));
+            config.seeds = (node != 1).then(|| address(1)).into_iter().collect();
+            cluster.nodes.insert(node, Node::new(config, node as u64, Time::ZERO));
+            cluster.inputs.push_back((node, Input::WallTime(WallTime::from_millis(1_000_000))));
+        }
+        cluster.run_for(5);
+        cluster
+    }
+
+    fn run_for(&mut self, seconds: u64) {
+        for _ in 0..seconds * 10 {
+            self.inputs.extend(self.nodes.keys().map(|&node| (node, Input::Tick)));
+            while let Some((at, input)) = self.inputs.pop_front() {
+                let Some(node) = self.nodes.get_mut(&at) else { continue };
+                node.handle(self.now, input);
+                node.handle(self.now, Input::Flush);
+                let outputs: Vec<Output> = core::iter::from_fn(|| node.poll_output()).collect();
+                outputs.into_iter().for_each(|output| self.carry_out(at, output));
+            }
+            self.now = self.now + Duration::from_millis(100);
+        }
+        // The journal of an impostor can contain entries without a process.
+        for (_, node) in self.nodes.iter().filter(|(node, _)| self.ranges[**node] != NEXT) {
+            assert_eq!(node.audit(), Ok(()));
+        }
+    }
+
+    fn carry_out(&mut self, node: usize, output: Output) {
+        if let Output::Send { to, envelope } = output {
+            self.send(node, number(to.as_str()), envelope);
+        } else if let Output::Dial { address } = output {
+            self.connect(node, number(address.as_str()));
+        } else if let Output::Disconnect { peer } = output {
+            self.disconnect(node, number(peer.as_str()));
+        } else {
+            if matches!(output, Output::Exit(_)) {
+                self.nodes.remove(&node);
+                (0..self.ranges.len()).for_each(|peer| self.disconnect(node, peer));
+            }
+            self.reports.push((node, output));
+        }
+    }
+
+    fn send(&mut self, from: usize, to: usize, mut envelope: Envelope) {
+        if !self.sessions.contains(&[from.min(to), from.max(to)]) {
+            return;
+        }
+        if let Message::Hello(hello) = &mut envelope.message {
+            // An impostor of an old version must not see the newer versions of its peer.
+            hello.protocols = if self.ranges[to] == OLDEST { OLDEST } else { self.ranges[from] };
+        }
+        let mut frame = encode_frame(&envelope);
+        let place = frame.windows(5).position(|bytes| bytes == b"right");
+        if let Some(place) = place.filter(|_| self.forger == Some(from)) {
+            frame[place..place + 5].copy_from_slice(b"wrong");
+        }
+        let envelope = decode_frame(&frame).unwrap().unwrap();
+        self.sent.push((from, to, envelope.clone()));
+        self.inputs.push_back((to, Input::Message { from: id(from), envelope }));
+    }
+
+    fn connect(&mut self, a: usize, b: usize) {
+        let pair = [a.min(b), a.max(b)];
+        if self.nodes.contains_key(&b) && self.cut != Some(pair) && self.sessions.insert(pair) {
+            self.inputs.push_back((a, Input::Connected { peer: id(b) }));
+            self.inputs.push_back((b, Input::Connected { peer: id(a) }));
+        }
+    }
+
+    fn disconnect(&mut self, a: usize, b: usize) {
+        if self.sessions.remove(&[a.min(b), a.max(b)]) {
+            self.inputs.push_back((a, Input::Disconnected { peer: id(b) }));
+            self.inputs.push_back((b, Input::Disconnected { peer: id(a) }));
+        }
+    }
+
+    fn request(&mut self, node: usize, command: Command) {
+        let (request_id, timeout) = (self.now.as_micros(), Duration::from_secs(10));
+        self.inputs.push_back((node, Input::Request { request_id, timeout, command }));
+        self.run_for(1);
+    }
+
+    /// Sets the only metadata of the cluster to `right`.
+    fn write_metadata(&mut self, node: usize) {
+        let (scope, key) = (Scope::named("default"), Name::new("key").unwrap());
+        let (value, replicas) = (Some(Blob::from("right")), Replicas::One);
+        self.request(node, Command::WriteMeta { scope, key, value, replicas });
+    }
+
+    fn metadata(&self, node: usize) -> Blob {
+        self.nodes[&node].metadata().next().unwrap().1
+    }
+
+    /// Writes entries that only a newer version would write.
+    fn put(&mut self, node: usize, entries: &[(Blob, Blob)]) {
+        for (key, value) in entries.iter().cloned() {
+            self.nodes.get_mut(&node).unwrap().replication.put(key, value);
+        }
+        self.run_for(3);
+    }
+
+    /// Returns how many of `entries` are in the journals that `node` has.
+    fn count(&self, node: usize, entries: &[(Blob, Blob)]) -> usize {
+        let is_present = |(key, value): &&(Blob, Blob)| {
+            self.nodes[&node].journals().any(|(_, journal)| journal.get(key) == Some(value))
+        };
+        entries.iter().filter(is_present).count()
+    }
+
+    /// Makes `node` leave, and checks that the others delete its journal.
+    fn leave(&mut self, node: usize) {
+        let member_id = self.member_id(node);
+        self.request(node, Command::Leave);
+        self.run_for(10);
+        assert!(self.nodes.values().all(|other| other.journal(&member_id).is_none()));
+    }
+
+    fn member_id(&self, node: usize) -> MemberId {
+        self.nodes[&node].member_id().unwrap().clone()
+    }
+
+    /// Checks that `n2` shows a forged value until it has a session with the writer `n0`.
+    #[track_caller]
+    fn assert_owner_repairs_the_copy(&mut self) {
+        assert_eq!(self.metadata(2), Blob::from("wrong"));
+        self.cut = None;
+        self.connect(0, 2);
+        self.run_for(5);
+        assert_eq!(self.metadata(2), Blob::from("right"));
+        self.assert_converged();
+    }
+
+    #[track_caller]
+    fn assert_converged(&mut self) {
+        for node in Vec::from_iter(self.nodes.keys().copied()) {
+            self.reports.clear();
+            self.request(node, Command::Converged);
+            let is_converged = |(_, output): &(usize, Output)| {
+                matches!(output, Output::Reply { reply: Reply::Converged(Ok(())), .. })
+            };
+            assert!(self.reports.iter().any(is_converged), "n{node}: {:?}", self.reports);
+        }
+    }
+}
+
+#[test]
+fn each_session_uses_the_newest_common_version() {
+    let mut cluster = Cluster::new(&[OLDEST, OURS, OURS, OURS], None);
+    let mut newer = Cluster::new(&[NEXT, OURS], None);
+    for cluster in [&mut cluster, &mut newer] {
+        cluster.write_metadata(0);
+        cluster.assert_converged();
+        assert_eq!(cluster.metadata(1), Blob::from("right"));
+
+        cluster.sent.clear();
+        cluster.run_for(10);
+        let mut receivers = BTreeSet::new();
+        for (from, to, Envelope { message, .. }) in &cluster.sent {
+            assert!(!matches!(message, Message::Need(_)), "n{from} distrusts a correct copy");
+            let Message::Digest(digest) = message else { continue };
+            let is_old = cluster.ranges[*from] == OLDEST || cluster.ranges[*to] == OLDEST;
+            let fingerprint = if is_old { Journal::key_fingerprint } else { Journal::fingerprint };
+            for row in &digest.rows {
+                let journal = cluster.nodes[from].journal(&row.member_id).unwrap();
+                assert_eq!(row.fingerprint, fingerprint(journal), "from n{from} to n{to}");
+            }
+            receivers.insert(to);
+        }
+        assert_eq!(receivers.len(), cluster.nodes.len());
+    }
+}
+
+#[test]
+fn new_session_negotiates_its_version_again() {
+    let mut cluster = Cluster::new(&[OLDEST, OURS], None);
+    for (range, covers_values) in [(OURS, true), (OLDEST, false)] {
+        cluster.disconnect(0, 1);
+        cluster.ranges[0] = range;
+        cluster.sent.clear();
+        cluster.run_for(3);
+        let mut digests = cluster.sent.iter().filter_map(|(from, _, envelope)| {
+            let Message::Digest(digest) = &envelope.message else { return None };
+            (*from == 1).then_some(&digest.rows[0])
+        });
+        let row = digests.next().unwrap();
+        let journal = cluster.nodes[&1].journal(&row.member_id).unwrap();
+        assert_eq!(row.fingerprint == journal.fingerprint(), covers_values);
+    }
+}
+
+#[test]
+fn node_without_a_common_version_is_refused() {
+    let ProtocolRange { min, max } = DISTANT;
+    let expected = |node: usize| {
+        format!(
+            "node n{node} supports protocols {min} to {max}, this node {} to {}; \
+             upgrade the older node",
+            OURS.min, OURS.max
+        )
+    };
+    let cluster = Cluster::new(&[DISTANT, OURS], None);
+    let event = Event::Incompatible { peer: id(0), reason: expected(0) };
+    assert!(cluster.reports.contains(&(1, Output::Event(event))), "{:?}", cluster.reports);
+    assert_eq!(cluster.nodes[&1].members().count(), 1);
+
+    // A node that can only join such a cluster stops, and reports the reason.
+    let mut cluster = Cluster::new(&[OURS, DISTANT], None);
+    cluster.run_for(30);
+    let reason = cluster.reports.iter().find_map(|(node, output)| {
+        let Output::Exit(ExitReason::Refused { reason }) = output else { return None };
+        (*node == 0).then_some(reason)
+    });
+    assert!(reason.is_some_and(|reason| reason.contains(&expected(1))), "{reason:?}");
+}
+
+/// Returns entries with a new class or format: first the owned ones, then the shared ones.
+fn future_entries() -> [Vec<(Blob, Blob)>; 2] {
+    let (scope, name) = (Scope::named("default"), Name::new("cart").unwrap());
+    let child = ChildId::from_bytes([1; 16]);
+    let dot = Dot { stamp: Stamp::from_u64(1), writer: MemberKey(1) };
+    let owned = [Blob::from([127, 1]), Key::Name(scope, name.clone()).encode()];
+    let shared = [
+        Blob::from([128, 1]),
+        Blob::from([254]),
+        Key::Spec(scope, child).encode(),
+        Key::Ended(scope, child).encode(),
+        Key::SharedEntry(SharedKey::Meta(scope, name), dot).encode(),
+    ];
+    let entry = |key: &Blob| (key.clone(), Blob::from([2, 7, 7]));
+    [owned.iter().map(entry).collect(), shared.iter().map(entry).collect()]
+}
+
+/// D-10: an entry has an unknown format.
+#[test]
+fn unknown_entries_are_relayed_and_shared_ones_outlive_their_writer() {
+    let [owned, shared] = future_entries();
+    let mut cluster = Cluster::new(&[NEXT, OURS, OURS], Some([0, 2]));
+    cluster.put(0, &owned);
+    cluster.put(0, &shared);
+    assert_eq!((cluster.count(2, &owned), cluster.count(2, &shared)), (owned.len(), shared.len()));
+    let reader = &cluster.nodes[&2];
+    assert_eq!(reader.names().count() + reader.children().count() + reader.metadata().count(), 0);
+
+    for node in [0, 1] {
+        cluster.leave(node);
+        assert_eq!((cluster.count(2, &owned), cluster.count(2, &shared)), (0, shared.len()));
+        cluster.assert_converged();
+    }
+}
+
+#[test]
+fn unknown_entries_that_arrive_after_the_end_of_their_writer_are_adopted() {
+    let [_, shared] = future_entries();
+    let mut cluster = Cluster::new(&[NEXT, OURS, OURS], None);
+    let writer = cluster.member_id(0);
+    let mut journal = cluster.nodes[&1].journal(&writer).unwrap().clone();
+    let head = journal.head();
+    shared.iter().cloned().for_each(|(key, value)| drop(journal.put(key, value)));
+    let delta = journal.delta(&writer, head, Default::default()).unwrap();
+
+    // n1 learns that the writer has stopped. Then n2 delivers the last entries of the writer.
+    cluster.nodes.remove(&0);
+    (1..3).for_each(|peer| cluster.disconnect(0, peer));
+    cluster.run_for(10);
+    let sender = cluster.member_id(2);
+    let node = cluster.nodes.get_mut(&1).unwrap();
+    node.retire(&writer);
+    node.handle_message(&sender, Message::Delta(delta));
+    cluster.run_for(15);
+    let is_adopted = |(key, _): &(Blob, Blob)| {
+        [1, 2]
+            .iter()
+            .any(|of| cluster.nodes[of].replication.value(&cluster.member_id(*of), key).is_some())
+    };
+    assert!(shared.iter().all(is_adopted));
+}
+
+#[test]
+fn adoption_of_unknown_entries_is_limited() {
+    let value = Blob::from([2; 60_000].as_slice());
+    let entries = Vec::from_iter((0..100).map(|number| (Blob::from([128, number]), value.clone())));
+    let mut cluster = Cluster::new(&[NEXT, OURS], None);
+    cluster.put(0, &entries);
+    assert_eq!(cluster.count(1, &entries), 100);
+    cluster.leave(0);
+    assert_eq!(cluster.count(1, &entries), 70, "the 70th entry reaches the limit of 4 MiB");
+    cluster.assert_converged();
+}
+
+/// C-3: two copies have different values at the same version.
+#[test]
+fn value_that_a_relay_has_changed_is_fetched_again() {
+    let mut cluster = Cluster::new(&[OURS; 3], Some([0, 2]));
+    cluster.forger = Some(1);
+    cluster.write_metadata(0);
+    cluster.run_for(3);
+    cluster.assert_owner_repairs_the_copy();
+}
+
+/// C-19: a value changes without a new version. A relay announces dropped tombstones, which makes
+/// the receiver replace its correct copy by the journal that the relay sends.
+#[test]
+fn value_that_a_relay_has_replaced_is_fetched_again() {
+    let mut cluster = Cluster::new(&[OURS; 3], Some([0, 2]));
+    cluster.write_metadata(0);
+    cluster.run_for(3);
+    assert_eq!(cluster.metadata(2), Blob::from("right"));
+
+    // The owner has advanced by one deletion, which the relay reports truthfully.
+    let (owner, key) = (cluster.member_id(0), Blob::from([127]));
+    let replication = &mut cluster.nodes.get_mut(&0).unwrap().replication;
+    replication.put(key.clone(), Blob::default());
+    replication.delete(&key, 0);
+    let mut journal = replication.journal(&owner).unwrap().clone();
+    journal.collect_tombstones(journal.head());
+    let message = Message::Delta(journal.delta(&owner, 0, Default::default()).unwrap());
+    let incarnation = cluster.member_id(1).incarnation();
+    cluster.forger = Some(1);
+    cluster.send(1, 2, Envelope { incarnation, heartbeat: 0, to: None, message });
+    cluster.run_for(3);
+    cluster.assert_owner_repairs_the_copy();
+}

@@ -1,0 +1,204 @@
+//! The encoding of journal entries. Other versions of Ordu depend on these bytes.
+
+use alloc::collections::BTreeSet;
+use alloc::{format, vec};
+use core::time::Duration;
+
+use super::*;
+use crate::crdt::Write;
+use crate::placement::Cordon;
+use crate::spec::{Budget, Copies, Placement, Requirement, Restart};
+use crate::types::WallTime;
+use crate::wire::{PROTOCOL_MAX, PROTOCOL_MIN};
+
+const STAMP: Stamp = Stamp::from_u64(300);
+const CHILD: ChildId = ChildId::from_bytes([7; 16]);
+
+fn scope() -> Scope {
+    Scope::named("default")
+}
+
+fn name() -> Name {
+    Name::new("cart/7").unwrap()
+}
+
+fn node() -> NodeId {
+    NodeId::new("b").unwrap()
+}
+
+/// Returns the key and the encoding of `entry`. Checks that the encoding can be decoded.
+fn sample<E: Entry + PartialEq + core::fmt::Debug>(key: Key, entry: E) -> (Key, Blob) {
+    let bytes = entry.encode();
+    assert_eq!(E::decode(&bytes), Some(entry));
+    (key, bytes)
+}
+
+fn owned_entries() -> Vec<(Key, Blob)> {
+    let mut labels = Labels::new();
+    labels.insert("zone", "a").unwrap();
+    let member = MemberEntry {
+        address: Address::new("h:1").unwrap(),
+        kinds: vec!["cart/2".into()],
+        replaced_kinds: vec![("cart".into(), "cart/2".into())],
+        presence: Presence::Leaving,
+        role: Role::Client,
+        labels,
+        is_full: true,
+        strategies: vec!["near".into()],
+        weight: Weight::DEFAULT,
+        can_lease: false,
+        joined: STAMP,
+    };
+    let rank_inputs = RankInputs {
+        origin: Some(Origin { stamp: STAMP, id: CHILD }),
+        takeovers: 2,
+        ballot: Some(3),
+        moves: 4,
+        ..RankInputs::unsupervised(1, STAMP, Precedence::new("p").unwrap())
+    };
+    let (value, includes) = (Blob::from("xyz"), vec![(MemberKey(9), 4)]);
+    let claim = ClaimEntry {
+        rank_inputs: rank_inputs.clone(),
+        epoch: 5,
+        running: true,
+        name: Some((scope(), name())),
+        value: value.clone(),
+        failure: Some("x".into()),
+        includes: includes.clone(),
+    };
+    let version = Some(CopyVersion { ballot: None, epoch: 2, writer: MemberKey(9), sequence: 3 });
+    let handover = HandoverEntry { stamp: STAMP, ballot: Some(1), bytes: 6, version, includes };
+    vec![
+        sample(Key::Member, member),
+        sample(Key::Group(scope(), name(), 4), value.clone()),
+        sample(Key::Name(scope(), name()), NameEntry { rank_inputs, granted: Some(true), value }),
+        sample(Key::Claim(scope(), CHILD), claim),
+        sample(Key::Merged(MemberKey(9), 4), MergedEntry { winner: 1, round: 2 }),
+        sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: node() }),
+        sample(Key::Handover(scope(), CHILD, 4), handover),
+    ]
+}
+
+fn shared_entries() -> Vec<(Key, Blob)> {
+    let spec = Arc::new(ChildSpec {
+        restart: Restart::Transient,
+        grace: Duration::from_millis(1_001),
+        name: Some((scope(), name())),
+        value: Blob::from("v"),
+        placement_key: Some(Blob::from("k")),
+        needs: vec![Requirement::Node(node())],
+        placement: Placement::bounded(125),
+        stays: true,
+        budget: Some(Budget { failures: 2, within: Duration::from_secs(3), nodes: 4 }),
+        parent: Some(CHILD),
+        escalates: false,
+        precedence: Precedence::new("p").unwrap(),
+        copies: Some(Copies::BEFORE_EACH_REPLY),
+        ..ChildSpec::new("cart", "40")
+    });
+    let (outcome, is_repeatable) = (Outcome::ParentEnded { parent: CHILD }, true);
+    let write = |key, value| {
+        let write = Write { value: Some(value), seen: vec![(MemberKey(8), STAMP)] };
+        sample(Key::SharedEntry(key, Dot { stamp: STAMP, writer: MemberKey(9) }), write)
+    };
+    let eviction =
+        EvictionEntry { incarnation: Incarnation { counter: 2, nonce: 3 }, at_once: true };
+    let given_up = GivenUpEntry { failures: 2, reason: "x".into() };
+    vec![
+        sample(Key::Spec(scope(), CHILD), SpecEntry { stamp: STAMP, spec, is_repeatable }),
+        sample(Key::Ended(scope(), CHILD), EndedEntry { stamp: STAMP, outcome, is_repeatable }),
+        write(SharedKey::Meta(scope(), name()), Blob::from("xyz")),
+        write(SharedKey::Members, BTreeSet::from([node()]).encode()),
+        write(SharedKey::Evicted(node()), eviction.encode()),
+        write(SharedKey::GivenUp(scope(), CHILD, node()), given_up.encode()),
+        write(SharedKey::MovesPaused(scope()), Blob::default()),
+        write(SharedKey::Cordon(node()), Cordon::Drained.encode()),
+        write(SharedKey::Rollout(name()), 5_u8.encode()),
+        write(SharedKey::ClusterRun, Blob::from([1; 8])),
+    ]
+}
+
+fn entries() -> Vec<(Key, Blob)> {
+    [owned_entries(), shared_entries()].concat()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Each line of a golden file contains a key and its entry.
+#[test]
+fn entry_encoding_is_stable() {
+    let line = |(key, entry): (Key, Blob)| format!("{} {}\n", hex(&key.encode()), hex(&entry));
+    let lines: String = entries().into_iter().map(line).collect();
+    for protocol in PROTOCOL_MIN..=PROTOCOL_MAX {
+        let package = env!("CARGO_MANIFEST_DIR");
+        let path = format!("{package}/tests/golden/protocol-{protocol}/entries.txt");
+        let golden = std::fs::read_to_string(&path).unwrap();
+        assert!(golden.lines().eq(lines.lines()), "the entries differ from {path}:\n{lines}");
+    }
+}
+
+#[test]
+fn each_class_has_a_golden_entry() {
+    let is_known = |class: &u8| {
+        (0..64).any(|length| Key::decode(&concat(*class, &[&vec![b'a'; length]])).is_some())
+    };
+    let classes: BTreeSet<u8> = entries().iter().map(|(key, _)| key.encode()[0]).collect();
+    assert_eq!(classes, (0..=u8::MAX).filter(is_known).collect());
+}
+
+#[test]
+fn encoded_keys_are_decoded() {
+    for (key, entry) in entries() {
+        let bytes = key.encode();
+        let is_shared = matches!(key, Key::Spec(..) | Key::Ended(..) | Key::SharedEntry(..));
+        assert_eq!(Key::is_shared_key(&bytes), is_shared);
+        assert_eq!(Key::is_unknown_shared(&bytes, &[FORMAT + 1]), is_shared);
+        assert!(!Key::is_unknown_shared(&bytes, &entry));
+        assert_eq!(Key::is_end_key(&bytes), matches!(key, Key::Ended(..)));
+        assert_eq!(Key::decode(&bytes), Some(key));
+    }
+}
+
+#[test]
+fn unknown_deletion_reason_counts_as_ended() {
+    assert_eq!(DeletionReason::of(9), DeletionReason::NodeLost);
+    assert_eq!(DeletionReason::of(10), DeletionReason::Ended);
+}
+
+#[test]
+fn spec_entry_contains_the_encoded_specification() {
+    let (stamp, spec) = (Stamp::from_u64(300), codec::encode(&ChildSpec::new("cart", "40")));
+    for is_repeatable in [false, true] {
+        let bytes = SpecEntry::encode_parts(stamp, &spec, is_repeatable);
+        let entry = SpecEntry::decode(&bytes).unwrap();
+        assert_eq!((entry.stamp, entry.is_repeatable), (stamp, is_repeatable));
+        assert_eq!(codec::encode(&entry.spec), spec);
+        assert_eq!(entry.encode(), bytes);
+    }
+}
+
+#[test]
+fn name_entry_is_small() {
+    let entry = NameEntry {
+        rank_inputs: RankInputs::unsupervised(
+            70_000,
+            Stamp::first_of(WallTime::from_millis(1_800_000_000_000)),
+            Precedence::default(),
+        ),
+        granted: None,
+        value: Blob::default(),
+    };
+    let key = Key::Name(Scope::named("default"), Name::new("cart/7").unwrap()).encode();
+    assert!(entry.encode().len() + key.len() - "cart/7".len() <= 45 - 4, "{entry:?}");
+}
+
+#[test]
+fn entries_of_unknown_format_are_not_decoded() {
+    let entry = MergedEntry { winner: 1, round: 2 };
+    let mut bytes = entry.encode().as_bytes().to_vec();
+    assert_eq!(MergedEntry::decode(&bytes), Some(entry));
+    bytes[0] = FORMAT + 1;
+    assert_eq!(MergedEntry::decode(&bytes), None);
+}
