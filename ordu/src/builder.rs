@@ -20,14 +20,15 @@ use ordu_core::{
     Address, Blob, Config, ConfigError, Domain, Export, Name, NameError, NodeId, Role, Rule, Scope,
     Time, VoterStore,
 };
-use ordu_transport_tcp::{Tcp, TokioNet};
 
 use crate::blocking::run_blocking;
 pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::{RegistryConfig, SupervisorConfig};
+use crate::builder::tcp::TcpParts;
 use crate::builder::thread::NodeThread;
 use crate::context::Context;
 use crate::counters::Counters;
+use crate::credentials::CredentialFiles;
 use crate::discovery::{Discovery, DiscoveryTask};
 use crate::disk::{self, Store, StoreWriter};
 use crate::effects::Effects;
@@ -49,7 +50,7 @@ use crate::scopes::Scopes;
 use crate::store::{self, RecordSaver, RecordStore};
 use crate::symptoms::Symptoms;
 use crate::timeouts::Timeouts;
-use crate::transport_events::{forward_events, receive_messages};
+use crate::transport_events::forward_events;
 use crate::view::View;
 
 /// Configures and starts a node. [`Node::builder`] creates a builder.
@@ -79,8 +80,9 @@ pub struct NodeBuilder {
     discoveries: Vec<Box<dyn Discovery>>,
     flight: Option<MakeFlight>,
     transport: Option<Arc<dyn Transport>>,
-    /// The transport for messages, if there is a separate one.
-    messages: Option<Arc<Tcp<TokioNet>>>,
+    credential_files: Option<CredentialFiles>,
+    /// What [`NodeBuilder::bind`] has started beside the transport.
+    parts: TcpParts,
     runtime: Option<Arc<dyn Runtime>>,
     /// The thread of the node, if it has one. [`NodeBuilder::bind`] starts the thread.
     thread: Option<NodeThread>,
@@ -116,7 +118,8 @@ impl Node {
             discoveries: Vec::new(),
             flight: None,
             transport: None,
-            messages: None,
+            credential_files: None,
+            parts: TcpParts::default(),
             runtime: None,
             thread: None,
         };
@@ -474,7 +477,7 @@ impl NodeBuilder {
         let (seeds, grace) = (config.seeds.clone(), config.conflict_grace);
         let core = ordu_core::Node::new(config, seed, created_at);
         let engine = Arc::new(Engine::new(Arc::clone(&own_runtime)));
-        let messages = self.messages.clone().map(|messages| messages as Arc<dyn Transport>);
+        let messages = self.parts.messages.clone().map(|messages| messages as Arc<dyn Transport>);
         let node = Node {
             shared: Arc::new(Shared {
                 id,
@@ -484,6 +487,7 @@ impl NodeBuilder {
                 view: View::new(),
                 processes: Processes::default(),
                 links: Links::new(&transport, messages.as_ref()),
+                tcp: self.parts.first.clone(),
                 me: AtomicU64::new(0),
                 timeouts: Timeouts::new(Arc::clone(&own_runtime)),
                 events: Broadcast::new(),
@@ -507,9 +511,7 @@ impl NodeBuilder {
         let mut machine = Machine::new(node.clone(), core, flight, effects);
         machine.load(records.unwrap_or_default());
         engine.start(Box::new(machine));
-        if let Some(messages) = self.messages {
-            runtime.spawn(Box::pin(receive_messages(messages, node.clone())));
-        }
+        self.parts.start(&node);
         DiscoveryTask::start_all(&node, seeds, self.discoveries);
         own_runtime.spawn(Box::pin(node.clone().run_timeouts()));
         own_runtime.spawn(Box::pin(forward_events(transport, node.clone())));

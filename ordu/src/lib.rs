@@ -96,6 +96,7 @@ mod call;
 mod context;
 mod copies;
 mod counters;
+mod credentials;
 mod current;
 mod discovery;
 mod disk;
@@ -173,13 +174,14 @@ pub use ordu_core::{
     WriteError,
 };
 
-pub use ordu_transport_tcp::{Secret, SecretError};
+pub use ordu_transport_tcp::{Credentials, CredentialsError, Secret, SecretError};
 
 pub use crate::ask::{AnyReply, Returns};
 pub use crate::builder::{NodeBuilder, RegistryConfig, StartNodeError, SupervisorConfig};
 pub use crate::call::{Call, CallSettings, SendMessage, SendSettings};
 pub use crate::context::{Clock, Context};
 pub use crate::counters::{Histogram, MachineStats, Totals, Traffic};
+pub use crate::credentials::{CredentialFiles, SetCredentialsError};
 #[cfg(feature = "dns")]
 pub use crate::discovery::DnsSeeds;
 pub use crate::discovery::{DiscoverError, Discovery, SeedFile};

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::hint::spin_loop;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use ordu_core::message::CallFailure;
@@ -18,6 +18,7 @@ use ordu_core::{
     Address, Command, Conflict, Event, ExitReason, Export, MemberView, NodeId, Reply, RequestError,
     Time,
 };
+use ordu_transport_tcp::{Tcp, TokioNet};
 use tokio::select;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -62,6 +63,8 @@ pub(crate) struct Shared {
     pub(crate) view: View,
     pub(crate) processes: Processes,
     pub(crate) links: Links,
+    /// The default transport, if the node runs it.
+    pub(crate) tcp: Weak<Tcp<TokioNet>>,
     /// The [key](ordu_core::MemberId::key) of the current incarnation; 0 before the node has
     /// joined.
     pub(crate) me: AtomicU64,

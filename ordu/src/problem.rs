@@ -46,10 +46,25 @@ pub enum Problem {
         /// The text of the error.
         error: String,
     },
+    /// The [credential files](crate::CredentialFiles) have become unreadable or invalid.
+    #[error("the node keeps its old credentials, because the files are invalid: {error}")]
+    InvalidCredentials {
+        /// What is wrong with the files.
+        error: String,
+    },
     /// A peer has another secret, or only one of the two nodes has a secret. With secrets, the
     /// dialled node also reports this problem if only the names of the clusters differ.
     #[error("no session with {peer}: {reason}")]
     WrongSecret {
+        /// The peer.
+        peer: String,
+        /// The words of the transport.
+        reason: String,
+    },
+    /// This node has refused the certificate of a peer, or the peer has refused that of this node,
+    /// or only one of the two nodes has a certificate.
+    #[error("no session with {peer}: {reason}")]
+    WrongCertificate {
         /// The peer.
         peer: String,
         /// The words of the transport.
@@ -169,7 +184,9 @@ impl Problem {
             Self::Joining { .. } => "joining",
             Self::Alone { .. } => "alone",
             Self::DiscoveryFails { .. } => "discovery-fails",
+            Self::InvalidCredentials { .. } => "invalid-credentials",
             Self::WrongSecret { .. } => "wrong-secret",
+            Self::WrongCertificate { .. } => "wrong-certificate",
             Self::OtherCluster { .. } => "other-cluster",
             Self::DuplicateName { .. } => "duplicate-name",
             Self::Incompatible { .. } => "incompatible",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu_core::limits::MEMBERS_MAX;
 use ordu_core::message::Hello;
-use ordu_core::transport::{Runtime, TransportEvent};
+use ordu_core::transport::{RejectionKind, Runtime, TransportEvent};
 use ordu_core::{Address, Config, Event, MemberId, MemberView, NodeId, Time};
 
 use crate::locks::lock;
@@ -31,6 +31,8 @@ struct Observed {
     seeds: BTreeMap<Address, SeedFailure>,
     /// The error of each failing discovery, by its index.
     discoveries: BTreeMap<usize, String>,
+    /// Why the node cannot use its credential files.
+    credentials_error: Option<String>,
     /// The peers with a session, each with the difference of its clock if that is too large.
     sessions: BTreeMap<NodeId, Option<i64>>,
     /// The latest refusals of dialled addresses and authenticated peers, oldest first.
@@ -73,6 +75,12 @@ impl Symptoms {
         discoveries.extend(error.map(|error| (index, error)));
     }
 
+    /// Records the result of reading the credential files. Returns whether the result has changed.
+    pub(crate) fn set_credentials_error(&self, error: Option<String>) -> bool {
+        let last = &mut lock(&self.observed).credentials_error;
+        std::mem::replace(last, error) != *last
+    }
+
     /// Observes an event of the transport that the state machine uses.
     pub(crate) fn handle_transport(&self, runtime: &dyn Runtime, event: &TransportEvent) {
         let (address, failure) = match event {
@@ -87,18 +95,17 @@ impl Symptoms {
             }
             TransportEvent::Refused { address } => (address, SeedFailure::NotListening),
             TransportEvent::OwnAddress { address } => (address, SeedFailure::OwnAddress),
-            TransportEvent::Rejected { address: Some(address), reason } => {
-                let problem = self.classify(address.as_str(), reason);
+            TransportEvent::Rejected { address: Some(address), kind, reason, .. } => {
+                let problem = self.problem(*kind, address.as_str(), reason);
                 self.add_refusal(runtime.now(), Some(address.to_string()), problem);
                 (address, SeedFailure::Rejected { reason: reason.clone() })
             }
-            TransportEvent::Rejected { address: None, reason } => {
-                let from = reason.strip_prefix("from ").and_then(|rest| rest.split_once(": "));
-                let (peer, reason) = from.unwrap_or(("(unknown)", reason));
-                let problem = self.classify(peer, reason);
+            TransportEvent::Rejected { address: None, from, kind, reason } => {
+                let peer = from.map_or_else(|| "(unknown)".to_owned(), |ip| ip.to_string());
+                let problem = self.problem(*kind, &peer, reason);
                 // Port scanners and probes are no problem of the cluster.
                 if !matches!(problem, Problem::HandshakeFailed { .. }) {
-                    self.add_stranger(runtime.now(), peer, problem);
+                    self.add_stranger(runtime.now(), &peer, problem);
                 }
                 return;
             }
@@ -108,20 +115,18 @@ impl Symptoms {
         }
     }
 
-    /// Returns the problem behind a failed handshake. Transports report the reason only as text.
-    fn classify(&self, peer: &str, reason: &str) -> Problem {
-        let has = |words: &str| reason.contains(words);
+    /// Returns the problem behind a failed handshake.
+    fn problem(&self, kind: RejectionKind, peer: &str, reason: &str) -> Problem {
         let (peer, reason) = (peer.to_owned(), reason.to_owned());
-        if has("the peer belongs to") {
-            Problem::OtherCluster { peer, reason }
-        } else if has("are both named") {
-            Problem::DuplicateName { node: self.id.clone() }
-        } else if has("supports protocols") || has("handshake version") {
-            Problem::Incompatible { peer, reason }
-        } else if has("secret") {
-            Problem::WrongSecret { peer, reason }
-        } else {
-            Problem::HandshakeFailed { peer, reason }
+        match kind {
+            RejectionKind::WrongSecret => Problem::WrongSecret { peer, reason },
+            RejectionKind::WrongCertificate => Problem::WrongCertificate { peer, reason },
+            RejectionKind::OtherCluster => Problem::OtherCluster { peer, reason },
+            RejectionKind::DuplicateName => Problem::DuplicateName { node: self.id.clone() },
+            RejectionKind::Incompatible => Problem::Incompatible { peer, reason },
+            RejectionKind::TimedOut | RejectionKind::Other | _ => {
+                Problem::HandshakeFailed { peer, reason }
+            }
         }
     }
 
@@ -199,8 +204,8 @@ impl Symptoms {
         lock(&self.observed).refusals.iter().map(|refusal| refusal.problem.clone()).collect()
     }
 
-    /// Returns the current problems with peers and discoveries. `connected` contains the members
-    /// that this node has accepted.
+    /// Returns the current problems with peers, discoveries and credentials. `connected` contains
+    /// the members that this node has accepted.
     pub(crate) fn problems(&self, now: Time, connected: &[MemberView]) -> Vec<Problem> {
         let names = connected.iter().map(|member| member.node.as_str());
         let addresses = connected.iter().filter_map(|member| member.address.as_ref());
@@ -213,6 +218,8 @@ impl Symptoms {
         let observed = lock(&self.observed);
         let errors = observed.discoveries.values().cloned();
         problems.extend(errors.map(|error| Problem::DiscoveryFails { error }));
+        let error = observed.credentials_error.clone();
+        problems.extend(error.map(|error| Problem::InvalidCredentials { error }));
         problems.extend(observed.sessions.iter().filter_map(|(peer, ahead_ms)| {
             ahead_ms.map(|ahead_ms| Problem::ClocksApart { peer: peer.clone(), ahead_ms })
         }));

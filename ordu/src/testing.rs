@@ -212,6 +212,7 @@ fn test_node_on(
     let node = Node {
         shared: Arc::new(Shared {
             symptoms: Symptoms::new(&config),
+            tcp: std::sync::Weak::new(),
             id: config.id,
             address: config.address,
             timeouts: Timeouts::new(Arc::clone(&runtime)),

@@ -63,8 +63,8 @@ fn handle_message_event(node: &Node, event: TransportEvent) -> bool {
                 links.disconnect(&peer);
             }
         },
-        TransportEvent::Rejected { address, reason } => {
-            tracing::warn!(?address, reason, "a handshake failed");
+        TransportEvent::Rejected { address, from, reason, .. } => {
+            tracing::warn!(?address, ?from, reason, "a handshake failed");
         }
         TransportEvent::Refused { .. } | TransportEvent::OwnAddress { .. } => (),
     }
@@ -104,8 +104,8 @@ fn input_of(
         TransportEvent::Refused { address } | TransportEvent::OwnAddress { address } => {
             Some(Input::Refused { address })
         }
-        TransportEvent::Rejected { address, reason } => {
-            tracing::warn!(?address, reason, "a handshake failed");
+        TransportEvent::Rejected { address, from, reason, .. } => {
+            tracing::warn!(?address, ?from, reason, "a handshake failed");
             address.map(|address| Input::Rejected { address, reason })
         }
         TransportEvent::Frame { peer, .. } if distrusted.contains(&peer) => None,

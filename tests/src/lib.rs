@@ -26,6 +26,9 @@ mod documents {
     #[doc = include_str!("../../docs/src/kubernetes.md")]
     pub struct Kubernetes;
 
+    #[doc = include_str!("../../docs/src/security.md")]
+    pub struct Security;
+
     #[doc = include_str!("../../docs/src/monitoring.md")]
     pub struct Monitoring;
 

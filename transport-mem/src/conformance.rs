@@ -3,6 +3,22 @@
 //! Pass a [`Factory`] of your transports to [`all`], which panics with a description of the first
 //! violation. Each check is also available as a separate function. The checks use the runtime of
 //! the factory, so they can also run in a simulation.
+//!
+//! The checks also expect the following of a transport:
+//!
+//! * `send` and `disconnect` use the session that `next` has last reported as `Connected`, even if
+//!   a newer one exists. Otherwise a frame for one session could enter the next one.
+//! * A dial of a connected peer ends without an event. If two nodes dial each other at the same
+//!   time, both keep the same connection.
+//! * The bulk lane accepts 3 MiB, and the control lane a frame of the maximum size, while the peer
+//!   does not call `next`. A closing transport can deliver 40 frames of 32 KiB to such a peer.
+//! * A dial of a closed port reports `Refused`. Over UDP, a connected socket receives the ICMP
+//!   message that tells this.
+//! * A transport tells its own address from that of another node with the same name, for example
+//!   by a random number in its handshake.
+//!
+//! The checks do not test authentication, or a peer that restarts without closing its session.
+//! `examples/quic` in the repository is a complete transport with such tests.
 
 mod frames;
 mod sessions;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu_core::Address;
 use ordu_core::transport::{Lane, Runtime, SendError, TransportEvent};
-use ordu_core::wire::Greeting;
+use ordu_core::wire::{Greeting, GreetingError};
 use ordu_core::{Blob, NodeId, Random, Time};
 use tokio::sync::Notify;
 
@@ -266,11 +266,9 @@ impl Network {
             self.report(id, TransportEvent::OwnAddress { address: address.clone() });
         } else {
             if let Err(error) = ours.agree(&theirs) {
-                let (address, reason) = (Some(address.clone()), error.to_string());
-                self.report(id, TransportEvent::Rejected { address, reason });
+                self.report(id, rejection(Some(address.clone()), &error));
                 if let Err(error) = theirs.agree(&ours) {
-                    let (address, reason) = (None, error.to_string());
-                    self.report(listener, TransportEvent::Rejected { address, reason });
+                    self.report(listener, rejection(None, &error));
                 }
                 return true;
             }
@@ -357,4 +355,8 @@ impl Endpoint {
     pub(crate) fn next_due(&self) -> Option<Time> {
         self.sessions.values().filter_map(|sessions| sessions.front()?.next_due()).min()
     }
+}
+
+fn rejection(address: Option<Address>, error: &GreetingError) -> TransportEvent {
+    TransportEvent::Rejected { address, from: None, kind: error.into(), reason: error.to_string() }
 }

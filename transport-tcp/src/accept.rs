@@ -70,7 +70,7 @@ async fn accept_peer<N: Net>(shared: &Arc<Shared<N>>, stream: N::Stream, from: S
         // The node has dialled itself. The dialling side reports this.
         Ok(()) | Err(GreetError::Handshake(HandshakeError::OwnAddress)) => (),
         Err(error @ (GreetError::Handshake(_) | GreetError::TimedOut)) => {
-            shared.report_rejection(format!("from {}: {error}", from.ip()));
+            shared.report_rejection(from.ip(), &error);
         }
         Err(error @ (GreetError::Io(_) | GreetError::Superseded { .. } | GreetError::Closing)) => {
             tracing::debug!(%from, %error, "an incoming connection failed")
@@ -92,10 +92,11 @@ async fn greet<N: Net>(
         shared = shared.second.get().ok_or(HandshakeError::NoSecond)?;
         stream = shared.net.adopt(stream)?;
     }
-    let session = Arc::new(Session::new(peer.node.clone(), peer.session));
+    let session =
+        Arc::new(Session::new(peer.node.clone(), peer.session, handshake.channel().proof()));
     let (verdict, running) = {
         let mut state = shared.state();
-        if shared.closing.is_raised() || shared.has_backlog(&state) {
+        if shared.closing.is_raised() || shared.has_backlog(&state) || handshake.is_outdated() {
             return Err(GreetError::Closing);
         }
         let (verdict, outcome) = state.table.decide(&peer, &statement, Arc::clone(&session));
@@ -170,12 +171,13 @@ mod tests {
 
     use super::*;
     use crate::config::Limits;
+    use crate::credentials::Keyring;
     use crate::handshake::{Identity, Statement};
     use crate::runtime::TokioNet;
 
     fn identity(node: &str) -> Arc<Identity> {
         let greeting = Greeting::new("shop", NodeId::new(node).unwrap());
-        Arc::new(Identity { greeting, incarnation: 1, key: None })
+        Arc::new(Identity::new(greeting, 1, Keyring::Plain))
     }
 
     /// Only the tasks of a session can close its socket.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ordu_core::limits::CLUSTER_BYTES_MAX;
 use ordu_core::{Address, IdError, NodeId};
 
+use crate::credentials::{Credentials, CredentialsError};
 use crate::secret::Secret;
 
 /// The configuration of a TCP transport.
@@ -21,18 +22,20 @@ pub struct Config {
     /// The address that peers dial, if it differs from `listen`: a host name or an IP address, with
     /// an optional port. Required if `listen` is an unspecified address such as `0.0.0.0`.
     pub advertise: Option<String>,
-    /// The secret that authenticates and encrypts sessions. Required unless the transport listens
-    /// on loopback.
+    /// The secret that authenticates and encrypts sessions. Required unless the transport has
+    /// `credentials`, or listens on loopback.
     pub secret: Option<Secret>,
+    /// Two secrets or a certificate. If this field is set, the transport ignores `secret`.
+    pub credentials: Option<Credentials>,
     /// Timeouts, and the limit on unauthenticated connections. The defaults suit most clusters.
     pub limits: Limits,
 }
 
 impl Config {
-    /// Creates a configuration with default limits and without a secret.
+    /// Creates a configuration with default limits and without a secret or other credentials.
     pub fn new(cluster: impl Into<String>, node: NodeId, listen: SocketAddr) -> Self {
-        let (advertise, secret, limits) = (None, None, Limits::default());
-        Self { cluster: cluster.into(), node, listen, advertise, secret, limits }
+        let (advertise, secret, credentials, limits) = (None, None, None, Limits::default());
+        Self { cluster: cluster.into(), node, listen, advertise, secret, credentials, limits }
     }
 
     /// Validates the configuration before a socket is opened.
@@ -41,7 +44,7 @@ impl Config {
         if self.cluster.is_empty() || self.cluster.len() > CLUSTER_BYTES_MAX {
             return Err(BindError::ClusterName { bytes: self.cluster.len() });
         }
-        if self.secret.is_none() && !listen.ip().is_loopback() {
+        if self.secret.is_none() && self.credentials.is_none() && !listen.ip().is_loopback() {
             return Err(BindError::NoSecret { listen });
         }
         if self.advertise.is_none() && listen.ip().is_unspecified() {
@@ -111,12 +114,20 @@ pub enum BindError {
         /// The length of the name.
         bytes: usize,
     },
-    /// Without a secret, other machines could connect without authentication. Set a secret, or
+    /// Other machines could connect without authentication. Set a secret or a certificate, or
     /// listen on loopback.
-    #[error("listening on {listen} requires a secret; set one, or listen on loopback")]
+    #[error(
+        "listening on {listen} requires a secret or a certificate; set one, or listen on loopback"
+    )]
     NoSecret {
         /// The requested address.
         listen: SocketAddr,
+    },
+    /// The credentials do not fit this node.
+    #[error("invalid credentials")]
+    Credentials {
+        /// Why the credentials do not fit.
+        source: CredentialsError,
     },
     /// The node listens on all interfaces, so it does not know the address that peers must dial.
     /// Set [`Config::advertise`].

@@ -57,7 +57,8 @@ impl<N: Net> Dial<N> {
                 }
                 GreetError::Handshake(_) | GreetError::TimedOut => {
                     let (address, reason) = (Some(address), error.to_string());
-                    Some(TransportEvent::Rejected { address, reason })
+                    let kind = error.kind();
+                    Some(TransportEvent::Rejected { address, from: None, kind, reason })
                 }
                 GreetError::Io(source) if source.kind() == io::ErrorKind::ConnectionRefused => {
                     Some(TransportEvent::Refused { address })
@@ -106,10 +107,10 @@ impl<N: Net> Dial<N> {
         };
 
         let peer = pending.into_peer();
-        let (channel, arrived) = handshake.into_channel();
-        let session = Arc::new(Session::new(peer.node.clone(), peer.session));
+        let session =
+            Arc::new(Session::new(peer.node.clone(), peer.session, handshake.channel().proof()));
         let mut state = shared.state();
-        if shared.closing.is_raised() {
+        if shared.closing.is_raised() || handshake.is_outdated() {
             state.table.abandon(&peer);
             return Err(GreetError::Closing);
         }
@@ -121,6 +122,7 @@ impl<N: Net> Dial<N> {
                 }
                 state.dials.remove(&self.address);
                 drop(state);
+                let (channel, arrived) = handshake.into_channel();
                 let connection =
                     EstablishedConnection { stream, channel, arrived, unsent: Vec::new() };
                 session.start(Arc::clone(shared), connection, running);

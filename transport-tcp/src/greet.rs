@@ -3,6 +3,7 @@
 use std::io;
 
 use ordu_core::NodeId;
+use ordu_core::transport::RejectionKind;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::handshake::{Handshake, HandshakeError, MESSAGE_BYTES_MAX, Step};
@@ -19,8 +20,20 @@ pub(crate) enum GreetError {
     /// Another connection is or will become the session with `peer`.
     #[error("another connection became the session with node {peer}")]
     Superseded { peer: NodeId },
-    #[error("the transport is closing, or too busy for a new session")]
+    #[error(
+        "the transport is closing, is too busy for a new session, or has other credentials now"
+    )]
     Closing,
+}
+
+impl GreetError {
+    pub(crate) fn kind(&self) -> RejectionKind {
+        match self {
+            Self::Handshake(error) => error.kind(),
+            Self::TimedOut => RejectionKind::TimedOut,
+            Self::Io(_) | Self::Superseded { .. } | Self::Closing => RejectionKind::Other,
+        }
+    }
 }
 
 /// Exchanges messages of `handshake` over `stream` until the caller must perform a step.

@@ -13,15 +13,20 @@
 //! an attacker cannot change them. The encrypted greetings negotiate the version of the protocol. A
 //! side that refuses the connection sends the reason in an *alert*. Alerts are not authenticated,
 //! so the reason can be forged.
+//!
+//! With certificates, a TLS handshake comes first. TLS then carries the same messages as a
+//! connection in plain text.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use ordu_core::transport::RejectionKind;
 use ordu_core::wire::{self, Greeting, GreetingError};
 use ordu_core::{NodeId, hash64};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::noise::{Channel, DecryptError, Key, KeyExchange};
+use crate::channel::{Channel, ChannelError, DecryptError};
+use crate::credentials::Keyring;
 
 const MAGIC: [u8; 4] = *b"ordu";
 /// The version of the preamble, the handshake messages and the records.
@@ -30,8 +35,13 @@ const PREAMBLE_BYTES: usize = MAGIC.len() + 2;
 
 /// The maximum length of a message, which limits the memory that an unauthenticated peer can use.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 10;
+/// The maximum number of bytes that a peer may send during a handshake, including certificates.
+const RECEIVED_BYTES_MAX: usize = 32 << 10;
 /// The size of the length prefix of a message.
 const LENGTH_BYTES: usize = 2;
+
+/// The first byte of a TLS alert, and of a TLS handshake.
+const TLS_FIRST_BYTES: [u8; 2] = [0x15, 0x16];
 
 const KIND_STEP: u8 = 1;
 const KIND_ALERT: u8 = 2;
@@ -81,18 +91,21 @@ pub(crate) struct Peer {
 pub(crate) struct Identity {
     pub(crate) greeting: Greeting,
     pub(crate) incarnation: u64,
-    pub(crate) key: Option<Key>,
+    keyring: Mutex<Arc<Keyring>>,
 }
 
 impl Identity {
-    fn authentication_alert(&self) -> u8 {
-        ALERT_NOT_AUTHENTICATED | hash64(self.greeting.cluster.as_bytes()) as u8
+    pub(crate) fn new(greeting: Greeting, incarnation: u64, keyring: Keyring) -> Self {
+        Self { greeting, incarnation, keyring: Mutex::new(Arc::new(keyring)) }
     }
 
-    fn key_exchange(&self, dialer: bool, entropy: Entropy) -> KeyExchange {
-        let mut prologue = Vec::from(preamble(self.key.is_some()));
-        prologue.extend_from_slice(self.greeting.cluster.as_bytes());
-        KeyExchange::new(dialer, self.key.as_ref(), &prologue, entropy.key)
+    /// Locks the credentials for new connections, which a rotation replaces.
+    pub(crate) fn keyring(&self) -> MutexGuard<'_, Arc<Keyring>> {
+        self.keyring.lock().expect("no panic while the keyring is locked")
+    }
+
+    fn authentication_alert(&self) -> u8 {
+        ALERT_NOT_AUTHENTICATED | hash64(self.greeting.cluster.as_bytes()) as u8
     }
 }
 
@@ -129,8 +142,12 @@ struct Introduction {
 /// returns the bytes to send.
 pub(crate) struct Handshake {
     identity: Arc<Identity>,
+    /// The credentials at the start of the handshake.
+    keyring: Arc<Keyring>,
+    channel: Box<dyn Channel>,
     nonce: u64,
     state: State,
+    received_bytes: usize,
     input: Vec<u8>,
     output: Vec<u8>,
     preamble_received: bool,
@@ -139,42 +156,52 @@ pub(crate) struct Handshake {
 
 enum State {
     /// The acceptor waits for the first message.
-    AwaitHello(KeyExchange),
+    AwaitHello,
     /// The dialer waits for the second message.
-    AwaitWelcome(KeyExchange),
+    AwaitWelcome,
     /// The dialer waits for [`Handshake::state`].
-    Stating(Channel, Peer),
+    Stating(Peer),
     /// The acceptor waits for the third message.
-    AwaitStatement(Channel),
+    AwaitStatement,
     /// The acceptor waits for [`Handshake::decide`].
-    Deciding(Channel),
+    Deciding,
     /// The dialer waits for the fourth message.
-    AwaitVerdict(Channel),
-    Done(Channel),
+    AwaitVerdict,
+    Done,
     Failed,
 }
 
 impl Handshake {
     /// Creates the dialer's side of a handshake. The output already contains the first message.
     pub(crate) fn dialer(identity: Arc<Identity>, entropy: Entropy) -> Self {
-        let mut exchange = identity.key_exchange(true, entropy);
-        let hello = exchange.write(&[]);
-        let mut this = Self::new(identity, entropy, State::AwaitWelcome(exchange));
+        let mut this = Self::new(identity, entropy, State::AwaitWelcome);
+        let hello = this.channel.write_exchange(&[]);
         this.write_preamble();
         this.push(KIND_STEP, &hello);
         this
     }
 
     pub(crate) fn acceptor(identity: Arc<Identity>, entropy: Entropy) -> Self {
-        let exchange = identity.key_exchange(false, entropy);
-        Self::new(identity, entropy, State::AwaitHello(exchange))
+        Self::new(identity, entropy, State::AwaitHello)
     }
 
     fn new(identity: Arc<Identity>, entropy: Entropy, state: State) -> Self {
-        let (input, output) = (Vec::new(), Vec::new());
-        let (preamble_received, preamble_sent) = (false, false);
-        let nonce = entropy.nonce;
-        Self { identity, nonce, state, input, output, preamble_received, preamble_sent }
+        let keyring = Arc::clone(&identity.keyring());
+        let mut prologue = Vec::from(preamble(keyring.has_secret()));
+        prologue.extend_from_slice(identity.greeting.cluster.as_bytes());
+        let channel = keyring.channel(matches!(state, State::AwaitWelcome), &prologue, entropy.key);
+        Self {
+            identity,
+            keyring,
+            channel,
+            nonce: entropy.nonce,
+            state,
+            received_bytes: 0,
+            input: Vec::new(),
+            output: Vec::new(),
+            preamble_received: false,
+            preamble_sent: false,
+        }
     }
 
     /// Processes `bytes` from the peer and returns the next step. After [`Step::State`], call
@@ -186,8 +213,7 @@ impl Handshake {
     /// the caller must send the remaining output, which can contain an alert, and drop the
     /// handshake.
     pub(crate) fn handle(&mut self, bytes: &[u8]) -> Result<Step, HandshakeError> {
-        self.input.extend_from_slice(bytes);
-        let result = self.advance();
+        let result = self.receive(bytes).and_then(|()| self.advance());
         if let Err(error) = &result {
             self.fail(error);
         }
@@ -196,112 +222,111 @@ impl Handshake {
 
     /// Returns the bytes to send and clears them.
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
+        self.channel.encrypt_stream(&mut self.output, 0);
         std::mem::take(&mut self.output)
     }
 
     /// Sends the dialer's statement. Must be called once, after [`Step::State`].
     pub(crate) fn state(&mut self, statement: &Statement) {
-        let State::Stating(channel, peer) = std::mem::replace(&mut self.state, State::Failed)
-        else {
+        let State::Stating(peer) = std::mem::replace(&mut self.state, State::AwaitVerdict) else {
             unreachable!("a statement is sent only after `Step::State`");
         };
         assert!(peer.session.0 == self.nonce, "the session id starts with the dialer's nonce");
-        self.push_sealed(&channel, &(self.introduction(), statement));
-        self.state = State::AwaitVerdict(channel);
+        self.push_sealed(&(self.introduction(), statement));
     }
 
     /// Sends the acceptor's verdict. Must be called once, after [`Step::Decide`].
     pub(crate) fn decide(&mut self, verdict: Verdict) {
-        let State::Deciding(channel) = std::mem::replace(&mut self.state, State::Failed) else {
-            unreachable!("a verdict is sent only after `Step::Decide`");
-        };
-        self.push_sealed(&channel, &verdict);
-        self.state = State::Done(channel);
+        assert!(matches!(self.state, State::Deciding), "a verdict follows `Step::Decide`");
+        self.push_sealed(&verdict);
+        self.state = State::Done;
+    }
+
+    /// Returns whether a rotation during the handshake has removed the credentials of the peer.
+    /// The peer must be authenticated.
+    pub(crate) fn is_outdated(&self) -> bool {
+        let current = Arc::clone(&self.identity.keyring());
+        !Arc::ptr_eq(&current, &self.keyring) && !current.accepts(&self.channel.proof())
     }
 
     /// Returns the channel and the bytes that arrived after the handshake.
-    pub(crate) fn into_channel(self) -> (Channel, Vec<u8>) {
-        let State::Done(channel) = self.state else {
-            unreachable!("the handshake is complete");
-        };
-        (channel, self.input)
+    pub(crate) fn into_channel(self) -> (Box<dyn Channel>, Vec<u8>) {
+        assert!(matches!(self.state, State::Done), "the handshake is complete");
+        (self.channel, self.input)
+    }
+
+    pub(crate) fn channel(&self) -> &dyn Channel {
+        &*self.channel
+    }
+
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), HandshakeError> {
+        self.received_bytes += bytes.len();
+        if RECEIVED_BYTES_MAX < self.received_bytes {
+            return Err(HandshakeError::TooLong);
+        }
+        let start = self.input.len();
+        self.input.extend_from_slice(bytes);
+        Ok(self.channel.decrypt_stream(&mut self.input, start)?)
     }
 
     fn advance(&mut self) -> Result<Step, HandshakeError> {
         if !self.preamble_received && !self.read_preamble()? {
             return Ok(Step::Read);
         }
-        match &self.state {
-            State::Stating(..) | State::Deciding(_) | State::Done(_) => return Ok(Step::Read),
+        let handle = match &self.state {
+            State::Stating(_) | State::Deciding | State::Done => return Ok(Step::Read),
             State::Failed => unreachable!("the handshake has already failed"),
-            State::AwaitHello(_)
-            | State::AwaitWelcome(_)
-            | State::AwaitStatement(_)
-            | State::AwaitVerdict(_) => (),
-        }
+            State::AwaitHello => Self::handle_hello,
+            State::AwaitWelcome => Self::handle_welcome,
+            State::AwaitStatement => Self::handle_statement,
+            State::AwaitVerdict => Self::handle_verdict,
+        };
         let Some(message) = self.take_message()? else {
             return Ok(Step::Read);
         };
-        match std::mem::replace(&mut self.state, State::Failed) {
-            State::AwaitHello(exchange) => self.handle_hello(exchange, &message),
-            State::AwaitWelcome(exchange) => self.handle_welcome(exchange, &message),
-            State::AwaitStatement(channel) => self.handle_statement(channel, &message),
-            State::AwaitVerdict(channel) => self.handle_verdict(channel, &message),
-            State::Stating(..) | State::Deciding(_) | State::Done(_) | State::Failed => {
-                unreachable!("this state expects no message")
-            }
-        }
+        self.state = State::Failed;
+        handle(self, &message)
     }
 
-    fn handle_hello(
-        &mut self,
-        mut exchange: KeyExchange,
-        message: &[u8],
-    ) -> Result<Step, HandshakeError> {
-        let payload = exchange.read(message);
+    fn handle_hello(&mut self, message: &[u8]) -> Result<Step, HandshakeError> {
+        let payload = self.channel.read_exchange(message);
         if !payload.map_err(|DecryptError| HandshakeError::NotAuthenticated)?.is_empty() {
             return Err(HandshakeError::Malformed);
         }
-        let welcome = exchange.write(&wire::encode(&self.introduction()));
+        let introduction = wire::encode(&self.introduction());
+        let welcome = self.channel.write_exchange(&introduction);
         self.write_preamble();
         self.push(KIND_STEP, &welcome);
-        self.state = State::AwaitStatement(exchange.into_channel());
+        self.state = State::AwaitStatement;
         self.advance()
     }
 
-    fn handle_welcome(
-        &mut self,
-        mut exchange: KeyExchange,
-        message: &[u8],
-    ) -> Result<Step, HandshakeError> {
-        let payload = exchange.read(message);
+    fn handle_welcome(&mut self, message: &[u8]) -> Result<Step, HandshakeError> {
+        let payload = self.channel.read_exchange(message);
         let payload = payload.map_err(|DecryptError| HandshakeError::NotAuthenticated)?;
-        let channel = exchange.into_channel();
         let theirs: Introduction = wire::decode(&payload).map_err(|_| HandshakeError::Malformed)?;
+        self.channel.check_name(&theirs.greeting.node)?;
         if let Err(error) = self.identity.greeting.agree(&theirs.greeting) {
             // Send the greeting of this node, so that the acceptor can report the same error. The
             // acceptor does not use the statement, so the statement is empty.
             let statement = Statement { sequence: 0, known_sessions: Vec::new(), is_second: false };
-            self.push_sealed(&channel, &(self.introduction(), statement));
+            self.push_sealed(&(self.introduction(), statement));
             return Err(self.greeting_error(error, &theirs));
         }
         let session = SessionId(self.nonce, theirs.nonce);
         let peer = Peer { node: theirs.greeting.node, incarnation: theirs.incarnation, session };
-        self.state = State::Stating(channel, peer.clone());
+        self.state = State::Stating(peer.clone());
         Ok(Step::State(peer))
     }
 
-    fn handle_statement(
-        &mut self,
-        channel: Channel,
-        message: &[u8],
-    ) -> Result<Step, HandshakeError> {
-        let (theirs, statement): (Introduction, Statement) = open(&channel, message)?;
+    fn handle_statement(&mut self, message: &[u8]) -> Result<Step, HandshakeError> {
+        let (theirs, statement): (Introduction, Statement) = open(self.channel(), message)?;
+        self.channel.check_name(&theirs.greeting.node)?;
         let agreed = self.identity.greeting.agree(&theirs.greeting);
         agreed.map_err(|error| self.greeting_error(error, &theirs))?;
         let session = SessionId(theirs.nonce, self.nonce);
         let peer = Peer { node: theirs.greeting.node, incarnation: theirs.incarnation, session };
-        self.state = State::Deciding(channel);
+        self.state = State::Deciding;
         Ok(Step::Decide(peer, statement))
     }
 
@@ -313,14 +338,17 @@ impl Handshake {
         if is_us { HandshakeError::OwnAddress } else { HandshakeError::Greeting(error) }
     }
 
-    fn handle_verdict(&mut self, channel: Channel, message: &[u8]) -> Result<Step, HandshakeError> {
-        let verdict = open(&channel, message)?;
-        self.state = State::Done(channel);
+    fn handle_verdict(&mut self, message: &[u8]) -> Result<Step, HandshakeError> {
+        let verdict = open(self.channel(), message)?;
+        self.state = State::Done;
         Ok(Step::Answered(verdict))
     }
 
     /// Reads the preamble. Returns whether the preamble is complete.
     fn read_preamble(&mut self) -> Result<bool, HandshakeError> {
+        if self.input.first().is_some_and(|first| TLS_FIRST_BYTES.contains(first)) {
+            return Err(HandshakeError::PeerUsesTls);
+        }
         let known = self.input.len().min(MAGIC.len());
         if self.input[..known] != MAGIC[..known] {
             return Err(HandshakeError::NotOrdu);
@@ -332,7 +360,7 @@ impl Handshake {
         if version != HANDSHAKE_VERSION {
             return Err(HandshakeError::OtherVersion { theirs: version });
         }
-        match (self.identity.key.is_some(), encrypted) {
+        match (self.keyring.has_secret(), encrypted) {
             (true, 1) | (false, 0) => (),
             (true, 0) => return Err(HandshakeError::PeerHasNoSecret),
             (false, 1) => return Err(HandshakeError::PeerHasSecret),
@@ -371,9 +399,9 @@ impl Handshake {
         }
     }
 
-    fn push_sealed(&mut self, channel: &Channel, message: &impl Serialize) {
+    fn push_sealed(&mut self, message: &impl Serialize) {
         let mut sealed = Vec::new();
-        channel.seal(0, &wire::encode(message), &mut sealed);
+        self.channel.seal(0, &wire::encode(message), &mut sealed);
         self.push(KIND_STEP, &sealed);
     }
 
@@ -393,8 +421,11 @@ impl Handshake {
             HandshakeError::PeerHasSecret => 2,
             HandshakeError::NotAuthenticated => self.identity.authentication_alert(),
             HandshakeError::OtherVersion { .. } => 4,
+            HandshakeError::PeerUsesTls => 5,
             HandshakeError::NotOrdu
             | HandshakeError::Malformed
+            | HandshakeError::TooLong
+            | HandshakeError::Channel(_)
             | HandshakeError::Greeting(_)
             | HandshakeError::OwnAddress
             | HandshakeError::NoSecond
@@ -413,7 +444,7 @@ impl Handshake {
 
     fn write_preamble(&mut self) {
         if !self.preamble_sent {
-            self.output.extend_from_slice(&preamble(self.identity.key.is_some()));
+            self.output.extend_from_slice(&preamble(self.keyring.has_secret()));
             self.preamble_sent = true;
         }
     }
@@ -424,7 +455,7 @@ fn preamble(encrypted: bool) -> [u8; PREAMBLE_BYTES] {
     [a, b, c, d, HANDSHAKE_VERSION, u8::from(encrypted)]
 }
 
-fn open<T: DeserializeOwned>(channel: &Channel, sealed: &[u8]) -> Result<T, HandshakeError> {
+fn open<T: DeserializeOwned>(channel: &dyn Channel, sealed: &[u8]) -> Result<T, HandshakeError> {
     let mut plain = Vec::new();
     channel.open(0, sealed, &mut plain).map_err(|DecryptError| HandshakeError::NotAuthenticated)?;
     wire::decode(&plain).map_err(|_| HandshakeError::Malformed)
@@ -452,6 +483,12 @@ pub(crate) enum HandshakeError {
     NotAuthenticated,
     #[error("the peer's handshake is malformed")]
     Malformed,
+    #[error("the peer's handshake has more than {RECEIVED_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("the peer uses TLS, but this node has no certificate; check the address, or set one")]
+    PeerUsesTls,
+    #[error(transparent)]
+    Channel(#[from] ChannelError),
     #[error(transparent)]
     Greeting(GreetingError),
     /// The node has dialled itself.
@@ -466,6 +503,25 @@ pub(crate) enum HandshakeError {
     /// The peer has rejected the first message of this node, and has another name of the cluster.
     #[error("the peer belongs to another cluster")]
     OtherCluster,
+}
+
+impl HandshakeError {
+    pub(crate) fn kind(&self) -> RejectionKind {
+        match self {
+            Self::PeerHasNoSecret
+            | Self::PeerHasSecret
+            | Self::NotAuthenticated
+            | Self::Alerted => RejectionKind::WrongSecret,
+            Self::OtherCluster => RejectionKind::OtherCluster,
+            Self::OtherVersion { .. } => RejectionKind::Incompatible,
+            Self::Greeting(error) => error.into(),
+            Self::PeerUsesTls => RejectionKind::WrongCertificate,
+            Self::Channel(error) => error.kind,
+            Self::NotOrdu | Self::Malformed | Self::TooLong | Self::OwnAddress | Self::NoSecond => {
+                RejectionKind::Other
+            }
+        }
+    }
 }
 
 #[cfg(any(test, fuzzing))]

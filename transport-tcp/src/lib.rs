@@ -3,7 +3,9 @@
 //! [`Tcp`] implements [`Transport`](ordu_core::transport::Transport) on any runtime with sockets
 //! ([`Net`]). [`TokioNet`] is the implementation for tokio. With a [`Secret`], sessions use the
 //! Noise protocol (`Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s`), and peers without the secret are
-//! rejected. Without a secret, sessions use plain text, which is allowed only on loopback.
+//! rejected. With the feature `tls`, [`Credentials`] can be certificates for mutual TLS 1.3.
+//! Without either, sessions use plain text, which is allowed only on loopback.
+//! [`Tcp::set_credentials`] rotates secrets and certificates, and ends no session.
 //!
 //! ```text
 //! dial ───▶ handshake ─▶ table ─▶ session ─┬─▶ records ─▶ events ─▶ next()
@@ -16,7 +18,9 @@
 //! passes its events to a function ([`Tcp::receive`]) instead of a queue.
 
 mod accept;
+mod channel;
 mod config;
+mod credentials;
 mod dial;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -33,8 +37,15 @@ mod shared;
 mod signal;
 mod table;
 mod tcp;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+#[cfg(feature = "tls")]
+mod tls;
 
 pub use crate::config::{BindError, Config, Limits};
+pub use crate::credentials::{Credentials, CredentialsError};
 pub use crate::net::Net;
 pub use crate::runtime::TokioNet;
 pub use crate::secret::{Secret, SecretError};

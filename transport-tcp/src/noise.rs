@@ -6,6 +6,7 @@ use snow::types::{Cipher, Dh, Hash, Random};
 use snow::{Builder, Error, HandshakeState, StatelessTransportState};
 use zeroize::Zeroizing;
 
+use crate::channel::{Channel, DecryptError, Key, Proof};
 use crate::secret::Secret;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
@@ -16,11 +17,8 @@ const KEY_LABEL: &[u8] = b"ordu session key 1\0";
 /// The number of bytes that encryption adds.
 pub(crate) const TAG_BYTES: usize = 16;
 
-/// The length of the public key that each message of a [`KeyExchange`] contains.
+/// The length of the public key that the first message of each side contains.
 const EPHEMERAL_KEY_BYTES: usize = 32;
-
-/// The key of a cluster's sessions, which is zeroed when it is dropped.
-pub(crate) type Key = Zeroizing<[u8; 32]>;
 
 /// Derives the session key of `cluster` from `secret`.
 ///
@@ -44,47 +42,95 @@ pub(crate) fn derive_key(secret: &Secret, cluster: &str) -> Key {
     key
 }
 
-/// One side of the exchange of two messages that creates a [`Channel`]. Without a key, the messages
-/// are plain text.
-pub(crate) struct KeyExchange(Option<Box<HandshakeState>>);
+/// A channel between two nodes with the same secret.
+pub(crate) struct NoiseChannel {
+    /// The key exchange, once for each key that the peer may use. Empty after the exchange.
+    exchanges: Vec<(Key, HandshakeState)>,
+    established: Option<(Key, StatelessTransportState)>,
+}
 
-impl KeyExchange {
-    /// Creates one side of the exchange. `entropy` is the only source of randomness.
-    pub(crate) fn new(dialer: bool, key: Option<&Key>, prologue: &[u8], entropy: [u8; 32]) -> Self {
-        let Some(key) = key else { return Self(None) };
-        let params: NoiseParams = PATTERN.parse().expect("the pattern is valid");
-        let builder = Builder::with_resolver(params, Box::new(Resolver { entropy }))
-            .psk(0, key)
-            .and_then(|builder| builder.prologue(prologue))
-            .expect("the key and the prologue are set once");
-        let side = if dialer { builder.build_initiator() } else { builder.build_responder() };
-        Self(Some(Box::new(side.expect("the primitives of the pattern are available"))))
+impl NoiseChannel {
+    /// Creates one side of a channel. A dialer uses the first of `keys`, and an acceptor the key of
+    /// the dialer. `entropy` is the only source of randomness.
+    pub(crate) fn new(dialer: bool, keys: &[Key], prologue: &[u8], entropy: [u8; 32]) -> Self {
+        let exchange = |key: &Key| {
+            let params: NoiseParams = PATTERN.parse().expect("the pattern is valid");
+            // At most one of the exchanges writes a message, so they can share the entropy.
+            let builder = Builder::with_resolver(params, Box::new(Resolver { entropy }))
+                .psk(0, key)
+                .and_then(|builder| builder.prologue(prologue))
+                .expect("the key and the prologue are set once");
+            let side = if dialer { builder.build_initiator() } else { builder.build_responder() };
+            (key.clone(), side.expect("the primitives of the pattern are available"))
+        };
+        let keys = if dialer { &keys[..1] } else { keys };
+        Self { exchanges: keys.iter().map(exchange).collect(), established: None }
     }
 
-    /// Returns the message of this side, which contains `payload`.
-    pub(crate) fn write(&mut self, payload: &[u8]) -> Vec<u8> {
-        let Some(noise) = &mut self.0 else { return Vec::from(payload) };
+    /// Keeps only the exchange `index`, and completes it if both sides have sent their message.
+    fn select(&mut self, index: usize) {
+        let (key, exchange) = std::mem::take(&mut self.exchanges).swap_remove(index);
+        if exchange.is_handshake_finished() {
+            let state = exchange.into_stateless_transport_mode().expect("the exchange is complete");
+            self.established = Some((key, state));
+        } else {
+            self.exchanges.push((key, exchange));
+        }
+    }
+
+    fn established(&self) -> &(Key, StatelessTransportState) {
+        self.established.as_ref().expect("the exchange is complete")
+    }
+}
+
+impl Channel for NoiseChannel {
+    fn write_exchange(&mut self, payload: &[u8]) -> Vec<u8> {
+        let [(_, exchange)] = self.exchanges.as_mut_slice() else {
+            unreachable!("a side writes only when it knows the key");
+        };
         let mut message = vec![0; EPHEMERAL_KEY_BYTES + payload.len() + TAG_BYTES];
-        let length = noise.write_message(payload, &mut message);
+        let length = exchange.write_message(payload, &mut message);
         let length = length.expect("this side sends the next message");
         assert!(length == message.len(), "the exchange adds only a key and a tag");
+        self.select(0);
         message
     }
 
-    /// Returns the payload of the peer's message.
-    pub(crate) fn read(&mut self, message: &[u8]) -> Result<Vec<u8>, DecryptError> {
-        let Some(noise) = &mut self.0 else { return Ok(Vec::from(message)) };
+    fn read_exchange(&mut self, message: &[u8]) -> Result<Vec<u8>, DecryptError> {
         let mut payload = vec![0; message.len()];
-        let length = noise.read_message(message, &mut payload).map_err(|_| DecryptError)?;
+        let read = self.exchanges.iter_mut().enumerate().find_map(|(index, (_, exchange))| {
+            Some((index, exchange.read_message(message, &mut payload).ok()?))
+        });
+        let (index, length) = read.ok_or(DecryptError)?;
+        self.select(index);
         payload.truncate(length);
         Ok(payload)
     }
 
-    /// Returns the channel. Both messages must have been exchanged.
-    pub(crate) fn into_channel(self) -> Channel {
-        let Some(noise) = self.0 else { return Channel::Plain };
-        let state = noise.into_stateless_transport_mode().expect("the exchange is complete");
-        Channel::Noise(Box::new(state))
+    fn overhead(&self) -> usize {
+        TAG_BYTES
+    }
+
+    fn seal(&self, nonce: u64, plain: &[u8], out: &mut Vec<u8>) {
+        let ((_, state), start) = (self.established(), out.len());
+        out.resize(start + plain.len() + TAG_BYTES, 0);
+        let sealed = state
+            .write_message(nonce, plain, &mut out[start..])
+            .expect("the message is within the limit of Noise");
+        assert!(sealed == plain.len() + TAG_BYTES, "encryption adds only a tag");
+    }
+
+    fn open(&self, nonce: u64, sealed: &[u8], plain: &mut Vec<u8>) -> Result<(), DecryptError> {
+        let (_, state) = self.established();
+        plain.clear();
+        plain.resize(sealed.len(), 0);
+        let opened = state.read_message(nonce, sealed, plain).map_err(|_| DecryptError)?;
+        plain.truncate(opened);
+        Ok(())
+    }
+
+    fn proof(&self) -> Proof {
+        Proof::Key(self.established().0.clone())
     }
 }
 
@@ -125,63 +171,3 @@ impl Random for SingleUseRandom {
         Ok(())
     }
 }
-
-/// Encrypts and decrypts the messages of a session. Without a secret, the channel copies the
-/// messages unchanged.
-///
-/// Both sides count the messages in each direction, and use the count as the nonce. The nonce is
-/// never sent. If a message is lost, repeated, reordered or altered, decryption fails.
-#[derive(Debug)]
-pub(crate) enum Channel {
-    /// A session on loopback without a secret.
-    Plain,
-    Noise(Box<StatelessTransportState>),
-}
-
-impl Channel {
-    pub(crate) fn overhead(&self) -> usize {
-        match self {
-            Self::Plain => 0,
-            Self::Noise(_) => TAG_BYTES,
-        }
-    }
-
-    /// Encrypts `plain` and appends the result to `out`.
-    pub(crate) fn seal(&self, nonce: u64, plain: &[u8], out: &mut Vec<u8>) {
-        match self {
-            Self::Plain => out.extend_from_slice(plain),
-            Self::Noise(state) => {
-                let start = out.len();
-                out.resize(start + plain.len() + TAG_BYTES, 0);
-                let sealed = state
-                    .write_message(nonce, plain, &mut out[start..])
-                    .expect("the message is within the limit of Noise");
-                assert!(sealed == plain.len() + TAG_BYTES, "encryption adds only a tag");
-            }
-        }
-    }
-
-    /// Decrypts `sealed` into `plain`. Fails if the peer encrypted `sealed` with another key or
-    /// nonce.
-    pub(crate) fn open(
-        &self,
-        nonce: u64,
-        sealed: &[u8],
-        plain: &mut Vec<u8>,
-    ) -> Result<(), DecryptError> {
-        plain.clear();
-        match self {
-            Self::Plain => plain.extend_from_slice(sealed),
-            Self::Noise(state) => {
-                plain.resize(sealed.len(), 0);
-                let opened = state.read_message(nonce, sealed, plain).map_err(|_| DecryptError)?;
-                plain.truncate(opened);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The peer did not encrypt these bytes with the expected key and nonce.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct DecryptError;

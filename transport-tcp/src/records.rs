@@ -14,8 +14,9 @@ use ordu_core::Blob;
 use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::Lane;
 
+use crate::channel::Channel;
 use crate::handshake::FIRST_RECORD_NONCE;
-use crate::noise::{Channel, TAG_BYTES};
+use crate::noise::TAG_BYTES;
 
 /// The size of the length prefix of a record.
 const LENGTH_BYTES: usize = 2;
@@ -51,7 +52,7 @@ impl Packer {
     pub(crate) fn pack(
         &mut self,
         mut next: impl FnMut(Lane) -> Option<Blob>,
-        channel: &Channel,
+        channel: &dyn Channel,
         out: &mut Vec<u8>,
     ) -> bool {
         self.plain.clear();
@@ -65,7 +66,7 @@ impl Packer {
     }
 
     /// Appends the last record of the session.
-    pub(crate) fn pack_last_record(&mut self, channel: &Channel, out: &mut Vec<u8>) {
+    pub(crate) fn pack_last_record(&mut self, channel: &dyn Channel, out: &mut Vec<u8>) {
         self.plain.clear();
         self.plain.extend_from_slice(&[FLAG_FINISHED, 0, 0]);
         self.seal(channel, out);
@@ -105,11 +106,13 @@ impl Packer {
         assert!(plain.len() <= PLAIN_BYTES_MAX, "the record is within the limit");
     }
 
-    fn seal(&mut self, channel: &Channel, out: &mut Vec<u8>) {
+    fn seal(&mut self, channel: &dyn Channel, out: &mut Vec<u8>) {
         let length = self.plain.len() + channel.overhead();
         let length = u16::try_from(length).expect("a record's length fits into two bytes");
+        let start = out.len();
         out.extend_from_slice(&length.to_be_bytes());
         channel.seal(self.nonce, &self.plain, out);
+        channel.encrypt_stream(out, start);
         self.nonce += 1;
     }
 }
@@ -145,7 +148,8 @@ impl Unpacker {
         if input.len() < bytes { Err(bytes) } else { Ok(bytes) }
     }
 
-    /// Unpacks one complete `record`, including the length before it.
+    /// Unpacks one complete `record`, including the length before it. The record must have passed
+    /// [`Channel::decrypt_stream`].
     ///
     /// # Errors
     ///
@@ -154,7 +158,7 @@ impl Unpacker {
     pub(crate) fn unpack(
         &mut self,
         record: &[u8],
-        channel: &Channel,
+        channel: &dyn Channel,
     ) -> Result<Unpacked, RecordError> {
         debug_assert_eq!(Self::record_bytes(record), Ok(record.len()), "the record is complete");
         channel

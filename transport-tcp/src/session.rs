@@ -11,9 +11,9 @@ use ordu_core::{Blob, NodeId};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::channel::{Channel, Proof};
 use crate::handshake::SessionId;
 use crate::net::Net;
-use crate::noise::Channel;
 use crate::outbox::{FRAME_COST_BYTES, Outbox};
 use crate::records::{Packer, Unpacker};
 use crate::shared::{Delivery, Shared};
@@ -37,6 +37,7 @@ const INBOUND_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Session {
     pub(crate) peer: NodeId,
     pub(crate) id: SessionId,
+    pub(crate) proof: Proof,
     pub(crate) outbox: Outbox,
     /// Raising this signal ends the session.
     pub(crate) end: Signal,
@@ -45,7 +46,7 @@ pub(crate) struct Session {
 /// A connection after a successful handshake.
 pub(crate) struct EstablishedConnection<S> {
     pub(crate) stream: S,
-    pub(crate) channel: Channel,
+    pub(crate) channel: Box<dyn Channel>,
     /// Bytes that arrived after the handshake.
     pub(crate) arrived: Vec<u8>,
     /// Bytes of the handshake that are not sent yet.
@@ -53,8 +54,8 @@ pub(crate) struct EstablishedConnection<S> {
 }
 
 impl Session {
-    pub(crate) fn new(peer: NodeId, id: SessionId) -> Self {
-        Self { peer, id, outbox: Outbox::new(), end: Signal::new() }
+    pub(crate) fn new(peer: NodeId, id: SessionId, proof: Proof) -> Self {
+        Self { peer, id, proof, outbox: Outbox::new(), end: Signal::new() }
     }
 
     /// Starts the tasks of the session. The caller must have added the session to the table. The
@@ -67,7 +68,7 @@ impl Session {
     ) {
         let EstablishedConnection { stream, channel, arrived, unsent } = connection;
         let (reader, writer) = N::split(stream);
-        let channel = Arc::new(channel);
+        let channel: Arc<dyn Channel> = Arc::from(channel);
         let net = Arc::clone(&shared.net);
         net.spawn(Box::pin({
             let (shared, session, channel) =
@@ -136,7 +137,7 @@ impl Session {
 
 struct Writer<N: Net, S> {
     shared: Arc<Shared<N>>,
-    channel: Arc<Channel>,
+    channel: Arc<dyn Channel>,
     stream: S,
 }
 
@@ -154,11 +155,11 @@ impl<N: Net, S: AsyncWrite + Unpin> Writer<N, S> {
             // Read this flag before the queues, so that all frames that were pushed before
             // `Outbox::finish` are sent.
             let finishing = outbox.is_finishing();
-            if packer.pack(|lane| outbox.pop(lane), &self.channel, &mut out) {
+            if packer.pack(|lane| outbox.pop(lane), &*self.channel, &mut out) {
                 self.write(&out).await?;
                 written_at = Some(self.shared.net.now());
             } else if finishing {
-                packer.pack_last_record(&self.channel, &mut out);
+                packer.pack_last_record(&*self.channel, &mut out);
                 self.write(&out).await?;
                 return self.stream.shutdown().await;
             } else {
@@ -188,7 +189,7 @@ impl<N: Net, S: AsyncWrite + Unpin> Writer<N, S> {
 }
 
 struct Reader<S> {
-    channel: Arc<Channel>,
+    channel: Arc<dyn Channel>,
     stream: S,
     input: Vec<u8>,
 }
@@ -207,7 +208,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
                     Ok(bytes) => &input[..bytes],
                     Err(bytes) => break bytes - input.len(),
                 };
-                let unpacked = unpacker.unpack(record, &self.channel).map_err(io::Error::other)?;
+                let unpacked = unpacker.unpack(record, &*self.channel).map_err(io::Error::other)?;
                 used += record.len();
                 for frame in unpacked.frames {
                     if !deliver(shared, session, &budget, frame).await {
@@ -220,9 +221,11 @@ impl<S: AsyncRead + Unpin> Reader<S> {
             };
             self.input.drain(..used);
             self.input.reserve(missing.max(READ_BYTES));
+            let start = self.input.len();
             if self.stream.read_buf(&mut self.input).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+            self.channel.decrypt_stream(&mut self.input, start).map_err(io::Error::other)?;
             if missing < READ_BYTES && self.input.len() < READ_BYTES {
                 self.input.shrink_to(2 * IDLE_BUFFER_BYTES);
                 unpacker.shrink(IDLE_BUFFER_BYTES);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use ordu_core::{Blob, NodeId, Time};
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc};
 
 use crate::config::Limits;
+use crate::greet::GreetError;
 use crate::handshake::{Entropy, Identity};
 use crate::net::Net;
 use crate::session::Session;
@@ -239,13 +241,26 @@ impl<N: Net> Shared<N> {
         session.end.raise();
     }
 
+    /// Ends the sessions that the current credentials would not admit, and returns their peers.
+    ///
+    /// A handshake checks its credentials under the lock of the state, so none starts later.
+    pub(crate) fn end_outdated(&self) -> Vec<NodeId> {
+        let keyring = Arc::clone(&self.identity.keyring());
+        let mut sessions: Vec<_> = self.state().table.sessions().cloned().collect();
+        sessions.retain(|session| !keyring.accepts(&session.proof));
+        sessions.iter().for_each(|session| self.end(session));
+        sessions.iter().map(|session| session.peer.clone()).collect()
+    }
+
     /// Reports that an incoming connection was rejected. The rate of these reports is limited.
-    pub(crate) fn report_rejection(&self, reason: String) {
-        tracing::debug!(node = %self.identity.greeting.node, %reason, "rejected a connection");
+    pub(crate) fn report_rejection(&self, from: IpAddr, error: &GreetError) {
+        let node = &self.identity.greeting.node;
+        tracing::debug!(%node, %from, %error, "rejected a connection");
         let mut rejection_limiter =
             self.rejection_limiter.lock().expect("the lock is not poisoned");
         if rejection_limiter.take(self.net.now()) {
-            let event = TransportEvent::Rejected { address: None, reason };
+            let (kind, reason) = (error.kind(), error.to_string());
+            let event = TransportEvent::Rejected { address: None, from: Some(from), kind, reason };
             // Drop the report if the queue is full, because the queued events are more important.
             let _ = self.events.try_send(Delivery::Other(event));
         }

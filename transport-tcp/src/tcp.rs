@@ -1,5 +1,6 @@
 //! The transport over TCP.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
 use crate::accept;
 use crate::config::{BindError, Config, Limits};
+use crate::credentials::{Credentials, CredentialsError, Keyring};
 use crate::dial::Dial;
 use crate::handshake::Identity;
 use crate::net::Net;
-use crate::noise;
 use crate::outbox::PushError;
 use crate::session::Session;
 use crate::shared::{Delivery, EVENTS_MAX, Shared};
@@ -57,17 +58,44 @@ impl<N: Net> Tcp<N> {
         })?;
         let address = config.address(bound)?;
 
-        let key = config.secret.as_ref().map(|secret| noise::derive_key(secret, &config.cluster));
         let mut incarnation = [0; 8];
         net.fill_random(&mut incarnation);
         let greeting = Greeting::new(config.cluster, config.node);
-        let identity = Identity { greeting, incarnation: u64::from_le_bytes(incarnation), key };
-        let identity = Arc::new(identity);
+        let keyring = match config.credentials.or(config.secret.map(Credentials::from)) {
+            Some(credentials) => Keyring::new(&credentials, &greeting)
+                .map_err(|source| BindError::Credentials { source })?,
+            None => Keyring::Plain,
+        };
+        let identity = Arc::new(Identity::new(greeting, u64::from_le_bytes(incarnation), keyring));
         let transport = Self::new(Arc::clone(&net), identity, config.limits, address, false);
         let shared = Arc::clone(&transport.shared);
         let running = shared.run();
         net.spawn(Box::pin(accept::accept_all(shared, listener, running)));
         Ok(transport)
+    }
+
+    /// Replaces the credentials for new sessions, also those of the [second
+    /// transport](Self::second). Open sessions continue until [`Tcp::end_outdated_sessions`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if a certificate does not contain the name of the node. The old credentials then stay.
+    pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), CredentialsError> {
+        let identity = &self.shared.identity;
+        let keyring = Keyring::new(credentials, &identity.greeting)?;
+        *identity.keyring() = Arc::new(keyring);
+        Ok(())
+    }
+
+    /// Ends each session that the current credentials would not admit, also those of the [second
+    /// transport](Self::second). Returns the peers of these sessions.
+    ///
+    /// A session is outdated if its secret or the authority of the peer was removed, or if the
+    /// certificate that the peer has shown has expired. With certificates, the call verifies the
+    /// chain of each session.
+    pub fn end_outdated_sessions(&self) -> BTreeSet<NodeId> {
+        let both = std::iter::once(&self.shared).chain(self.shared.second.get());
+        both.flat_map(|shared| shared.end_outdated()).collect()
     }
 
     /// Creates a second transport on `net`, which can be another runtime. It has its own sessions,

@@ -3,11 +3,13 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use core::future::Future;
+use core::net::IpAddr;
 use core::pin::Pin;
 
 use async_trait::async_trait;
 
 use crate::types::{Address, Blob, NodeId, Time, WallTime};
+use crate::wire::GreetingError;
 
 pub use crate::wire::message::Lane;
 
@@ -68,6 +70,10 @@ pub enum TransportEvent {
     Rejected {
         /// The dialled address, or `None` if the peer connected to this node.
         address: Option<Address>,
+        /// The IP address from which the peer connected to this node, if the transport knows one.
+        from: Option<IpAddr>,
+        /// The kind of failure, for programs.
+        kind: RejectionKind,
         /// Why the handshake failed, and how to solve the problem.
         reason: String,
     },
@@ -83,6 +89,36 @@ pub enum TransportEvent {
         /// The frame, exactly as it was sent.
         frame: Blob,
     },
+}
+
+/// Why a handshake failed; see [`TransportEvent::Rejected`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum RejectionKind {
+    /// The peer has another secret, or only one of the two nodes has a secret.
+    WrongSecret,
+    /// One node has refused the certificate of the other, or only one of them has a certificate.
+    WrongCertificate,
+    /// The peer belongs to a cluster with another name.
+    OtherCluster,
+    /// The peer has the name of this node.
+    DuplicateName,
+    /// The nodes have no version of the handshake or of the protocol in common.
+    Incompatible,
+    /// The handshake did not finish in time.
+    TimedOut,
+    /// The peer uses another protocol or violates this one, or no other kind applies.
+    Other,
+}
+
+impl From<&GreetingError> for RejectionKind {
+    fn from(error: &GreetingError) -> Self {
+        match error {
+            GreetingError::ClusterMismatch { .. } => Self::OtherCluster,
+            GreetingError::DuplicateNodeName { .. } => Self::DuplicateName,
+            GreetingError::NoCommonVersion { .. } => Self::Incompatible,
+        }
+    }
 }
 
 /// Carries frames between nodes, in one session for each peer.

@@ -2,7 +2,8 @@
 //!
 //! ```sh
 //! cargo bench -p ordu --bench cluster                # all measurements
-//! cargo bench -p ordu --bench cluster -- messages    # or children, states, or names
+//! cargo bench -p ordu --bench cluster -- messages    # or children, states, names,
+//!                                                    # channels, rotation
 //! cargo bench -p ordu --bench cluster -- --json
 //! cargo bench -p ordu --bench cluster -- attacks     # a hostile member; runs only on request
 //! ```
@@ -15,11 +16,14 @@
 #![allow(clippy::disallowed_methods, reason = "real processes need the real clock")]
 
 mod attacks;
+#[path = "../../../transport-tcp/tests/it/authority.rs"]
+mod authority;
 mod comparison;
 mod counting;
 mod node;
 mod process;
 mod protocol;
+mod rotation;
 mod rows;
 
 use crate::rows::Row;

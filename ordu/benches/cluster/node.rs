@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ordu::{
-    CallError, CallFailure, ChildSpec, Context, Copies, MemberStatus, Node, NodeId, Process,
-    ProcessId, Secret, StartError, State,
+    Blob, CallError, CallFailure, ChildSpec, Context, Copies, Credentials, MemberStatus, Node,
+    NodeId, Process, ProcessId, Secret, StartError, State,
 };
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
@@ -65,6 +65,22 @@ impl Process for Page {
     }
 }
 
+/// A child that discards the bytes that it receives.
+struct Sink;
+
+impl Process for Sink {
+    const KIND: &'static str = "sink";
+    type Args = ();
+    type Message = Blob;
+    type Reply = ();
+
+    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self)
+    }
+
+    async fn handle(&mut self, _: Blob, _: &mut Context<Self>) {}
+}
+
 /// Runs a node process until the benchmark closes its standard input.
 pub(crate) fn main() {
     let runtime =
@@ -110,8 +126,13 @@ struct Bench {
 impl Bench {
     async fn start(setup: Setup) -> Result<Self, Failure> {
         let id = NodeId::new(setup.node.as_str())?;
-        let secret = Secret::from_bytes(setup.secret)?;
-        let mut builder = Node::builder(setup.node).kind::<Sum>().kind::<Page>().seeds(setup.seeds);
+        let credentials = match (setup.secret, setup.pem) {
+            (Some(secret), _) => Some(Secret::from_bytes(secret)?.into()),
+            (None, Some([chain, key, authority])) => Some(Credentials::tls(chain, key, authority)?),
+            (None, None) => None,
+        };
+        let mut builder = Node::builder(setup.node).kind::<Sum>().kind::<Page>().kind::<Sink>();
+        builder = builder.cluster("bench").seeds(setup.seeds);
         // Rebalancing would add its work to whatever a row measures.
         builder = builder.rebalance(ordu::placement::Rebalance::Passive);
         if let Some(max) = setup.journal_bytes_max {
@@ -122,14 +143,14 @@ impl Bench {
             let net = Arc::new(TokioNet::new(tokio::runtime::Handle::current()));
             let loopback = (std::net::Ipv4Addr::LOCALHOST, 0);
             let mut config = Config::new("bench", id, loopback.into());
-            config.secret = Some(secret);
+            config.credentials = credentials;
             let transport = Faulty::new(Tcp::bind(Arc::clone(&net), config).await?);
             faults = transport.control();
             let transport = CountingTransport::new(transport);
             counter = transport.counter();
             builder = builder.transport(Arc::new(transport)).runtime(net);
-        } else {
-            builder = builder.cluster("bench").secret(secret);
+        } else if let Some(credentials) = credentials {
+            builder = builder.credentials(credentials);
         }
         let node = builder.start().await?;
         node.wait_ready().timeout(TIMEOUT).await?;
@@ -191,6 +212,7 @@ impl Bench {
             Request::Incarnation => return Ok(Answer::Count(self.incarnation().await)),
             Request::Leave => self.node.leave().await?,
             Request::Measure { work, to } => return self.measure(work, &to).await,
+            Request::Transfer { to, count, bytes } => self.transfer(&to, count, bytes).await?,
             Request::AwaitNames { count } => {
                 let registry = self.node.registry("default");
                 wait_until(move || registry.count() >= count).await?;
@@ -289,6 +311,18 @@ impl Bench {
     async fn incarnation(&self) -> u64 {
         let process = self.node.spawn(|_: Context| async {}).await;
         process.map_or(0, |process| process.member_id.incarnation().counter)
+    }
+
+    /// See [`Request::Transfer`].
+    async fn transfer(&self, to: &str, count: usize, bytes: usize) -> Result<(), Failure> {
+        let spec = ChildSpec::new::<Sink>(&()).needs_node(NodeId::new(to)?);
+        let sink = self.node.supervisor("default").start_child(spec).await?;
+        let message = Blob::from(vec![7; bytes]);
+        run_concurrently(count, 16, move |_| {
+            let call = sink.call(&message);
+            async move { Ok(call.await?) }
+        })
+        .await
     }
 
     /// Returns a process on the node `to`. Starts the process if it does not run yet.

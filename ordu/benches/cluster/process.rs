@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use crate::NODE_FLAG;
+use crate::authority::Authority;
 use crate::protocol::{Answer, Request, Setup, wall_nanos};
 
 /// A node process, which is killed when this value is dropped.
@@ -17,12 +18,34 @@ pub(crate) struct NodeProcess {
     stdout: BufReader<ChildStdout>,
 }
 
+/// What protects the sessions of a cluster.
+pub(crate) enum Channel {
+    Plain,
+    Noise(Vec<u8>),
+    Tls(Box<Authority>),
+}
+
+impl Channel {
+    pub(crate) fn noise() -> Self {
+        Self::Noise(random_secret())
+    }
+
+    pub(crate) fn tls() -> Self {
+        Self::Tls(Box::new(Authority::new("bench")))
+    }
+}
+
+pub(crate) fn random_secret() -> Vec<u8> {
+    let mut secret = vec![0; 32];
+    getrandom::fill(&mut secret).expect("the system has random bytes");
+    secret
+}
+
 /// The node processes of one cluster.
 pub(crate) struct Cluster {
     /// The nodes, in the order in which they joined.
     pub nodes: Vec<NodeProcess>,
-    /// The secret of the cluster.
-    pub secret: Vec<u8>,
+    channel: Channel,
     is_observed: bool,
     journal_bytes_max: Option<usize>,
 }
@@ -30,38 +53,47 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts `count` nodes as users do, and waits until the cluster has converged.
     pub(crate) fn start(count: usize) -> Self {
-        Self::start_with(count, false, None)
+        Self::start_with(count, Channel::noise(), false)
     }
 
     /// Starts `count` nodes with a transport that counts bytes and can be cut off, and waits until
     /// the cluster has converged.
     pub(crate) fn start_observed(count: usize) -> Self {
-        Self::start_with(count, true, None)
+        Self::start_with(count, Channel::noise(), true)
     }
 
-    /// Like [`Cluster::start`], with another size limit for journals.
-    pub(crate) fn start_limited(count: usize, journal_bytes_max: usize) -> Self {
-        Self::start_with(count, false, Some(journal_bytes_max))
+    /// Like [`Cluster::start`], with a given secret and another size limit for journals.
+    pub(crate) fn start_limited(count: usize, secret: &[u8], journal_bytes_max: usize) -> Self {
+        let (channel, journal_bytes_max) = (Channel::Noise(secret.into()), Some(journal_bytes_max));
+        Self { nodes: Vec::new(), channel, is_observed: false, journal_bytes_max }.grow(count)
     }
 
-    fn start_with(count: usize, is_observed: bool, journal_bytes_max: Option<usize>) -> Self {
-        let mut secret = vec![0; 32];
-        getrandom::fill(&mut secret).expect("the system has random bytes");
-        let mut cluster = Self { nodes: Vec::new(), secret, is_observed, journal_bytes_max };
+    pub(crate) fn start_with(count: usize, channel: Channel, is_observed: bool) -> Self {
+        Self { nodes: Vec::new(), channel, is_observed, journal_bytes_max: None }.grow(count)
+    }
+
+    fn grow(mut self, count: usize) -> Self {
         for _ in 0..count {
-            cluster.join();
+            self.join();
         }
-        cluster.await_converged();
-        cluster
+        self.await_converged();
+        self
     }
 
     /// Adds a node, and waits until it is ready.
     pub(crate) fn join(&mut self) {
         let seeds = self.nodes.iter().map(|node| node.address.clone()).collect();
         let node = format!("n{}", self.nodes.len() + 1);
-        let (secret, is_observed) = (self.secret.clone(), self.is_observed);
-        let journal_bytes_max = self.journal_bytes_max;
-        let setup = Setup { node, seeds, secret, is_observed, journal_bytes_max };
+        let (secret, pem) = match &self.channel {
+            Channel::Plain => (None, None),
+            Channel::Noise(secret) => (Some(secret.clone()), None),
+            Channel::Tls(authority) => {
+                let [chain, key] = authority.issue(&node);
+                (None, Some([chain, key, authority.pem()]))
+            }
+        };
+        let (is_observed, journal_bytes_max) = (self.is_observed, self.journal_bytes_max);
+        let setup = Setup { node, seeds, secret, pem, is_observed, journal_bytes_max };
         self.nodes.push(NodeProcess::start(&setup));
     }
 

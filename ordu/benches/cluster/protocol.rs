@@ -13,8 +13,10 @@ pub(crate) struct Setup {
     pub node: String,
     /// The addresses of the other nodes.
     pub seeds: Vec<String>,
-    /// The secret of the cluster.
-    pub secret: Vec<u8>,
+    /// The secret of the cluster, if it has one.
+    pub secret: Option<Vec<u8>>,
+    /// The certificate, the key and the authority of the node, if it uses TLS.
+    pub pem: Option<[String; 3]>,
     /// Whether the node uses a transport that counts bytes and can be cut off, instead of the
     /// default one.
     pub is_observed: bool,
@@ -65,6 +67,8 @@ pub(crate) enum Request {
     Leave,
     /// Measure `work`. Messages go to a process on the node `to`.
     Measure { work: Work, to: String },
+    /// Make `count` calls of `bytes` bytes to a process on the node `to`, 16 of them in parallel.
+    Transfer { to: String, count: usize, bytes: usize },
     /// Wait until all `children` run, none of them on the node `not_on`.
     AwaitRunning { children: usize, not_on: String },
     /// Wait until the cluster has converged.

@@ -11,8 +11,8 @@ use crate::disk::StoreError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartNodeError {
-    /// A name, an address, a label or a voter is invalid, or metadata belongs to an undeclared
-    /// registry.
+    /// A name, an address, a label, a voter or a credential file is invalid, or metadata belongs to
+    /// an undeclared registry.
     #[error("invalid {what}")]
     Invalid {
         /// A description of the invalid value.
@@ -79,8 +79,8 @@ pub enum StartNodeError {
         /// Tokio's error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The transport cannot start its thread or cannot listen, or the name of the cluster is empty
-    /// or too long.
+    /// The transport cannot start its thread or cannot listen, the name of the cluster is empty or
+    /// too long, or the certificate is for another node.
     #[error("the transport cannot start")]
     Transport {
         /// Why the transport cannot start.

@@ -1,20 +1,61 @@
 //! The default runtime and transport of a node: tokio and TCP.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use ordu_core::transport::{Runtime, Transport};
-use ordu_transport_tcp::{Secret, Tcp, TokioNet};
+use ordu_transport_tcp::{Credentials, Secret, Tcp, TokioNet};
 use tokio::runtime::Handle;
 
 use crate::builder::thread::NodeThread;
 use crate::builder::{NodeBuilder, StartNodeError};
+use crate::credentials::{CredentialFiles, CredentialWatcher};
+use crate::node::Node;
+use crate::transport_events::receive_messages;
+
+/// The parts of the default transport. A node with another transport has none of them.
+#[derive(Default)]
+pub(super) struct TcpParts {
+    /// The transport of the state machine.
+    pub(super) first: Weak<Tcp<TokioNet>>,
+    /// The transport for messages.
+    pub(super) messages: Option<Arc<Tcp<TokioNet>>>,
+    watcher: Option<CredentialWatcher>,
+}
+
+impl TcpParts {
+    /// Starts the tasks of the parts, on the runtime of the processes.
+    pub(super) fn start(self, node: &Node) {
+        let runtime = &node.shared.runtime;
+        if let Some(messages) = self.messages {
+            runtime.spawn(Box::pin(receive_messages(messages, node.clone())));
+        }
+        if let Some(watcher) = self.watcher {
+            runtime.spawn(Box::pin(watcher.run(node.clone())));
+        }
+    }
+}
 
 impl NodeBuilder {
     /// Sets the shared secret of the cluster, which authenticates and encrypts all sessions.
-    /// Without a secret, a node can listen on loopback only.
-    pub fn secret(mut self, secret: Secret) -> Self {
-        self.tcp.secret = Some(secret);
+    /// Without a secret or other [credentials](Self::credentials), a node can listen on loopback
+    /// only.
+    pub fn secret(self, secret: Secret) -> Self {
+        self.credentials(secret)
+    }
+
+    /// Sets the secrets or the certificate of the node, in place of earlier credentials or files.
+    /// [`Node::set_credentials`] replaces them later. A [custom transport](Self::transport) does
+    /// not use this setting.
+    pub fn credentials(mut self, credentials: impl Into<Credentials>) -> Self {
+        (self.tcp.credentials, self.credential_files) = (Some(credentials.into()), None);
+        self
+    }
+
+    /// Reads the [credentials](Self::credentials) from files, and watches these for changes. If the
+    /// files are missing or invalid at first, the node does not start.
+    pub fn credential_files(mut self, files: CredentialFiles) -> Self {
+        self.credential_files = Some(files);
         self
     }
 
@@ -48,14 +89,22 @@ impl NodeBuilder {
             (None, None) => (),
         }
         let net = runtime()?;
+        if let Some(files) = self.credential_files.take() {
+            let (watcher, credentials) = CredentialWatcher::load(files).await.map_err(|error| {
+                StartNodeError::Invalid { what: "credential files".into(), source: error.into() }
+            })?;
+            (self.parts.watcher, self.tcp.credentials) = (Some(watcher), Some(credentials));
+        }
         let (thread, thread_net) = NodeThread::start(&net)
             .map_err(|source| StartNodeError::Transport { source: source.into() })?;
         self.thread = Some(thread);
         let transport = Tcp::bind(thread_net, self.tcp.clone())
             .await
             .map_err(|source| StartNodeError::Transport { source: source.into() })?;
-        self.messages = Some(Arc::new(transport.second(Arc::clone(&net))));
-        Ok((Arc::new(transport), net))
+        let transport = Arc::new(transport);
+        self.parts.first = Arc::downgrade(&transport);
+        self.parts.messages = Some(Arc::new(transport.second(Arc::clone(&net))));
+        Ok((transport, net))
     }
 }
 

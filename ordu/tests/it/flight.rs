@@ -16,7 +16,7 @@ use crate::isolated::{isolated_node, runtime};
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the path of a directory that no other test uses, and deletes it if it exists.
-fn directory(test: &str) -> PathBuf {
+pub(crate) fn directory(test: &str) -> PathBuf {
     let directory = std::env::temp_dir().join(format!("ordu-it-{}-{test}", std::process::id()));
     let _ = fs::remove_dir_all(&directory);
     directory

@@ -11,6 +11,7 @@ use ordu::{
 };
 
 use crate::cluster::{started, wait_until};
+use crate::rotation::{Generations, NEW, OLD};
 use crate::virtual_cluster::{Network, Order, Puppet, pass};
 
 const HEALTHY: [&str; 0] = [];
@@ -26,7 +27,7 @@ async fn problems(node: &Node) -> Vec<Problem> {
     problems
 }
 
-async fn codes(node: &Node) -> Vec<&'static str> {
+pub(crate) async fn codes(node: &Node) -> Vec<&'static str> {
     problems(node).await.iter().map(Problem::code).collect()
 }
 
@@ -56,6 +57,21 @@ fn with_secret(name: &str, secret: u8) -> NodeBuilder {
 async fn wrong_secret_is_named_on_both_sides() {
     check_refusal(with_secret("a", 1), with_secret("b", 2), ["wrong-secret"; 2]).await;
     check_refusal(with_secret("a", 1), Node::builder("b"), ["wrong-secret"; 2]).await;
+}
+
+#[tokio::test]
+async fn wrong_certificate_is_named_on_both_sides() {
+    let all = Generations::authorities();
+    let node = |name, of: &[usize]| Node::builder(name).credentials(all.credentials(name, of));
+    // The guest refuses the host, the host refuses the guest, or only one has a certificate.
+    for (host, guest) in [
+        (node("a", &[OLD, NEW]), node("b", &[NEW])),
+        (node("a", &[OLD]), node("b", &[NEW, OLD])),
+        (node("a", &[OLD]), with_secret("b", 1)),
+        (with_secret("a", 1), node("b", &[OLD])),
+    ] {
+        check_refusal(host, guest, ["wrong-certificate"; 2]).await;
+    }
 }
 
 #[tokio::test]

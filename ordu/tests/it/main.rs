@@ -6,9 +6,12 @@
     reason = "these are tests, and run on tokio"
 )]
 
+#[path = "../../../transport-tcp/tests/it/authority.rs"]
+mod authority;
 mod children;
 mod cluster;
 mod copies;
+mod credentials;
 mod flight;
 mod groups;
 mod health;
@@ -28,6 +31,8 @@ mod not_ready;
 mod placements;
 mod queries;
 mod refusals;
+#[path = "../../benches/cluster/rotation.rs"]
+mod rotation;
 #[cfg(unix)]
 mod signals;
 mod stats;

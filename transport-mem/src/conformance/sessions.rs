@@ -203,7 +203,7 @@ pub async fn dialling_itself_is_reported_once(factory: &dyn Factory) {
 
 async fn expect_rejection(dialer: &mut TestNode, listener: &TestNode) {
     match dialer.event("a rejection").await {
-        Some(TransportEvent::Rejected { address, reason }) => {
+        Some(TransportEvent::Rejected { address, reason, .. }) => {
             assert_eq!(address, Some(listener.address()), "the rejection names the wrong address");
             assert!(!reason.is_empty(), "the rejection has no reason");
         }

@@ -3,6 +3,7 @@
 use ordu_core::Blob;
 
 use super::*;
+use crate::channel::Key;
 use crate::fuzz::Bytes;
 use crate::records::{Packer, Unpacker};
 
@@ -47,7 +48,8 @@ const FIRST_FRAME: &[u8] = b"well met";
 
 /// The configuration of the dialer and of the acceptor.
 struct HandshakeSetup {
-    keys: [Option<u8>; 2],
+    /// The keys of each side. The dialer uses its first key.
+    keys: [&'static [u8]; 2],
     clusters: [&'static str; 2],
     nodes: [&'static str; 2],
     admitted: bool,
@@ -55,13 +57,15 @@ struct HandshakeSetup {
 
 impl HandshakeSetup {
     fn of(byte: u8) -> Self {
-        let keys = match byte & 7 {
-            0..=2 => [Some(1), Some(1)],
-            3 => [None, None],
-            4 => [Some(1), Some(2)],
-            5 => [Some(1), None],
-            6 => [None, Some(1)],
-            7.. => [None, None],
+        let keys: [&[u8]; 2] = match byte & 7 {
+            0 => [&[1], &[1]],
+            1 => [&[1], &[2, 1]],
+            2 => [&[1, 2], &[1, 3]],
+            3 => [&[], &[]],
+            4 => [&[1, 2], &[2, 3]],
+            5 => [&[1], &[]],
+            6 => [&[], &[1]],
+            7.. => [&[], &[]],
         };
         let clusters = if byte & 0x18 == 0x18 { ["shop", "shed"] } else { ["shop", "shop"] };
         let nodes = if byte & 0x60 == 0x60 { ["a", "a"] } else { ["a", "b"] };
@@ -71,32 +75,29 @@ impl HandshakeSetup {
     fn identity(&self, side: usize) -> Arc<Identity> {
         let node = NodeId::new(self.nodes[side]).expect("the node name is valid");
         let greeting = Greeting::new(self.clusters[side], node);
-        let key = self.keys[side].map(|byte| Key::new([byte; 32]));
-        Arc::new(Identity { greeting, incarnation: INCARNATIONS[side], key })
+        let keys: Vec<Key> = self.keys[side].iter().map(|&byte| Key::new([byte; 32])).collect();
+        let keyring = if keys.is_empty() { Keyring::Plain } else { Keyring::Noise(keys) };
+        Arc::new(Identity::new(greeting, INCARNATIONS[side], keyring))
     }
 
     /// Returns whether a side can detect bytes that the other side did not send.
     fn is_authenticated(&self) -> bool {
-        self.keys != [None, None]
+        self.keys.iter().any(|keys| !keys.is_empty())
     }
 
     /// Returns the error of each side without an attack, or `None` if the handshake succeeds.
     fn expected_errors(&self) -> Option<[HandshakeError; 2]> {
         let has_other_cluster = self.clusters[DIALER] != self.clusters[ACCEPTOR];
         match self.keys {
-            [Some(_), None] => {
-                Some([HandshakeError::PeerHasNoSecret, HandshakeError::PeerHasSecret])
-            }
-            [None, Some(_)] => {
-                Some([HandshakeError::PeerHasSecret, HandshakeError::PeerHasNoSecret])
-            }
-            [Some(_), Some(_)] if has_other_cluster => {
+            [[_, ..], []] => Some([HandshakeError::PeerHasNoSecret, HandshakeError::PeerHasSecret]),
+            [[], [_, ..]] => Some([HandshakeError::PeerHasSecret, HandshakeError::PeerHasNoSecret]),
+            [[_, ..], _] if has_other_cluster => {
                 Some([HandshakeError::OtherCluster, HandshakeError::NotAuthenticated])
             }
-            [Some(ours), Some(theirs)] if ours != theirs => {
+            [[dialled, ..], accepted] if !accepted.contains(dialled) => {
                 Some([HandshakeError::Alerted, HandshakeError::NotAuthenticated])
             }
-            [Some(_), Some(_)] | [None, None] => self.greeting_errors(),
+            [_, _] => self.greeting_errors(),
         }
     }
 
@@ -120,7 +121,7 @@ struct Side {
     handshake: Option<Handshake>,
     unread: Vec<u8>,
     error: Option<HandshakeError>,
-    session: Option<(Channel, Vec<u8>)>,
+    session: Option<(Box<dyn Channel>, Vec<u8>)>,
 }
 
 /// A handshake with an attacker between the two sides.
@@ -259,7 +260,7 @@ impl AttackedHandshake {
         if side == ACCEPTOR {
             let mut record = Vec::new();
             let mut frame = Some(Blob::from(FIRST_FRAME));
-            let is_packed = Packer::new().pack(|_| frame.take(), &channel, &mut record);
+            let is_packed = Packer::new().pack(|_| frame.take(), &*channel, &mut record);
             assert!(is_packed, "there is a frame");
             self.send_bytes(side, &record);
         }
@@ -311,13 +312,13 @@ impl AttackedHandshake {
             }
         }
         if let Some(Side { session: Some((channel, rest)), .. }) = self.sides.first() {
-            self.check_first_record(channel, rest);
+            self.check_first_record(&**channel, rest);
         }
         HandshakeRun { done, failed: errors.map(|error| error.is_some()) }
     }
 
     /// Checks that the dialer receives the acceptor's first record after the handshake.
-    fn check_first_record(&self, channel: &Channel, rest: &[u8]) {
+    fn check_first_record(&self, channel: &dyn Channel, rest: &[u8]) {
         let first = Unpacker::record_bytes(rest).ok();
         let unpacked = first.map(|length| Unpacker::new().unpack(&rest[..length], channel));
         match unpacked {

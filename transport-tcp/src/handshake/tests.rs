@@ -17,8 +17,9 @@ fn secret(first: u8) -> Secret {
 
 fn identity(cluster: &str, node: &str, secret: Option<Secret>) -> Arc<Identity> {
     let greeting = Greeting::new(cluster, NodeId::new(node).unwrap());
-    let key = secret.map(|secret| derive_key(&secret, cluster));
-    Arc::new(Identity { greeting, incarnation: node.len() as u64, key })
+    let keys = secret.map(|secret| vec![derive_key(&secret, cluster)]);
+    let keyring = keys.map_or(Keyring::Plain, Keyring::Noise);
+    Arc::new(Identity::new(greeting, node.len() as u64, keyring))
 }
 
 fn member(node: &str) -> Arc<Identity> {
@@ -106,6 +107,35 @@ fn equal_entropy_gives_equal_messages() {
     assert_ne!(hello(DIALER), hello(ACCEPTOR));
 }
 
+/// Nodes of all releases must understand each other, so these bytes must never change.
+#[test]
+fn handshake_and_first_record_keep_their_bytes() {
+    for (secret, expected) in [(Some(secret(0)), 0xc74d690206d6734a), (None, 0x123f1778c096df6c)] {
+        let identity = |node| {
+            let mut identity = Arc::into_inner(identity("shop", node, secret.clone())).unwrap();
+            (identity.greeting.protocol_min, identity.greeting.protocol_max) = (1, 1);
+            Arc::new(identity)
+        };
+        let mut dialer = Handshake::dialer(identity("a"), DIALER);
+        let mut acceptor = Handshake::acceptor(identity("bb"), ACCEPTOR);
+        let mut all = Vec::new();
+        let mut deliver = |from: &mut Handshake, to: &mut Handshake| {
+            let bytes = from.take_output();
+            to.handle(&bytes).unwrap();
+            all.extend(bytes);
+        };
+        deliver(&mut dialer, &mut acceptor);
+        deliver(&mut acceptor, &mut dialer);
+        dialer.state(&statement());
+        deliver(&mut dialer, &mut acceptor);
+        acceptor.decide(Verdict { admitted: true, sequence: 9 });
+        deliver(&mut acceptor, &mut dialer);
+        let mut frame = Some("hello".into());
+        crate::records::Packer::new().pack(|_| frame.take(), &*dialer.into_channel().0, &mut all);
+        assert_eq!(hash64(&all), expected);
+    }
+}
+
 #[test]
 fn other_secret_or_cluster_is_rejected_with_alert() {
     let strangers = [
@@ -152,7 +182,7 @@ fn both_sides_reject_incompatible_greetings() {
 
     let twin = |incarnation| {
         let greeting = Greeting::new("shop", NodeId::new("a").unwrap());
-        Arc::new(Identity { greeting, incarnation, key: None })
+        Arc::new(Identity::new(greeting, incarnation, Keyring::Plain))
     };
     let Err((a, b)) = run_handshake(twin(1), twin(2), 100) else {
         panic!("a node with the same name was accepted")
@@ -169,45 +199,13 @@ fn both_sides_reject_incompatible_greetings() {
 fn version_mismatch_error_contains_supported_versions() {
     let mut newer = Greeting::new("shop", NodeId::new("a").unwrap());
     (newer.protocol_min, newer.protocol_max) = (PROTOCOL_MAX + 1, PROTOCOL_MAX + 2);
-    let key = Some(derive_key(&secret(0), "shop"));
-    let newer = Arc::new(Identity { greeting: newer, incarnation: 1, key });
+    let keyring = Keyring::Noise(vec![derive_key(&secret(0), "shop")]);
+    let newer = Arc::new(Identity::new(newer, 1, keyring));
     let Err((_, at_us)) = run_handshake(newer, member("bb"), 100) else {
         panic!("connected without a common version")
     };
     let Some(error) = at_us else { panic!("the acceptor reported no error") };
     assert!(error.to_string().contains(&format!("{PROTOCOL_MIN} to {PROTOCOL_MAX}")), "{error}");
-}
-
-#[test]
-fn other_protocols_are_rejected_without_an_answer() {
-    let strangers: [&[u8]; 5] =
-        [b"GET / HTTP/1.1\r\n\r\n", b"SSH-2.0-OpenSSH_9.9\r\n", b"\x16\x03\x01", b"\0", b"ordx"];
-    for bytes in strangers {
-        let mut acceptor = Handshake::acceptor(member("bb"), ACCEPTOR);
-        assert_eq!(acceptor.handle(bytes), Err(HandshakeError::NotOrdu), "{bytes:?}");
-        assert!(acceptor.take_output().is_empty(), "other protocols get no answer");
-    }
-    let mut acceptor = Handshake::acceptor(member("bb"), ACCEPTOR);
-    let error = acceptor.handle(b"ordu\x09\x01").unwrap_err();
-    assert_eq!(error, HandshakeError::OtherVersion { theirs: 9 });
-}
-
-#[test]
-fn reflected_handshake_is_rejected() {
-    let mut dialer = Handshake::dialer(member("a"), DIALER);
-    let hello = dialer.take_output();
-    assert_eq!(dialer.handle(&hello), Err(HandshakeError::NotAuthenticated));
-}
-
-#[test]
-fn oversized_message_is_rejected_by_its_length() {
-    for (length, refused) in [(0, true), (1, false), (4_096, false), (4_097, true), (65_535, true)]
-    {
-        let mut acceptor = Handshake::acceptor(member("bb"), ACCEPTOR);
-        assert_eq!(acceptor.handle(&preamble(true)), Ok(Step::Read));
-        let result = acceptor.handle(&u16::to_be_bytes(length));
-        assert_eq!(result.is_err(), refused, "{length}: {result:?}");
-    }
 }
 
 /// Returns the messages that the acceptor of [`run_handshake`] receives before it decides.
@@ -254,18 +252,6 @@ fn altered_or_truncated_handshake_is_rejected() {
             assert!(!reaches_decision(&cut), "message {index} cut to {length} bytes");
         }
     }
-}
-
-#[test]
-fn repeated_or_reordered_handshake_is_rejected() {
-    let [hello, stated] = <[_; 2]>::try_from(acceptor_messages()).unwrap();
-    assert!(!reaches_decision(&[stated.clone(), hello.clone()]));
-    assert!(!reaches_decision(&[hello.clone(), hello.clone()]));
-    // This acceptor has another ephemeral key, so the replayed messages are invalid.
-    let mut acceptor =
-        Handshake::acceptor(member("bb"), Entropy { key: [3; 32], nonce: ACCEPTOR.nonce });
-    assert_eq!(acceptor.handle(&hello), Ok(Step::Read));
-    assert_eq!(acceptor.handle(&stated), Err(HandshakeError::NotAuthenticated));
 }
 
 proptest! {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use ordu_core::hash64;
 
 use super::*;
+use crate::channel::Plain;
 use crate::fuzz::Bytes;
 
 /// The result of unpacking a stream of records.
@@ -72,7 +73,7 @@ impl QueuedFrames {
     pub(super) fn pack(
         &mut self,
         packer: &mut Packer,
-        channel: &Channel,
+        channel: &dyn Channel,
         out: &mut Vec<u8>,
     ) -> bool {
         packer.pack(|lane| self.0[place(lane)].pop_front(), channel, out)
@@ -129,11 +130,11 @@ fn packed_records(bytes: &mut Bytes<'_>, is_long: bool) -> (Vec<u8>, Option<Sent
         sent.0[place(lane)].push(frame.clone());
         waiting.push(lane, frame);
         if how & 6 == 0 {
-            waiting.pack(&mut packer, &Channel::Plain, &mut stream);
+            waiting.pack(&mut packer, &Plain, &mut stream);
         }
     }
-    while waiting.pack(&mut packer, &Channel::Plain, &mut stream) {}
-    packer.pack_last_record(&Channel::Plain, &mut stream);
+    while waiting.pack(&mut packer, &Plain, &mut stream) {}
+    packer.pack_last_record(&Plain, &mut stream);
     (stream, Some(sent))
 }
 
@@ -207,7 +208,7 @@ fn read(stream: &[u8], mut cut: impl FnMut(usize) -> usize) -> FrameRun {
                 }
             };
             done += record.len();
-            match unpacker.unpack(record, &Channel::Plain) {
+            match unpacker.unpack(record, &Plain) {
                 Ok(unpacked) => {
                     read.frames.extend(unpacked.frames);
                     read.finished |= unpacked.finished;
@@ -246,7 +247,7 @@ fn check_round_trip(read: &FrameRun) {
         waiting.push(Lane::Bulk, frame.clone());
     }
     let (mut packer, mut stream) = (Packer::new(), Vec::new());
-    while waiting.pack(&mut packer, &Channel::Plain, &mut stream) {}
+    while waiting.pack(&mut packer, &Plain, &mut stream) {}
     let again = self::read(&stream, |left| left);
     assert_eq!(again.frames, read.frames, "received frames can be sent again");
 }

@@ -1,11 +1,14 @@
-//! Sessions that end on one side only, and bytes that are altered in transit.
+//! Sessions that end on one side only, and connections that a proxy damages.
 
 use std::time::Duration;
 
 use ordu_core::Blob;
 use ordu_core::transport::{Lane, Transport, TransportEvent};
+use ordu_transport_tcp::{Config, Credentials, Tcp, TokioNet};
+use tokio::task::JoinSet;
 
-use crate::proxy::{Fault, Proxy};
+use crate::authority::Authority;
+use crate::proxy::{Direction, Fault, Proxy};
 use crate::{TIMEOUT, config, connected, disconnected, event, expect_no_event, node, start};
 
 /// A node stops without closing its connection, restarts and connects again.
@@ -70,56 +73,120 @@ async fn second_address_creates_no_second_session() {
     expect_no_event(&b).await;
 }
 
-/// Alters or cuts the connection at many offsets, in the handshake and in the frames.
-#[tokio::test(flavor = "multi_thread")]
-async fn altered_bytes_are_never_delivered() {
-    const FRAMES: usize = 6;
-    // The preamble and the first message have 57 bytes, the statement about 70 and each frame
-    // about 40.
-    let faults = (0..360).step_by(9).flat_map(|at| {
-        let bit = (at % 8) as u8;
-        [Fault::FlipBit(at, bit), Fault::CloseAfter(at)]
-    });
-    for fault in faults {
-        let (a, b) = (start(config("a")).await, start(config("b")).await);
-        let proxy = Proxy::start(&b.local_address(), fault).await;
-        a.dial(&proxy.address);
-        // The fault was in the handshake, so there is no session.
-        let Ok(first) = tokio::time::timeout(Duration::from_millis(60), a.next()).await else {
-            continue;
-        };
-        if !matches!(first, Some(TransportEvent::Connected { .. })) {
-            continue;
-        }
-        a.hang_up(&proxy.address);
-        assert_eq!(event(&b).await, connected("a"));
-        for number in 0..FRAMES {
-            let _ =
-                a.send(&node("b"), Lane::Control, Blob::from(format!("frame {number}").as_str()));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        let mut heard = 0;
-        loop {
-            match tokio::time::timeout(Duration::from_millis(60), b.next()).await {
-                Ok(Some(TransportEvent::Frame { frame, .. })) => {
-                    assert_eq!(frame, Blob::from(format!("frame {heard}").as_str()), "{fault:?}");
-                    heard += 1;
+/// The lengths of the frames that each side sends in each session. The last one is longer than a
+/// record, so a reader that waits because of a corrupted length receives enough bytes.
+const FRAME_LENGTHS: [usize; 6] = [1, 20, 0, 300, 9_000, 70_000];
+
+fn numbered(number: usize) -> Blob {
+    Blob::from((0..FRAME_LENGTHS[number]).map(|at| (at + number) as u8).collect::<Vec<u8>>())
+}
+
+/// One end of a connection. Like a node, it sends its frames again in each new session.
+struct End {
+    transport: Tcp<TokioNet>,
+    sessions: usize,
+    /// The number of frames that have arrived in the current session.
+    received: usize,
+}
+
+impl End {
+    async fn start(config: Config) -> Self {
+        Self { transport: start(config).await, sessions: 0, received: 0 }
+    }
+
+    fn handle(&mut self, event: Option<TransportEvent>, case: &str) {
+        match event.expect("the transport is open") {
+            TransportEvent::Connected { peer } => {
+                self.sessions += 1;
+                for number in 0..FRAME_LENGTHS.len() {
+                    // The session may have ended already.
+                    let _ = self.transport.send(&peer, Lane::Control, numbered(number));
                 }
-                Ok(Some(TransportEvent::Disconnected { .. })) => {
-                    assert!(heard < FRAMES, "{fault:?} after all frames have arrived");
-                    break;
-                }
-                Ok(Some(TransportEvent::Rejected { .. })) => (),
-                Ok(other) => panic!("{fault:?} causes {other:?}"),
-                Err(_) => {
-                    // Either the altered byte belongs to a length, so the receiver waits for more
-                    // bytes, or it comes after all frames.
-                    assert!(heard == FRAMES || matches!(fault, Fault::FlipBit(..)), "{fault:?}");
-                    break;
-                }
+            }
+            TransportEvent::Frame { frame, .. } => {
+                let number = self.received;
+                assert!(frame == numbered(number), "{case}: frame {number} is altered");
+                self.received += 1;
+            }
+            TransportEvent::Disconnected { .. } => self.received = 0,
+            TransportEvent::Rejected { .. } => (),
+            event @ (TransportEvent::Refused { .. } | TransportEvent::OwnAddress { .. }) => {
+                panic!("{case}: unexpected event {event:?}")
             }
         }
     }
+}
+
+/// Checks that only unaltered frames arrive, in order, until one session has carried all of them.
+async fn survive(mut configs: [Config; 2], direction: Direction, fault: Fault) {
+    let case = format!("{fault:?} {direction:?}");
+    for config in &mut configs {
+        // After a corrupted length, a handshake waits for bytes that never arrive.
+        let can_stall = matches!(fault, Fault::Corrupt(_));
+        config.limits.handshake = if can_stall { Duration::from_secs(1) } else { TIMEOUT };
+    }
+    let [a, b] = configs;
+    let (mut a, mut b) = (End::start(a).await, End::start(b).await);
+    let proxy = Proxy::start_in(direction, &b.transport.local_address(), fault).await;
+    a.transport.dial(&proxy.address);
+    let deadline = tokio::time::Instant::now() + 3 * TIMEOUT;
+    while a.received.min(b.received) < FRAME_LENGTHS.len() {
+        tokio::select! {
+            event = a.transport.next() => {
+                if matches!(event, Some(TransportEvent::Disconnected { .. })) {
+                    a.transport.dial(&proxy.address);
+                }
+                a.handle(event, &case);
+            }
+            event = b.transport.next() => b.handle(event, &case),
+            () = tokio::time::sleep_until(deadline) => panic!("{case}: no session comes back"),
+        }
+    }
+    assert!(proxy.has_injected(), "{case}: the stream is shorter than the offset");
+    if matches!(fault, Fault::Drip(_)) {
+        assert_eq!((a.sessions, b.sessions), (1, 1), "{case}: slow bytes must not end a session");
+    }
+}
+
+/// Returns the number of bytes that a handshake sends in `direction`.
+async fn handshake_bytes([a, b]: [Config; 2], direction: Direction) -> usize {
+    let (a, b) = (start(a).await, start(b).await);
+    let proxy = Proxy::start_in(direction, &b.local_address(), Fault::None).await;
+    a.dial(&proxy.address);
+    assert_eq!((event(&a).await, event(&b).await), (connected("b"), connected("a")));
+    proxy.bytes()
+}
+
+/// Injects each fault in each direction, at offsets in the handshake and in the session.
+async fn survive_all_faults(configs: [Config; 2]) {
+    for direction in [Direction::ToAcceptor, Direction::ToDialer] {
+        let handshake = handshake_bytes(configs.clone(), direction).await;
+        let in_handshake = [0, 5, 6, 7, handshake / 3, handshake * 2 / 3, handshake - 1];
+        let in_session = [0, 1, 30, 5_000, 75_000].map(|at| handshake + at);
+        for fault in [Fault::Reset, Fault::Drip, Fault::Truncate, Fault::Corrupt] {
+            // More handshakes at once could exceed their timeout on a slow machine.
+            for offsets in in_handshake.chunks(4).chain(in_session.chunks(4)) {
+                let case = |at: &usize| survive(configs.clone(), direction, fault(*at));
+                offsets.iter().map(case).collect::<JoinSet<()>>().join_all().await;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn sessions_with_a_secret_survive_all_faults() {
+    survive_all_faults([config("a"), config("b")]).await;
+}
+
+#[tokio::test]
+async fn sessions_with_certificates_survive_all_faults() {
+    let authority = Authority::new("shop");
+    let configs = ["a", "b"].map(|name| {
+        let [chain, key] = authority.issue(name);
+        let credentials = Some(Credentials::tls(chain, key, authority.pem()).unwrap());
+        Config { credentials, ..config(name) }
+    });
+    survive_all_faults(configs).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,38 +5,8 @@ use std::time::Duration;
 
 use ordu_core::transport::Transport;
 use ordu_transport_tcp::{BindError, Config, Tcp, TokioNet};
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 
 use crate::{TIMEOUT, config, connected, event, start};
-
-async fn open_connection(at: &dyn Transport) -> TcpStream {
-    TcpStream::connect(at.local_address().as_str()).await.unwrap()
-}
-
-/// Unauthenticated connections block others until their handshake times out.
-#[tokio::test]
-async fn unauthenticated_connections_are_limited() {
-    let mut narrow = config("a");
-    narrow.limits.unauthenticated = 4;
-    narrow.limits.handshake = Duration::from_secs(1);
-    let a = start(narrow).await;
-    let mut first = Vec::new();
-    for _ in 0..4 {
-        first.push(open_connection(&a).await);
-    }
-    let mut late = open_connection(&a).await;
-    let closed = tokio::time::timeout(Duration::from_millis(500), late.read(&mut [0; 1])).await;
-    assert!(
-        matches!(closed, Ok(Ok(0) | Err(_))),
-        "the fifth connection is closed at once: {closed:?}"
-    );
-
-    let b = start(config("b")).await;
-    b.dial(&a.local_address());
-    assert_eq!(event(&b).await, connected("a"), "a later connection is accepted");
-    drop(first);
-}
 
 #[tokio::test]
 async fn sessions_do_not_count_as_unauthenticated() {

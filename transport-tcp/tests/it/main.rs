@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod authority;
 mod conformance;
 mod connection_faults;
 mod limits;
@@ -62,7 +63,7 @@ fn disconnected(name: &str) -> TransportEvent {
 
 /// Returns the address and the reason of a rejection.
 fn rejection(event: TransportEvent) -> (Option<String>, String) {
-    let TransportEvent::Rejected { address, reason } = event else {
+    let TransportEvent::Rejected { address, reason, .. } = event else {
         panic!("expected a rejection, not {event:?}");
     };
     (address.map(String::from), reason)

@@ -1,91 +1,171 @@
-//! A proxy between two nodes that can alter and drop bytes.
+//! A proxy between two nodes that resets, drips, truncates, corrupts or drops their bytes.
 
+use std::future::pending;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use ordu_core::Address;
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, tcp};
 
-/// What the proxy does to the bytes from the dialer to the listener.
+/// The number of bytes that [`Fault::Drip`] passes one by one.
+const DRIP_BYTES: usize = 64;
+
+/// What the proxy does at an offset of the stream. It affects only the first connection that
+/// reaches the offset.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
     None,
-    /// Flips one bit of the byte at this offset.
-    FlipBit(usize, u8),
-    /// Closes the connection after this number of bytes.
-    CloseAfter(usize),
-    /// Drops all bytes after this number, but keeps the connection open.
+    /// Resets the connection on both sides.
+    Reset(usize),
+    /// Passes the next bytes one by one, with pauses.
+    Drip(usize),
+    /// Ends the stream as if the sender had closed it, and drops the remaining bytes.
+    Truncate(usize),
+    /// Flips one bit.
+    Corrupt(usize),
+    /// Stops reading, but keeps the connection open.
     DropAfter(usize),
 }
 
-/// Relays connections to `to` until it is frozen.
+impl Fault {
+    fn offset(self) -> Option<usize> {
+        match self {
+            Self::None => None,
+            Self::Reset(at)
+            | Self::Drip(at)
+            | Self::Truncate(at)
+            | Self::Corrupt(at)
+            | Self::DropAfter(at) => Some(at),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Direction {
+    ToAcceptor,
+    ToDialer,
+}
+
+/// Relays connections to an address until it is frozen.
 pub(crate) struct Proxy {
     pub(crate) address: Address,
-    frozen: Arc<AtomicBool>,
+    relay: Arc<Relay>,
+    listening: tokio::task::AbortHandle,
 }
 
 impl Proxy {
+    /// Starts a proxy with a fault in the bytes from the dialer to the acceptor at `to`.
     pub(crate) async fn start(to: &Address, fault: Fault) -> Self {
+        Self::start_in(Direction::ToAcceptor, to, fault).await
+    }
+
+    pub(crate) async fn start_in(direction: Direction, to: &Address, fault: Fault) -> Self {
         let to: SocketAddr = to.as_str().parse().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::new(listener.local_addr().unwrap().to_string()).unwrap();
-        let frozen = Arc::new(AtomicBool::new(false));
-        let is_frozen = Arc::clone(&frozen);
-        tokio::spawn(async move {
+        let (is_frozen, has_injected, read) = Default::default();
+        let relay = Arc::new(Relay { fault, direction, is_frozen, has_injected, read });
+        let shared = Arc::clone(&relay);
+        let listening = tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 let Ok(far) = TcpStream::connect(to).await else { continue };
-                let ((near_in, near_out), (far_in, far_out)) =
-                    (near.into_split(), far.into_split());
-                tokio::spawn(relay(near_in, far_out, fault, Arc::clone(&is_frozen)));
-                tokio::spawn(relay(far_in, near_out, Fault::None, Arc::clone(&is_frozen)));
+                tokio::spawn(Arc::clone(&shared).connect(near, far));
             }
         });
-        Self { address, frozen }
+        Self { address, relay, listening: listening.abort_handle() }
     }
 
     /// Stops relaying bytes. The closing of a connection is not relayed either.
     pub(crate) fn freeze(&self) {
-        self.frozen.store(true, Ordering::SeqCst);
+        self.relay.is_frozen.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn has_injected(&self) -> bool {
+        self.relay.has_injected.load(Ordering::SeqCst)
+    }
+
+    /// Returns the number of bytes that the latest connection has carried in the proxy's direction.
+    pub(crate) fn bytes(&self) -> usize {
+        self.relay.read.load(Ordering::SeqCst)
     }
 }
 
-async fn relay(
-    mut from: tcp::OwnedReadHalf,
-    mut to: tcp::OwnedWriteHalf,
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        self.listening.abort();
+    }
+}
+
+struct Relay {
     fault: Fault,
-    frozen: Arc<AtomicBool>,
-) {
-    let mut passed = 0;
-    let mut bytes = vec![0; 16 << 10];
-    loop {
-        let read = from.read(&mut bytes).await.unwrap_or(0);
-        if frozen.load(Ordering::SeqCst) {
-            // Both sockets stay open, but are no longer read.
-            std::future::pending::<()>().await;
-        }
-        if read == 0 {
-            return;
-        }
-        let bytes = &mut bytes[..read];
-        match fault {
-            Fault::FlipBit(at, bit) if (passed..passed + read).contains(&at) => {
-                bytes[at - passed] ^= 1 << bit;
+    direction: Direction,
+    is_frozen: AtomicBool,
+    has_injected: AtomicBool,
+    read: AtomicUsize,
+}
+
+impl Relay {
+    async fn connect(self: Arc<Self>, mut near: TcpStream, mut far: TcpStream) -> io::Result<()> {
+        near.set_nodelay(true)?;
+        far.set_nodelay(true)?;
+        let ((near_in, near_out), (far_in, far_out)) = (near.split(), far.split());
+        let to_acceptor = self.copy(near_in, far_out, Direction::ToAcceptor);
+        tokio::try_join!(to_acceptor, self.copy(far_in, near_out, Direction::ToDialer))?;
+        Ok(())
+    }
+
+    /// Relays one direction. An error closes both sockets.
+    async fn copy(
+        &self,
+        mut from: tcp::ReadHalf<'_>,
+        mut to: tcp::WriteHalf<'_>,
+        direction: Direction,
+    ) -> io::Result<()> {
+        let (mut buffer, mut passed, mut drips) = (vec![0; 16 << 10], 0, 0);
+        loop {
+            // A read ends at the offset of the fault, so that the next one starts with its byte.
+            let at = self.fault.offset().filter(|_| direction == self.direction);
+            let ahead = at.filter(|at| passed < *at).map_or(buffer.len(), |at| at - passed);
+            let limit = if drips > 0 { 1 } else { ahead.min(buffer.len()) };
+            let limit = if at == Some(passed) { 1 } else { limit };
+            let read = from.read(&mut buffer[..limit]).await.unwrap_or(0);
+            if self.is_frozen.load(Ordering::SeqCst) {
+                return pending().await;
             }
-            Fault::CloseAfter(at) if passed + read > at => {
-                let _ = to.write_all(&bytes[..at - passed]).await;
-                return;
+            if read == 0 {
+                return to.shutdown().await;
             }
-            Fault::DropAfter(at) if passed + read > at => {
-                let _ = to.write_all(&bytes[..at - passed]).await;
-                std::future::pending::<()>().await;
+            if at == Some(passed) && !self.has_injected.swap(true, Ordering::SeqCst) {
+                match self.fault {
+                    Fault::None => (),
+                    Fault::Reset(_) => {
+                        SockRef::from(from.as_ref()).set_linger(Some(Duration::ZERO))?;
+                        SockRef::from(to.as_ref()).set_linger(Some(Duration::ZERO))?;
+                        return Err(io::ErrorKind::ConnectionReset.into());
+                    }
+                    Fault::Drip(_) => drips = DRIP_BYTES,
+                    Fault::Truncate(_) => {
+                        to.shutdown().await?;
+                        return tokio::io::copy(&mut from, &mut tokio::io::sink()).await.map(drop);
+                    }
+                    Fault::Corrupt(_) => buffer[0] ^= 1 << (passed % 8),
+                    Fault::DropAfter(_) => return pending().await,
+                }
             }
-            Fault::None | Fault::FlipBit(..) | Fault::CloseAfter(_) | Fault::DropAfter(_) => (),
+            passed += read;
+            if direction == self.direction {
+                self.read.store(passed, Ordering::SeqCst);
+            }
+            if drips > 0 {
+                drips -= 1;
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            to.write_all(&buffer[..read]).await?;
         }
-        if to.write_all(bytes).await.is_err() {
-            return;
-        }
-        passed += read;
     }
 }

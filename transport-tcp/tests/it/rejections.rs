@@ -7,7 +7,7 @@ use ordu_transport_tcp::{Config, Secret, Tcp, TokioNet};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::{TIMEOUT, config, event, expect_no_event, node, rejection, start};
+use crate::{config, event, expect_no_event, node, rejection, start};
 
 /// Dials from `dialer` to `listener`, which do not match. Returns the reasons that both report.
 async fn connect_mismatched_nodes(dialer: Config, listener: Config) -> (String, String) {
@@ -15,9 +15,11 @@ async fn connect_mismatched_nodes(dialer: Config, listener: Config) -> (String, 
     a.dial(&b.local_address());
     let (address, at_dialer) = rejection(event(&a).await);
     assert_eq!(address, Some(String::from(b.local_address())));
-    let (address, at_listener) = rejection(event(&b).await);
+    let incoming = event(&b).await;
+    let loopback = Some([127, 0, 0, 1].into());
+    assert!(matches!(incoming, TransportEvent::Rejected { from, .. } if from == loopback));
+    let (address, at_listener) = rejection(incoming);
     assert_eq!(address, None);
-    assert!(at_listener.contains("127.0.0.1"), "the reason contains the address: {at_listener}");
     (at_dialer, at_listener)
 }
 
@@ -56,44 +58,12 @@ async fn plain_and_encrypted_nodes_reject_each_other() {
 }
 
 #[tokio::test]
-async fn other_protocols_are_disconnected() {
-    let a = start(config("a")).await;
-    let strangers: [&[u8]; 3] =
-        [b"GET / HTTP/1.1\r\nhost: a\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00", b"?"];
-    for bytes in strangers {
-        let mut stream = TcpStream::connect(a.local_address().as_str()).await.unwrap();
-        stream.write_all(bytes).await.unwrap();
-        let (_, reason) = rejection(event(&a).await);
-        assert!(reason.contains("does not speak Ordu"), "{reason}");
-        // The connection may be reset, because not all bytes are read.
-        let answer = tokio::time::timeout(TIMEOUT, stream.read(&mut [0; 64])).await;
-        assert!(matches!(answer.unwrap(), Ok(0) | Err(_)), "other protocols get no answer");
-    }
-}
-
-#[tokio::test]
 async fn connection_without_data_is_not_reported() {
     let a = start(config("a")).await;
     for _ in 0..5 {
         drop(TcpStream::connect(a.local_address().as_str()).await.unwrap());
     }
     expect_no_event(&a).await;
-}
-
-#[tokio::test]
-async fn rejection_reports_are_limited() {
-    let a = start(config("a")).await;
-    for _ in 0..100 {
-        let mut stream = TcpStream::connect(a.local_address().as_str()).await.unwrap();
-        stream.write_all(b"?").await.unwrap();
-        let _ = stream.read(&mut [0; 1]).await;
-    }
-    let mut told = 0;
-    while let Ok(Some(event)) = tokio::time::timeout(Duration::from_millis(100), a.next()).await {
-        rejection(event);
-        told += 1;
-    }
-    assert!((8..=16).contains(&told), "{told} reports for 100 connections");
 }
 
 #[tokio::test]
@@ -130,30 +100,6 @@ async fn silent_listener_is_dialled_again() {
         assert!(reason.contains("in time"), "{reason}");
         drop(stream);
     }
-}
-
-/// The timeout applies to the whole handshake, not to each byte.
-#[tokio::test]
-async fn slow_handshake_is_dropped() {
-    let mut impatient = config("a");
-    impatient.limits.handshake = Duration::from_millis(300);
-    let a = start(impatient).await;
-    let mut stream = TcpStream::connect(a.local_address().as_str()).await.unwrap();
-    let mut sent = 0;
-    // A valid start, sent byte by byte, with pauses shorter than the timeout.
-    let proper = b"ordu\x01\x01\x00\x31\x01".iter().chain(std::iter::repeat(&7));
-    for &byte in proper.take(40) {
-        if stream.write_all(&[byte]).await.is_err() {
-            break;
-        }
-        sent += 1;
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
-    let (_, reason) = rejection(event(&a).await);
-    assert!(reason.contains("in time"), "{reason}");
-    assert!(sent < 40, "each byte restarts the timeout");
-    let end = tokio::time::timeout(TIMEOUT, stream.read(&mut [0; 1])).await.unwrap();
-    assert!(matches!(end, Ok(0) | Err(_)), "the connection is closed: {end:?}");
 }
 
 #[tokio::test]

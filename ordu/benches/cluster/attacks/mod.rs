@@ -8,7 +8,7 @@ mod attacker;
 use std::time::{Duration, Instant};
 
 use self::attacker::Attack;
-use crate::process::Cluster;
+use crate::process::{Cluster, random_secret};
 use crate::protocol::{Answer, Request};
 
 /// How long each attack lasts. This is longer than the failure timeout.
@@ -49,8 +49,8 @@ pub(crate) fn print_table(names: &[String]) {
 
 /// Runs an attack against a new cluster, and returns the measured cells of its row.
 fn measure(attack: Option<Attack>) -> String {
-    let mut cluster = Cluster::start_limited(2, JOURNAL_BYTES_MAX);
-    let secret = cluster.secret.clone();
+    let secret = random_secret();
+    let mut cluster = Cluster::start_limited(2, &secret, JOURNAL_BYTES_MAX);
     let [victim, caller] = &mut cluster.nodes[..] else { panic!("the cluster has two nodes") };
     let calls = |duration| Request::CallFor { to: victim.name.clone(), duration };
     let (first_call, calls) = (calls(Duration::ZERO), calls(DURATION));

@@ -1,5 +1,6 @@
-//! The measurements, in one module each for messages, children, states and names.
+//! The measurements, in one module each for messages, children, states, names and channels.
 
+mod channels;
 mod children;
 mod messages;
 mod names;
@@ -31,7 +32,7 @@ pub(crate) struct Row {
 type ReportRow<'a> = &'a mut dyn FnMut(Row);
 
 /// The groups of measurements.
-const GROUPS: [&str; 4] = ["messages", "children", "states", "names"];
+const GROUPS: [&str; 6] = ["messages", "children", "states", "names", "channels", "rotation"];
 
 /// The default number of names in a measurement.
 const COUNT: usize = 10_000;
@@ -62,6 +63,12 @@ pub(crate) fn measure(groups: &[String], mut report: impl FnMut(Row)) {
         names::joining_node(&mut report);
         names::conflicts_after_split(&mut report);
         names::recovery_after_split(&mut report);
+    }
+    if is_chosen("channels") {
+        channels::side_by_side(&mut report);
+    }
+    if is_chosen("rotation") {
+        channels::rotations(&mut report);
     }
 }
 

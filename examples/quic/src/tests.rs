@@ -1,0 +1,163 @@
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ordu::{ChildSpec, Context, Node, Process, StartError, State};
+use ordu_core::NodeId;
+use ordu_core::transport::{RejectionKind, Runtime, Transport, TransportEvent};
+use ordu_transport_mem::conformance::{self, Factory};
+use ordu_transport_tcp::TokioNet;
+use quinn::rustls::pki_types::PrivatePkcs8KeyDer;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tokio::time::timeout;
+
+use crate::session::read_frame;
+use crate::{Config, Credentials, Quic, SERVER_NAME};
+
+/// The limit of every wait, sized for slow machines.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+impl Authority {
+    fn new() -> Self {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "authority");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+    }
+
+    fn certify(&self, node: &str) -> Credentials {
+        let key = KeyPair::generate().unwrap();
+        let params = CertificateParams::new([node.to_owned(), SERVER_NAME.to_owned()]).unwrap();
+        Credentials {
+            authority: self.0.der().clone(),
+            certificate: params.signed_by(&key, &self.0).unwrap().der().clone(),
+            key: PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+        }
+    }
+}
+
+fn bind(cluster: &str, node: &str, credentials: Credentials) -> Quic {
+    let (cluster, node) = (cluster.to_owned(), NodeId::new(node).unwrap());
+    let listen = (Ipv4Addr::LOCALHOST, 0).into();
+    Quic::bind(Config { cluster, node, listen, credentials, drain_timeout: TIMEOUT }).unwrap()
+}
+
+async fn event(transport: &Quic) -> TransportEvent {
+    timeout(TIMEOUT, transport.next()).await.expect("an event arrives in time").unwrap()
+}
+
+#[async_trait]
+impl Factory for Authority {
+    fn runtime(&self) -> Arc<dyn Runtime> {
+        Arc::new(TokioNet::current())
+    }
+
+    async fn start(&self, cluster: &str, node: NodeId) -> Box<dyn Transport> {
+        Box::new(bind(cluster, node.as_str(), self.certify(node.as_str())))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transport_conforms() {
+    conformance::all(&Authority::new()).await;
+}
+
+struct Counter(u64);
+
+impl Process for Counter {
+    const KIND: &'static str = "counter";
+    type Args = ();
+    type Message = u64;
+    type Reply = u64;
+
+    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self(0))
+    }
+
+    async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
+        self.0 += more;
+        self.0
+    }
+
+    fn state(&mut self) -> State<'_> {
+        State::new(&mut self.0)
+    }
+}
+
+#[tokio::test]
+async fn two_nodes_call_and_hand_over_a_child() {
+    let authority = Authority::new();
+    let builder = |name: &str| {
+        let quic = bind("shop", name, authority.certify(name));
+        Node::builder(name).kind::<Counter>().failure_timeout(TIMEOUT).transport(Arc::new(quic))
+    };
+    let a = builder("a").start().await.unwrap();
+    let counter = ChildSpec::new::<Counter>(&()).named("counter");
+    a.supervisor("default").start_child(counter).timeout(TIMEOUT).await.unwrap();
+    let b = builder("b").seeds([a.local_addr()]).start().await.unwrap();
+    b.wait_ready().timeout(TIMEOUT).await.unwrap();
+
+    let registry = b.registry("default");
+    assert_eq!(registry.call::<Counter>("counter", &40).timeout(TIMEOUT).await.unwrap(), 40);
+    a.leave().timeout(TIMEOUT).await.unwrap();
+    assert_eq!(registry.call::<Counter>("counter", &2).timeout(TIMEOUT).await.unwrap(), 42);
+    b.abort().await;
+}
+
+#[tokio::test]
+async fn wrong_certificates_are_rejected_on_both_sides() {
+    let (ours, other) = (Authority::new(), Authority::new());
+    let foreign = || Credentials { authority: ours.0.der().clone(), ..other.certify("b") };
+    for is_dialer in [false, true] {
+        for (name, credentials, expected) in [
+            ("b", foreign(), "handshake failed"),
+            ("b", ours.certify("c"), "not for node b"),
+            ("B", ours.certify("b"), "not for node B"),
+            ("b.", ours.certify("b"), "not for node b."),
+            (SERVER_NAME, ours.certify("b"), "not for node node."),
+        ] {
+            let (a, wrong) =
+                (bind("shop", "a", ours.certify("a")), bind("shop", name, credentials));
+            let (dialer, acceptor) = if is_dialer { (&wrong, &a) } else { (&a, &wrong) };
+            dialer.dial(&acceptor.local_address());
+            let event = event(dialer).await;
+            let TransportEvent::Rejected { kind, reason, .. } = event else {
+                panic!("{name}: expected a rejection, not {event:?}");
+            };
+            assert_eq!(kind, RejectionKind::WrongCertificate, "{name}: {reason}");
+            assert!(reason.contains(expected), "{name}: {reason}");
+        }
+    }
+}
+
+/// The first transport stays open, as the connection of a crashed machine does.
+#[tokio::test]
+async fn restarted_peer_replaces_its_session() {
+    let authority = Authority::new();
+    let start = |name| bind("shop", name, authority.certify(name));
+    for (restarting, staying) in [("a", "b"), ("b", "a")] {
+        let (stays, first, second) = (start(staying), start(restarting), start(restarting));
+        let peer = NodeId::new(restarting).unwrap();
+        first.dial(&stays.local_address());
+        assert_eq!(event(&stays).await, TransportEvent::Connected { peer: peer.clone() });
+        assert!(matches!(event(&first).await, TransportEvent::Connected { .. }));
+        // Otherwise the first transport could dial again when its session is replaced.
+        first.hang_up(&stays.local_address());
+
+        second.dial(&stays.local_address());
+        assert_eq!(event(&stays).await, TransportEvent::Disconnected { peer: peer.clone() });
+        assert_eq!(event(&stays).await, TransportEvent::Connected { peer });
+        assert!(matches!(event(&second).await, TransportEvent::Connected { .. }));
+    }
+}
+
+#[tokio::test]
+async fn length_above_the_limit_is_refused() {
+    assert_eq!(read_frame(&mut &[0, 0, 0, 2, 7, 7][..], 2).await.unwrap(), [7, 7]);
+    assert!(read_frame(&mut &[0, 0, 0, 3, 7, 7, 7][..], 2).await.is_err());
+}

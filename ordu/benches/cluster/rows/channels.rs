@@ -1,0 +1,54 @@
+//! Measures Noise, TLS and plain text side by side, and the rotation of credentials under load.
+
+use std::time::Duration;
+
+use crate::comparison::Work;
+use crate::process::{Channel, Cluster};
+use crate::protocol::Request;
+use crate::rotation::{Generations, rotate};
+use crate::rows::{ReportRow, Row, compare};
+
+/// The titles of the rows with each channel.
+macro_rules! titles {
+    ($work:literal) => {
+        [concat!($work, ", Noise"), concat!($work, ", TLS"), concat!($work, ", plain text")]
+    };
+}
+
+pub(super) fn side_by_side(report: ReportRow<'_>) {
+    const COUNT: usize = 4_000;
+    const BYTES: usize = 32 << 10;
+
+    let channels = [Channel::noise(), Channel::tls(), Channel::Plain];
+    let mut clusters = channels.map(|channel| Cluster::start_with(2, channel, false));
+    let mut measure = |titles: [&'static str; 3], unit, of: &dyn Fn(&mut Cluster) -> f64| {
+        for (work, cluster) in titles.into_iter().zip(&mut clusters) {
+            report(Row { work, value: of(cluster), unit, target: "none", peers: "" });
+        }
+    };
+    measure(titles!("remote call, one caller"), "µs", &|cluster| {
+        compare(cluster, Work::RemoteCall, "n2").0
+    });
+    measure(titles!("remote calls, 64 callers"), "calls/s", &|cluster| {
+        compare(cluster, Work::RemoteCalls, "n2").0
+    });
+    measure(titles!("remote calls of 32 KiB, 16 callers"), "MB/s", &|cluster| {
+        let request = Request::Transfer { to: "n2".to_owned(), count: COUNT, bytes: BYTES };
+        (COUNT * BYTES) as f64 * 1e3 / cluster.nodes[0].call(&request).nanos()
+    });
+}
+
+pub(super) fn rotations(report: ReportRow<'_>) {
+    let runtime = tokio::runtime::Runtime::new().expect("failed to start the runtime");
+    let folder = std::env::temp_dir().join(format!("ordu-bench-{}", std::process::id()));
+    for (work, all) in [
+        ("rotate the secret under load", Generations::secrets()),
+        ("rotate the authority and the certificates under load", Generations::authorities()),
+    ] {
+        let load = runtime.block_on(rotate(&all, &folder, 500, Duration::from_secs(1)));
+        let value = f64::from(load.calls) / load.duration.as_secs_f64();
+        report(Row { work, value, unit: "calls/s", target: "500", peers: "" });
+        let (work, value) = ("… of these, failed", load.failed as f64);
+        report(Row { work, value, unit: "calls", target: "0", peers: "" });
+    }
+}

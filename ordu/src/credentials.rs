@@ -1,0 +1,204 @@
+//! Replaces the secrets or certificates of a running node.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ordu_core::NodeId;
+use ordu_transport_tcp::{Credentials, CredentialsError, Secret};
+use tokio::select;
+use zeroize::Zeroizing;
+
+use crate::blocking::run_blocking;
+use crate::node::Node;
+
+/// The maximum size of a file with credentials, in bytes.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+impl Node {
+    /// Replaces the secrets or the certificate of the node. New sessions use the new credentials.
+    /// Open sessions continue until [`Node::end_outdated_sessions`], so no call fails.
+    ///
+    /// A rotation has three steps, and all nodes must finish each step before the next one: accept
+    /// the new credentials too, then use them, then remove the old ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a certificate does not contain the name of the node, or if the node does not run
+    /// the default transport. The old credentials then stay.
+    pub fn set_credentials(
+        &self,
+        credentials: impl Into<Credentials>,
+    ) -> Result<(), SetCredentialsError> {
+        let tcp = self.shared.tcp.upgrade().ok_or(SetCredentialsError::NoTransport)?;
+        tcp.set_credentials(&credentials.into())?;
+        tracing::info!(node = %self.id(), "replaced the credentials");
+        Ok(())
+    }
+
+    /// Ends each session that the current credentials would not admit, and returns the peers of
+    /// these sessions. Call it on all nodes after a rotation if a secret or a key has leaked.
+    ///
+    /// A session is outdated if its secret or the authority of the peer was removed, or if the
+    /// certificate that the peer has shown has expired. Peers with valid credentials connect again
+    /// at once, but calls in flight can fail. The method has no effect on a custom transport.
+    pub fn end_outdated_sessions(&self) -> BTreeSet<NodeId> {
+        self.shared.tcp.upgrade().map(|tcp| tcp.end_outdated_sessions()).unwrap_or_default()
+    }
+}
+
+/// The error of [`Node::set_credentials`]. The node keeps its credentials.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SetCredentialsError {
+    /// The credentials do not fit this node.
+    #[error(transparent)]
+    Invalid(#[from] CredentialsError),
+    /// The node has stopped, or has a [custom transport](crate::NodeBuilder::transport). Set the
+    /// credentials on that transport.
+    #[error("the node has stopped or has a custom transport; set the credentials there")]
+    NoTransport,
+}
+
+/// Files from which a node reads its credentials, at the start and whenever they change. Pass them
+/// to [`NodeBuilder::credential_files`](crate::NodeBuilder::credential_files).
+///
+/// The node reads the files at an interval, on the blocking threads of tokio. It applies a change
+/// like [`Node::set_credentials`] once two reads have returned the same content. While a file is
+/// missing or invalid, the node keeps its credentials, logs a warning, and reports
+/// [`Problem::InvalidCredentials`](crate::Problem::InvalidCredentials). A file can have 1 MiB.
+#[derive(Clone, Debug)]
+pub struct CredentialFiles {
+    paths: Vec<PathBuf>,
+    parse: fn(&[FileContent]) -> Result<Credentials, String>,
+    interval: Duration,
+}
+
+type FileContent = Zeroizing<Vec<u8>>;
+
+impl CredentialFiles {
+    const INTERVAL: Duration = Duration::from_secs(2);
+    const INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+    /// Reads one or two secrets from the file at `path`, one in each line. The node dials with the
+    /// first secret, and accepts both.
+    ///
+    /// The last line must end with a line break, which shows that the secret is complete.
+    pub fn secrets(path: impl Into<PathBuf>) -> Self {
+        let parse = |contents: &[FileContent]| parse_secrets(&contents[0]);
+        Self { paths: vec![path.into()], parse, interval: Self::INTERVAL }
+    }
+
+    /// Reads the arguments of [`Credentials::tls`] from three files in the PEM format.
+    #[cfg(feature = "tls")]
+    pub fn tls(
+        chain: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+        authorities: impl Into<PathBuf>,
+    ) -> Self {
+        let parse = |pem: &[FileContent]| {
+            Credentials::tls(&*pem[0], &*pem[1], &*pem[2]).map_err(|error| error.to_string())
+        };
+        let paths = vec![chain.into(), key.into(), authorities.into()];
+        Self { paths, parse, interval: Self::INTERVAL }
+    }
+
+    /// Sets how often the node reads the files. A change takes effect within two intervals.
+    /// Default: 2 s; minimum: 10 ms.
+    pub fn interval(mut self, interval: Duration) -> Self {
+        self.interval = interval.max(Self::INTERVAL_MIN);
+        self
+    }
+
+    async fn read(&self) -> Result<Vec<FileContent>, String> {
+        let paths = self.paths.clone();
+        let contents = run_blocking(move || paths.iter().map(|path| read_file(path)).collect());
+        contents.await.map_err(|error| error.to_string())
+    }
+
+    fn credentials(&self, contents: &[FileContent]) -> Result<Credentials, String> {
+        (self.parse)(contents).map_err(|error| {
+            let paths: Vec<_> = self.paths.iter().map(|path| path.display().to_string()).collect();
+            format!("{}: {error}", paths.join(", "))
+        })
+    }
+}
+
+fn read_file(path: &Path) -> io::Result<FileContent> {
+    let mut content = FileContent::default();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
+        .and_then(|bytes| {
+            let is_small = bytes as u64 <= FILE_BYTES_MAX;
+            is_small.then_some(content).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
+        })
+        .map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
+}
+
+fn parse_secrets(content: &[u8]) -> Result<Credentials, String> {
+    let text = str::from_utf8(content).map_err(|_| "expected text; use hexadecimal digits")?;
+    if !text.ends_with('\n') {
+        return Err("the file is incomplete; end its last line with a line break".to_owned());
+    }
+    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    let secret = |line: &str| line.parse::<Secret>().map_err(|error| error.to_string());
+    match lines[..] {
+        [only] => Ok(secret(only)?.into()),
+        [current, other] => Ok(Credentials::secrets(secret(current)?, secret(other)?)),
+        _ => Err(format!("found {} secrets; write one or two, one in each line", lines.len())),
+    }
+}
+
+/// Applies the changes of [`CredentialFiles`] to a node.
+pub(crate) struct CredentialWatcher {
+    files: CredentialFiles,
+    /// The contents from which the node has its credentials.
+    applied: Vec<FileContent>,
+}
+
+impl CredentialWatcher {
+    /// Reads the first credentials of a node.
+    pub(crate) async fn load(files: CredentialFiles) -> Result<(Self, Credentials), String> {
+        let applied = files.read().await?;
+        let credentials = files.credentials(&applied)?;
+        Ok((Self { files, applied }, credentials))
+    }
+
+    /// Watches the files until `node` stops.
+    pub(crate) async fn run(mut self, node: Node) {
+        select! {
+            biased;
+            _ = node.stopped() => (),
+            () = self.watch(&node) => (),
+        }
+    }
+
+    async fn watch(&mut self, node: &Node) {
+        let (runtime, mut last) = (&node.shared.runtime, Ok(self.applied.clone()));
+        loop {
+            runtime.sleep_until(runtime.now() + self.files.interval).await;
+            let read = self.files.read().await;
+            // Another program may still be writing, or may have replaced only one of the files.
+            if read != last {
+                last = read;
+                continue;
+            }
+            let error = read.and_then(|contents| self.apply(node, contents)).err();
+            let is_new = node.shared.symptoms.set_credentials_error(error.clone());
+            if let Some(error) = error.filter(|_| is_new) {
+                tracing::warn!(node = %node.id(), error, "keeping the old credentials");
+            }
+        }
+    }
+
+    fn apply(&mut self, node: &Node, contents: Vec<FileContent>) -> Result<(), String> {
+        if contents != self.applied {
+            let credentials = self.files.credentials(&contents)?;
+            node.set_credentials(credentials).map_err(|error| error.to_string())?;
+            self.applied = contents;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+//! Secrets and certificates of running nodes, on real sockets.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs};
+
+use ordu::{CredentialsError, FlightRecorder, Node, SetCredentialsError, StartNodeError};
+use ordu_core::transport::RejectionKind;
+
+use crate::cluster::{started, wait_until};
+use crate::flight::directory;
+use crate::health::codes;
+use crate::rotation::{Generations, NEW, OLD, probe, rotate, watching};
+use crate::virtual_cluster::Network;
+
+async fn check_rotation(all: Generations, test: &str) {
+    let load = rotate(&all, &directory(test), 100, Duration::from_millis(30)).await;
+    assert_eq!(load.failed, 0, "of {} calls in {:?}", load.calls, load.duration);
+    assert!(0 < load.calls);
+}
+
+#[tokio::test]
+async fn rotation_of_the_secret_fails_no_call() {
+    check_rotation(Generations::secrets(), "rotate-secret").await;
+}
+
+#[tokio::test]
+async fn rotation_of_the_authority_fails_no_call() {
+    check_rotation(Generations::authorities(), "rotate-authority").await;
+}
+
+/// Cuts off the last bytes of the file at `path`.
+fn truncate(path: &Path) {
+    let content = fs::read(path).unwrap();
+    fs::write(path, &content[..content.len() - 20]).unwrap();
+}
+
+#[tokio::test]
+async fn invalid_file_keeps_the_old_credentials() {
+    for all in [Generations::secrets(), Generations::authorities()] {
+        let folder = directory("invalid-file");
+        let paths = all.write(&folder, "a", &[OLD]);
+        let node = started(watching("a", &paths)).await;
+        let admits = async |of| probe(&node, all.credentials("probe", &[of])).await.is_none();
+        let reports = async |words: &str| {
+            let problems = node.health().await.problems;
+            problems.iter().any(|problem| problem.to_string().contains(words))
+        };
+
+        // The first bytes of the new credentials arrive.
+        let next = all.write(&folder, "next", &[NEW]);
+        truncate(&next[0]);
+        fs::rename(&next[0], &paths[0]).unwrap();
+        wait_until("the incomplete file", async || reports("complete").await).await;
+        assert_eq!(codes(&node).await, ["invalid-credentials"]);
+        assert!(admits(OLD).await && !admits(NEW).await);
+        let error = watching("a", &paths).start().await.unwrap_err();
+        assert!(matches!(error, StartNodeError::Invalid { .. }), "{error:?}");
+
+        fs::remove_file(&paths[0]).unwrap();
+        wait_until("the missing file", async || reports("os error").await).await;
+        assert!(admits(OLD).await);
+
+        all.write(&folder, "a", &[NEW]);
+        wait_until("the valid files", async || codes(&node).await.is_empty()).await;
+        assert!(admits(NEW).await && !admits(OLD).await);
+        node.abort().await;
+        fs::remove_dir_all(folder).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn method_replaces_the_credentials_if_they_fit() {
+    let (secrets, authorities) = (Generations::secrets(), Generations::authorities());
+    let node = started(Node::builder("a").credentials(secrets.credentials("a", &[OLD]))).await;
+    let with_secret = async || probe(&node, secrets.credentials("probe", &[OLD])).await;
+
+    let of_other_node = authorities.credentials("b", &[OLD]);
+    let error = CredentialsError::OtherName { node: node.id().clone() };
+    assert_eq!(node.set_credentials(of_other_node.clone()), Err(error.into()));
+    assert_eq!(with_secret().await, None);
+    Node::builder("a").credentials(of_other_node.clone()).start().await.unwrap_err();
+
+    node.set_credentials(authorities.credentials("a", &[OLD])).unwrap();
+    assert_eq!(with_secret().await, Some(RejectionKind::WrongCertificate));
+    assert_eq!(probe(&node, authorities.credentials("probe", &[OLD])).await, None);
+    node.abort().await;
+
+    let custom = Network::new().node_at("b", "b", Default::default()).start().await.unwrap();
+    assert_eq!(custom.set_credentials(of_other_node), Err(SetCredentialsError::NoTransport));
+}
+
+/// Runs itself in another process, which logs everything, and searches the output of that process.
+#[tokio::test]
+async fn secrets_and_keys_are_never_shown() {
+    const VARIABLE: &str = "ORDU_TEST_CREDENTIAL_FILES";
+    if let Some(paths) = env::var_os(VARIABLE) {
+        return show_everything(&env::split_paths(&paths).collect::<Vec<_>>()).await;
+    }
+    for (all, private) in [(Generations::secrets(), 0), (Generations::authorities(), 1)] {
+        let folder = directory("never-shown");
+        let paths = ["a", "b"].map(|node| all.write(&folder, node, &[OLD, NEW]));
+        let text = fs::read_to_string(&paths[0][private]).unwrap();
+        let output = Command::new(env::current_exe().unwrap())
+            .args(["--exact", "credentials::secrets_and_keys_are_never_shown", "--nocapture"])
+            .env(VARIABLE, env::join_paths(paths.concat()).unwrap())
+            .output()
+            .unwrap();
+        let shown = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.success(), "{shown}");
+        assert_eq!(shown.matches("keeping the old credentials").count(), 1, "{shown}");
+
+        for line in text.lines().filter(|line| line.len() == 64) {
+            let part = &line[8..24];
+            let pair = |at: usize| u8::from_str_radix(&part[2 * at..][..2], 16).ok();
+            let decoded: Option<Vec<u8>> = (0..8).map(pair).collect();
+            assert!(!shown.contains(part), "{part} appears in {shown}");
+            for bytes in decoded.as_deref().into_iter().chain([part.as_bytes()]) {
+                let numbers = format!("{bytes:?}").replace(['[', ']'], "");
+                assert!(!shown.contains(&numbers), "{numbers} appears in {shown}");
+            }
+        }
+        fs::remove_dir_all(folder).unwrap();
+    }
+}
+
+/// Prints what two nodes log, report and dump. Each has one half of `paths`.
+#[allow(clippy::print_stdout, reason = "the parent process reads the output")]
+async fn show_everything(paths: &[PathBuf]) {
+    tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).init();
+    let (of_a, of_b) = paths.split_at(paths.len() / 2);
+    let recorder = FlightRecorder::new(of_a[0].with_file_name("flight"));
+    let builder = watching("a", of_a).flight_recorder(recorder);
+    println!("{builder:?}");
+    let a = started(builder).await;
+    started(watching("b", of_b).seeds([a.local_addr()])).await;
+    probe(&a, Generations::secrets().credentials("probe", &[OLD])).await.unwrap();
+
+    let private = &of_a[of_a.len() / 2];
+    let (content, next) = (fs::read(private).unwrap(), private.with_extension("next"));
+    fs::write(&next, &content).unwrap();
+    truncate(&next);
+    fs::rename(next, private).unwrap();
+    wait_until("the problem", async || codes(&a).await == ["invalid-credentials"]).await;
+    let error = watching("a", of_a).start().await.unwrap_err();
+    let dump = fs::read(a.dump_flight().await.unwrap()).unwrap();
+    println!("{a:?} {:?} {:?} {error:?} {dump:?}", a.health().await, a.stats());
+}

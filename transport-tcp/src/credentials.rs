@@ -1,0 +1,159 @@
+//! The secrets or certificates of a node.
+
+#[cfg(feature = "tls")]
+pub(crate) mod certificates;
+
+use std::fmt;
+#[cfg(feature = "tls")]
+use std::sync::Arc;
+
+use ordu_core::NodeId;
+use ordu_core::wire::Greeting;
+
+use crate::channel::{Channel, Key, Plain, Proof};
+#[cfg(feature = "tls")]
+use crate::credentials::certificates::Certificates;
+use crate::noise::{NoiseChannel, derive_key};
+use crate::secret::Secret;
+
+/// How a node proves that it belongs to its cluster, and which proofs it accepts from peers.
+///
+/// Credentials are one [`Secret`], [two secrets](Self::secrets), or a certificate with its
+/// authorities (`Credentials::tls`, with the feature `tls`). Secrets and keys are never printed.
+#[derive(Clone)]
+pub struct Credentials(Material);
+
+#[derive(Clone)]
+enum Material {
+    /// The node dials with the first secret.
+    Secrets(Vec<Secret>),
+    #[cfg(feature = "tls")]
+    Certificates(Arc<Certificates>),
+}
+
+impl Credentials {
+    /// Creates credentials for a change of the secret. The node dials with `current`, and accepts
+    /// peers that dial with `current` or `other`.
+    pub fn secrets(current: Secret, other: Secret) -> Self {
+        Self(Material::Secrets(vec![current, other]))
+    }
+
+    /// Creates credentials for mutual TLS 1.3 from three texts in the PEM format.
+    ///
+    /// * `chain` is the certificate of the node, followed by those of intermediate authorities. One
+    ///   of its DNS names (subject alternative names) must be exactly the name of the node.
+    /// * `key` is the private key of this certificate, without a password.
+    /// * `authorities` contains the certificates of all trusted authorities. Each certificate that
+    ///   they sign admits a node to the cluster.
+    ///
+    /// TLS uses the clock and the random numbers of the system, not those of the runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a text is malformed, if the key belongs to another certificate, or if a peer with
+    /// the same authorities would refuse the certificate now.
+    #[cfg(feature = "tls")]
+    pub fn tls(
+        chain: impl AsRef<[u8]>,
+        key: impl AsRef<[u8]>,
+        authorities: impl AsRef<[u8]>,
+    ) -> Result<Self, CredentialsError> {
+        let certificates = Certificates::parse(chain.as_ref(), key.as_ref(), authorities.as_ref())?;
+        certificates.check_own()?;
+        Ok(Self(Material::Certificates(Arc::new(certificates))))
+    }
+}
+
+impl From<Secret> for Credentials {
+    fn from(secret: Secret) -> Self {
+        Self(Material::Secrets(vec![secret]))
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Credentials(..)")
+    }
+}
+
+/// The credentials of one node of one cluster, in the form that channels need.
+pub(crate) enum Keyring {
+    Plain,
+    /// The node dials with the first key.
+    Noise(Vec<Key>),
+    #[cfg(feature = "tls")]
+    Tls(Arc<Certificates>),
+}
+
+impl Keyring {
+    pub(crate) fn new(credentials: &Credentials, us: &Greeting) -> Result<Self, CredentialsError> {
+        match &credentials.0 {
+            Material::Secrets(secrets) => {
+                Ok(Self::Noise(secrets.iter().map(|one| derive_key(one, &us.cluster)).collect()))
+            }
+            #[cfg(feature = "tls")]
+            Material::Certificates(certificates) => {
+                certificates.check_name(&us.node)?;
+                Ok(Self::Tls(Arc::clone(certificates)))
+            }
+        }
+    }
+
+    pub(crate) fn has_secret(&self) -> bool {
+        matches!(self, Self::Noise(_))
+    }
+
+    /// Creates one side of a channel. Only Noise uses `prologue` and `entropy`.
+    pub(crate) fn channel(
+        &self,
+        dialer: bool,
+        prologue: &[u8],
+        entropy: [u8; 32],
+    ) -> Box<dyn Channel> {
+        match self {
+            Self::Plain => Box::new(Plain),
+            Self::Noise(keys) => Box::new(NoiseChannel::new(dialer, keys, prologue, entropy)),
+            #[cfg(feature = "tls")]
+            Self::Tls(certificates) => Box::new(certificates.channel(dialer)),
+        }
+    }
+
+    /// Returns whether `proof` would authenticate a peer now.
+    pub(crate) fn accepts(&self, proof: &Proof) -> bool {
+        match self {
+            Self::Plain => true,
+            Self::Noise(keys) => matches!(proof, Proof::Key(key) if keys.contains(key)),
+            #[cfg(feature = "tls")]
+            Self::Tls(certificates) => {
+                matches!(proof, Proof::Chain(chain) if certificates.verify(chain).is_ok())
+            }
+        }
+    }
+}
+
+/// The reason why [`Credentials`] cannot be used. Errors never contain a part of a key.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CredentialsError {
+    /// A text is empty, incomplete or not in the PEM format, or its content is not supported.
+    #[error("cannot read the {what}; expected complete PEM text, without a password")]
+    Malformed {
+        /// `certificate`, `private key` or `authorities`.
+        what: &'static str,
+    },
+    /// The private key belongs to another certificate. Replace both together.
+    #[error("the private key does not belong to the certificate; replace both together")]
+    OtherKey,
+    /// Peers with the same authorities would refuse the certificate.
+    #[error("the certificate of this node {defect}")]
+    Refused {
+        /// What is wrong, and what to do.
+        defect: &'static str,
+    },
+    /// The certificate does not contain the name of the node. Issue another certificate.
+    #[error("the certificate is not for node {node}; issue one with exactly this DNS name")]
+    OtherName {
+        /// The name of the node.
+        node: NodeId,
+    },
+}

@@ -1,0 +1,180 @@
+//! The certificate, the key and the authorities of a node, and the settings of TLS.
+
+use std::sync::Arc;
+
+use ordu_core::NodeId;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
+use rustls::{
+    ClientConfig, ClientConnection, DigitallySignedStruct, Error, PeerIncompatible, RootCertStore,
+    ServerConfig, ServerConnection, SignatureScheme,
+};
+
+use super::CredentialsError;
+use crate::tls::{self, TlsChannel};
+
+/// The maximum size of a node's own chain, which leaves room for the rest of the handshake.
+const CHAIN_BYTES_MAX: usize = 16 << 10;
+
+/// A dialer must name a server. The name is neither sent nor checked.
+pub(crate) const SERVER_NAME: &str = "node.invalid";
+
+pub(crate) struct Certificates {
+    pub(crate) client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+    own: Arc<CertifiedKey>,
+    acceptors: Arc<AcceptorVerifier>,
+    dialers: Arc<dyn ClientCertVerifier>,
+}
+
+impl Certificates {
+    /// Reads the texts in the PEM format. Does not verify `chain`.
+    pub(crate) fn parse(
+        chain: &[u8],
+        key: &[u8],
+        authorities: &[u8],
+    ) -> Result<Self, CredentialsError> {
+        // The errors of the parser can quote the text, so they are dropped.
+        let malformed = |what| CredentialsError::Malformed { what };
+        #[allow(deprecated, reason = "ring has no post-quantum algorithms, but it builds quickly")]
+        let provider = Arc::new(ring::default_provider());
+        let chain = parse_all(chain).ok_or(malformed("certificate"))?;
+        ParsedCertificate::try_from(&chain[0]).map_err(|_| malformed("certificate"))?;
+        let key = PrivateKeyDer::from_pem_slice(key).ok();
+        let key = key.and_then(|key| provider.key_provider.load_private_key(key).ok());
+        let own = Arc::new(CertifiedKey::new(chain, key.ok_or(malformed("private key"))?));
+        own.keys_match().map_err(|_| CredentialsError::OtherKey)?;
+        let mut roots = RootCertStore::empty();
+        for authority in parse_all(authorities).ok_or(malformed("authorities"))? {
+            roots.add(authority).map_err(|_| malformed("authorities"))?;
+        }
+
+        let (roots, algorithms) = (Arc::new(roots), provider.signature_verification_algorithms);
+        let dialers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+        // Without hints, the size of the handshake does not depend on the number of authorities.
+        let dialers = dialers.clear_root_hint_subjects().build().expect("there is an authority");
+        let acceptors = Arc::new(AcceptorVerifier { roots, algorithms });
+        let resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&own)));
+
+        // A resumed session would skip the check of the certificate. Early data needs resumption.
+        let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&[&TLS13])
+            .expect("ring supports TLS 1.3")
+            .dangerous()
+            .with_custom_certificate_verifier(acceptors.clone())
+            .with_client_cert_resolver(resolver.clone());
+        client.alpn_protocols = vec![Vec::from(tls::PROTOCOL)];
+        client.resumption = Resumption::disabled();
+        client.enable_sni = false;
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
+            .expect("ring supports TLS 1.3")
+            .with_client_cert_verifier(Arc::clone(&dialers))
+            .with_cert_resolver(resolver);
+        server.alpn_protocols = vec![Vec::from(tls::PROTOCOL)];
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), own, acceptors, dialers })
+    }
+
+    /// Checks that peers with the same authorities accept the certificate of this node.
+    pub(crate) fn check_own(&self) -> Result<(), CredentialsError> {
+        let chain = &self.own.cert;
+        if CHAIN_BYTES_MAX < chain.iter().map(|certificate| certificate.len()).sum() {
+            let defect = "has a chain of more than 16 KiB; remove unused certificates";
+            return Err(CredentialsError::Refused { defect });
+        }
+        self.verify(chain)
+            .map_err(|error| CredentialsError::Refused { defect: tls::defect(&error) })
+    }
+
+    pub(crate) fn check_name(&self, node: &NodeId) -> Result<(), CredentialsError> {
+        let is_named = tls::has_name(&self.own.cert[0], node);
+        is_named.then_some(()).ok_or_else(|| CredentialsError::OtherName { node: node.clone() })
+    }
+
+    /// Checks that `chain` is valid now, both for a dialer and for an acceptor.
+    pub(crate) fn verify(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        let (first, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        let now = UnixTime::now();
+        self.dialers.verify_client_cert(first, rest, now)?;
+        self.acceptors.verify(first, rest, now)
+    }
+
+    pub(crate) fn channel(&self, dialer: bool) -> TlsChannel {
+        let connection = if dialer {
+            let name = ServerName::try_from(SERVER_NAME).expect("the name is valid");
+            ClientConnection::new(Arc::clone(&self.client), name).map(Into::into)
+        } else {
+            ServerConnection::new(Arc::clone(&self.server)).map(Into::into)
+        };
+        TlsChannel::new(connection.expect("the settings are valid, and random bytes are available"))
+    }
+}
+
+/// Returns the certificates in `text`, unless there is none or one is malformed.
+fn parse_all(text: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let all: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().ok()?;
+    (!all.is_empty()).then_some(all)
+}
+
+/// Verifies the certificate of an acceptor, except for its name, which the dialer learns later.
+#[derive(Debug)]
+struct AcceptorVerifier {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl AcceptorVerifier {
+    fn verify(
+        &self,
+        first: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let (first, algorithms) = (ParsedCertificate::try_from(first)?, self.algorithms.all);
+        verify_server_cert_signed_by_trust_anchor(&first, &self.roots, rest, now, algorithms)
+    }
+}
+
+impl ServerCertVerifier for AcceptorVerifier {
+    fn verify_server_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.verify(first, rest, now).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,94 @@
+//! A network in memory, on the clock of tokio, which tests can pause.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ordu_core::transport::{BoxFuture, Runtime};
+use ordu_core::{Time, WallTime};
+use tokio::io::{DuplexStream, duplex};
+use tokio::sync::{Mutex as AsyncMutex, mpsc};
+use tokio::time::Instant;
+
+use crate::net::Net;
+
+type Accepted = (DuplexStream, SocketAddr);
+
+/// The view of one host on the network.
+#[derive(Clone)]
+pub(crate) struct VirtualNet {
+    ip: IpAddr,
+    origin: Instant,
+    listeners: Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<Accepted>>>>,
+}
+
+impl VirtualNet {
+    pub(crate) fn new() -> Self {
+        Self { ip: IpAddr::from([192, 0, 2, 0]), origin: Instant::now(), listeners: Arc::default() }
+    }
+
+    /// Returns the view of the host with this number.
+    pub(crate) fn host(&self, number: u8) -> Self {
+        Self { ip: IpAddr::from([192, 0, 2, number]), ..self.clone() }
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        SocketAddr::new(self.ip, 7000)
+    }
+}
+
+impl Runtime for VirtualNet {
+    fn spawn(&self, task: BoxFuture<()>) {
+        tokio::spawn(task);
+    }
+
+    fn now(&self) -> Time {
+        Time::ZERO + self.origin.elapsed()
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime::from_millis(0)
+    }
+
+    fn sleep_until(&self, at: Time) -> BoxFuture<()> {
+        Box::pin(tokio::time::sleep_until(self.origin + at.since(Time::ZERO)))
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) {
+        getrandom::fill(bytes).unwrap();
+    }
+}
+
+impl Net for VirtualNet {
+    type Stream = DuplexStream;
+    type Listener = AsyncMutex<mpsc::UnboundedReceiver<Accepted>>;
+
+    async fn bind(&self, address: SocketAddr) -> io::Result<(Self::Listener, SocketAddr)> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.listeners.lock().unwrap().insert(address.to_string(), sender);
+        Ok((AsyncMutex::new(receiver), address))
+    }
+
+    async fn accept(&self, listener: &Self::Listener) -> io::Result<Accepted> {
+        listener.lock().await.recv().await.ok_or(io::ErrorKind::NotConnected.into())
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<DuplexStream> {
+        let (near, far) = duplex(64 << 10);
+        let listeners = self.listeners.lock().unwrap();
+        let sent = listeners.get(address).and_then(|to| to.send((far, self.address())).ok());
+        sent.map(|()| near).ok_or(io::ErrorKind::ConnectionRefused.into())
+    }
+}
+
+/// Lets time pass. On a paused clock, all other tasks first run until they wait.
+pub(crate) async fn pass(millis: u64) {
+    tokio::time::sleep(Duration::from_millis(millis)).await;
+}
+
+/// Returns the result of `work`, or `None` if it waits although all other tasks have run.
+pub(crate) async fn soon<T>(work: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(Duration::from_millis(10), work).await.ok()
+}
