@@ -11,6 +11,8 @@ mod embedding;
 mod fuzz;
 mod leases;
 mod mutants;
+#[cfg(target_os = "linux")]
+mod networks;
 mod processes;
 mod promises;
 mod sockets;

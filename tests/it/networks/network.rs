@@ -1,0 +1,155 @@
+//! A network of namespaces: one for each host, and one for the bridge between them.
+
+use std::io::pipe;
+use std::process::{self, Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use std::{env, iter};
+
+use serde_json::Value;
+
+pub(super) const HOSTS: usize = 3;
+
+/// A child process that is killed on drop.
+pub(super) struct Killed(pub(super) Child);
+
+impl Drop for Killed {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The namespaces are deleted on drop. The network of the machine never changes.
+pub(super) struct Network {
+    hub: String,
+    hosts: [String; HOSTS],
+    pub(super) ips: [String; HOSTS],
+    wire: Vec<Killed>,
+}
+
+impl Network {
+    /// Creates namespaces with names that start with `prefix`.
+    pub(super) fn new(prefix: &str) -> Self {
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        let hub = format!("{prefix}-{}-{}", process::id(), COUNT.fetch_add(1, Ordering::SeqCst));
+        let hosts = [0, 1, 2].map(|host| format!("{hub}-{host}"));
+        let ips = [1, 2, 3].map(|last| format!("192.0.2.{last}"));
+        let network = Self { hub, hosts, ips, wire: Vec::new() };
+
+        let hub = &network.hub;
+        run(&format!("ip netns add {hub}"));
+        run(&format!("ip -n {hub} link add name switch up type bridge"));
+        for (host, (name, ip)) in network.hosts.iter().zip(&network.ips).enumerate() {
+            run(&format!("ip netns add {name}"));
+            run(&format!("ip -n {hub} link add port{host} type veth peer name eth0 netns {name}"));
+            run(&format!("ip -n {hub} link set port{host} master switch up"));
+            run(&format!("ip -n {name} address add {ip}/24 dev eth0"));
+            run(&format!("ip -n {name} link set eth0 up"));
+            run(&format!("ip -n {name} link set lo up"));
+            network.nft(host, "add table ip faults");
+            network.nft(host, "add chain ip faults input { type filter hook input priority 0 ; }");
+        }
+        network
+    }
+
+    /// Returns a command that runs a program on `host`. Its arguments name the program.
+    pub(super) fn on(&self, host: usize) -> Command {
+        command(&format!("ip netns exec {}", self.hosts[host]))
+    }
+
+    fn nft(&self, host: usize, arguments: &str) -> String {
+        run(&format!("ip netns exec {} nft {arguments}", self.hosts[host]))
+    }
+
+    /// Drops a share of the packets that arrive at each host.
+    pub(super) fn lose(&self, percent: u8) {
+        for host in 0..HOSTS {
+            let rule = format!("numgen random mod 100 < {percent} counter drop");
+            self.nft(host, &format!("add rule ip faults input {rule}"));
+        }
+    }
+
+    /// Drops all packets from one host to another. The sender gets no error.
+    pub(super) fn cut(&self, from: usize, to: usize) {
+        self.nft(to, &format!("add rule ip faults input ip saddr {} counter drop", self.ips[from]));
+    }
+
+    /// Returns the number of packets that the current faults have dropped.
+    pub(super) fn dropped(&self) -> u64 {
+        let of_host = |host| {
+            let listing = self.nft(host, "--json list chain ip faults input");
+            let listing: Value = serde_json::from_str(&listing).unwrap();
+            let items = listing["nftables"].as_array().unwrap().iter();
+            let parts = items.filter_map(|item| item["rule"]["expr"].as_array()).flatten();
+            parts.filter_map(|part| part["counter"]["packets"].as_u64()).sum::<u64>()
+        };
+        (0..HOSTS).map(of_host).sum()
+    }
+
+    /// Ends all losses and cuts.
+    pub(super) fn heal(&self) {
+        for host in 0..HOSTS {
+            self.nft(host, "flush chain ip faults input");
+        }
+    }
+
+    /// Replaces the IP address of `host`. Its connections stay open, but carry no more packets.
+    pub(super) fn change_ip(&mut self, host: usize) {
+        let (name, new) = (&self.hosts[host], format!("192.0.2.{}", 101 + host));
+        run(&format!("ip -n {name} address del {}/24 dev eth0", self.ips[host]));
+        run(&format!("ip -n {name} address add {new}/24 dev eth0"));
+        self.ips[host] = new;
+    }
+
+    /// Delays each packet from and to `host`, with the tool that `ORDU_NETWORKS_DELAY` names.
+    pub(super) fn delay(&mut self, host: usize, delay: Duration) {
+        let (hub, ms) = (&self.hub, delay.as_millis());
+        if env::var("ORDU_NETWORKS_DELAY").is_ok_and(|tool| tool == "netem") {
+            run(&format!("tc -n {hub} qdisc add dev port{host} root netem delay {ms}ms"));
+            run(&format!("tc -n {} qdisc add dev eth0 root netem delay {ms}ms", self.hosts[host]));
+            return;
+        }
+        // switch ── near ══ wirefilter ══ far ── remote ── port of the host
+        run(&format!("ip -n {hub} link add name remote up type bridge"));
+        for (tap, bridge) in [("near", "switch"), ("far", "remote")] {
+            run(&format!("ip -n {hub} tuntap add dev {tap} mode tap"));
+            run(&format!("ip -n {hub} link set dev {tap} master {bridge} up"));
+        }
+        // Each program reads the output of the one before it, and the first that of the last.
+        let filter = format!("wirefilter -d {ms}");
+        let ring = ["vde_plug tap://near", &filter, "vde_plug tap://far", &filter];
+        let (inputs, mut outputs): (Vec<_>, Vec<_>) = ring.iter().map(|_| pipe().unwrap()).unzip();
+        outputs.rotate_left(1);
+        for (program, (input, output)) in iter::zip(ring, iter::zip(inputs, outputs)) {
+            let mut program = command(&format!("ip netns exec {hub} {program}"));
+            let child = program.stdin(input).stdout(output).stderr(Stdio::null()).spawn();
+            self.wire.push(Killed(child.unwrap()));
+        }
+        run(&format!("ip -n {hub} link set port{host} master remote"));
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        for name in self.hosts.iter().chain([&self.hub]) {
+            // After a failure in `new`, some namespaces do not exist.
+            let _ = command(&format!("ip netns delete {name}")).output();
+        }
+    }
+}
+
+fn command(line: &str) -> Command {
+    let mut words = line.split(' ');
+    let mut command = Command::new(words.next().unwrap());
+    command.args(words);
+    command
+}
+
+/// Runs a command that must succeed, and returns its output.
+fn run(line: &str) -> String {
+    let output = command(line).output().unwrap_or_else(|error| panic!("{line}: {error}"));
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}

@@ -1,0 +1,177 @@
+//! The program of a node, which is this test binary again. It has the default timeouts.
+//!
+//! The node reads one [`Request`] from each line of its input, and writes each [`Report`] as a line
+//! after an `@`. It runs two children: an exclusive ledger, and an eventual cart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use std::{env, io, process};
+
+use ordu::placement::Rebalance;
+use ordu::{
+    ChildSpec, Context, MemberStatus, Node, Process, Secret, StartError, State, SupervisorConfig,
+};
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+/// The environment variable with the name, the IP address and the seeds of the node.
+pub(super) const ARGUMENTS: &str = "ORDU_TEST_NETWORK_NODE";
+pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
+pub(super) const PORT: u16 = 4000;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
+
+static CARTS_RUNNING: AtomicUsize = AtomicUsize::new(0);
+static CARTS_STARTED: AtomicUsize = AtomicUsize::new(0);
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Request {
+    /// Starts both children, unless they exist.
+    Start,
+    /// Adds an item to the cart.
+    Add(u32),
+    Status,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Report {
+    Started(Result<(), String>),
+    /// All items of the cart.
+    Added(Result<BTreeSet<u32>, String>),
+    Status(Status),
+    /// This report answers no request.
+    Write(LedgerWrite),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Status {
+    /// The members that are alive, and their addresses.
+    pub(super) alive: BTreeMap<String, Option<String>>,
+    /// The node that a lookup of the cart returns.
+    pub(super) cart: Option<String>,
+    /// The number of processes of the cart on this node.
+    pub(super) carts_running: usize,
+    pub(super) carts_started: usize,
+    pub(super) has_broken_link: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct LedgerWrite {
+    pub(super) at: Duration,
+    pub(super) host: usize,
+    pub(super) token: u64,
+}
+
+/// Reads the monotonic clock, which all network namespaces share.
+pub(super) fn now() -> Duration {
+    clock_gettime(ClockId::Monotonic).try_into().unwrap()
+}
+
+#[allow(clippy::print_stdout, reason = "the test reads the output")]
+fn report(report: &Report) {
+    println!("@{}", serde_json::to_string(report).unwrap());
+}
+
+struct Cart(BTreeSet<u32>);
+
+impl Process for Cart {
+    const KIND: &'static str = "cart";
+    type Args = ();
+    type Message = u32;
+    type Reply = BTreeSet<u32>;
+
+    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+        CARTS_RUNNING.fetch_add(1, Ordering::SeqCst);
+        CARTS_STARTED.fetch_add(1, Ordering::SeqCst);
+        Ok(Self(BTreeSet::new()))
+    }
+
+    async fn handle(&mut self, item: u32, _: &mut Context<Self>) -> BTreeSet<u32> {
+        if !self.0.insert(item) {
+            // A panic would only restart the child.
+            eprintln!("the call with item {item} was handled twice");
+            process::exit(1);
+        }
+        self.0.clone()
+    }
+
+    fn state(&mut self) -> State<'_> {
+        State::with_merge(&mut self.0, |items, other| items.extend(other))
+    }
+}
+
+impl Drop for Cart {
+    fn drop(&mut self) {
+        CARTS_RUNNING.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+async fn write_ledger(context: Context) {
+    let host = NAMES.iter().position(|name| *name == context.node().id().as_str()).unwrap();
+    let token = context.fencing_token().unwrap().as_u64();
+    loop {
+        report(&Report::Write(LedgerWrite { at: now(), host, token }));
+        context.sleep(WRITE_INTERVAL).await;
+    }
+}
+
+async fn start_children(node: &Node) -> Result<(), ordu::StartChildError> {
+    let ledger = ChildSpec::of_kind("ledger", &()).budget(None);
+    node.supervisor("payments").start_child(ledger).once("ledger").await?;
+    let cart = ChildSpec::new::<Cart>(&()).named("cart");
+    node.supervisor("default").start_child(cart).once("cart").await.map(drop)
+}
+
+async fn status(node: &Node) -> Status {
+    let links = node.links().await.expect("the node runs");
+    let alive = node.members().into_iter().filter(|member| member.status == MemberStatus::Alive);
+    let alive = alive.map(|member| (member.node.to_string(), member.address.map(String::from)));
+    Status {
+        alive: alive.collect(),
+        cart: node.registry("default").lookup("cart").map(|cart| cart.process.node().to_string()),
+        carts_running: CARTS_RUNNING.load(Ordering::SeqCst),
+        carts_started: CARTS_STARTED.load(Ordering::SeqCst),
+        has_broken_link: links.iter().any(|link| link.broken),
+    }
+}
+
+async fn answer(node: &Node, request: Request) -> Report {
+    match request {
+        Request::Start => Report::Started(start_children(node).await.map_err(|e| e.to_string())),
+        Request::Add(item) => {
+            let call = node.registry("default").call::<Cart>("cart", &item).timeout(CALL_TIMEOUT);
+            Report::Added(call.await.map_err(|error| error.to_string()))
+        }
+        Request::Status => Report::Status(status(node).await),
+    }
+}
+
+/// The entry point of a node. It does nothing when it runs as an ordinary test.
+#[test]
+fn run_node() {
+    let Ok(arguments) = env::var(ARGUMENTS) else { return };
+    let words: Vec<&str> = arguments.split_whitespace().collect();
+    let [name, ip, seeds @ ..] = &words[..] else { panic!("invalid arguments: {arguments}") };
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
+    let builder = Node::builder(*name)
+        .secret(Secret::from_bytes((1..=32).collect::<Vec<u8>>()).unwrap())
+        .listen((Ipv4Addr::UNSPECIFIED, PORT))
+        .advertise(*ip)
+        .seeds(seeds.iter().copied())
+        .may_create_cluster(seeds.is_empty())
+        .voters(NAMES)
+        .supervisor(SupervisorConfig::exclusive("payments"))
+        .rebalance(Rebalance::Passive)
+        .kind::<Cart>()
+        .kind_fn("ledger", write_ledger);
+    let node = runtime.block_on(builder.start()).unwrap();
+    for line in io::stdin().lines() {
+        let request = serde_json::from_str(&line.unwrap()).unwrap();
+        report(&runtime.block_on(answer(&node, request)));
+    }
+    process::exit(0);
+}
