@@ -156,6 +156,9 @@ impl Supervisor {
     /// Releases `child` from quarantine: the nodes that have given up the child try to run it
     /// again. Has no effect if no node has given up the child. Default timeout: 10 s.
     ///
+    /// If the child runs on another node because its ring owner has given it up, rebalancing can
+    /// move the child back to that owner.
+    ///
     /// Returns a causal token, with which another node can [wait](Node::wait_for) until it sees the
     /// release.
     pub fn release(&self, child: ChildId) -> Operation<Result<CausalToken, ChildError>> {

@@ -158,8 +158,12 @@ pub struct Config {
     /// The journal contains the node's names, groups and claims, the children and metadata that the
     /// node has accepted, and its records of ended children. A full node refuses requests that add
     /// to its journal ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). The
-    /// setting also limits the memory that a faulty member can take: a node accepts four times this
-    /// size from each member.
+    /// setting also limits the journal of a faulty member: a node accepts four times this
+    /// size for each journal.
+    ///
+    /// A node that restores an export or its store writes all children and metadata of the cluster
+    /// to its journal. If they do not fit, the node stops
+    /// ([`ExitReason::RestoreTooLarge`](crate::ExitReason::RestoreTooLarge)).
     pub journal_bytes_max: usize,
     /// Up to this cluster size, a node sends its writes directly to all members. Default: 16. In
     /// larger clusters, members relay the writes. Set the same value on all nodes, or some writes

@@ -206,11 +206,11 @@ pub enum Event {
         /// Why the message was not delivered.
         failure: CallFailure,
     },
-    /// This node ignored an invalid message or session of a peer.
+    /// This node ignored an invalid message or session of a peer, or applied a limit to the peer.
     Refused {
         /// The peer.
         peer: NodeId,
-        /// Why the message or session was invalid.
+        /// Why the message or session was invalid, or which limit applies.
         reason: String,
     },
 }

@@ -482,4 +482,16 @@ pub enum ExitReason {
         /// The error of the store.
         reason: String,
     },
+    /// The children and metadata in the node's store or export do not fit into its journal. The
+    /// node has restored nothing, and has not changed its store.
+    #[error(
+        "the state to restore does not fit into its journal of {max} bytes; set journal_bytes_max \
+         to at least {bytes} on all nodes"
+    )]
+    RestoreTooLarge {
+        /// The size that the journal needs. New names and children need further room.
+        bytes: usize,
+        /// The value of [`Config::journal_bytes_max`](crate::Config::journal_bytes_max).
+        max: usize,
+    },
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::delta::{Change, Delta, DeltaError, Version, Written};
 use crate::crdt::journal::Journal;
 use crate::types::limits::JOURNAL_BYTES_MAX;
-use crate::types::{Blob, Map};
+use crate::types::{Blob, Map, Set};
 
 /// A copy of a journal that another node writes.
 ///
@@ -121,9 +121,10 @@ impl JournalCopy {
     /// # Errors
     ///
     /// Fails if the delta is invalid, or if the copy would exceed four times
-    /// [`JOURNAL_BYTES_MAX`]. An error leaves the copy unchanged.
+    /// [`JOURNAL_BYTES_MAX`]. An error does not change what readers see. A delta that exceeds the
+    /// size also discards the staged entries.
     pub fn apply(&mut self, delta: Delta) -> Result<Applied, DeltaError> {
-        self.apply_within(delta, Some(JOURNAL_BYTES_MAX.saturating_mul(4)))
+        self.apply_within(delta, JOURNAL_BYTES_MAX.saturating_mul(4))
     }
 
     /// Returns the size of the visible and the staged entries, counted like [`Journal::size`].
@@ -131,21 +132,14 @@ impl JournalCopy {
         self.closed.size() + self.staged.as_ref().map_or(0, |staged| staged.size)
     }
 
-    /// Like [`apply`](Self::apply), with `size_max` as the limit of [`size`](Self::size).
-    ///
-    /// A staged entry takes memory even if it overwrites a visible one. The limit must therefore be
-    /// at least twice the size of the original journal. Content that a replacement discards does
-    /// not count, so that a full copy can still be replaced.
+    /// Like [`apply`](Self::apply), with `size_max` as the limit of the visible entries. The same
+    /// limit applies to the staged entries, so that a full copy can still shrink or be replaced.
     pub(crate) fn apply_within(
         &mut self,
         delta: Delta,
-        size_max: Option<usize>,
+        size_max: usize,
     ) -> Result<Applied, DeltaError> {
         delta.check()?;
-        let check_room = |kept: usize| {
-            let is_full = size_max.is_some_and(|max| max < kept.saturating_add(delta.growth_max()));
-            if is_full { Err(DeltaError::JournalFull) } else { Ok(()) }
-        };
         let (reach, floor_max) = self.reach();
         let head_min = if self.refetch.is_some() { 0 } else { self.head() };
         let fits = delta.from <= reach
@@ -156,16 +150,13 @@ impl JournalCopy {
             self.collect_tombstones(delta.floor);
             Applied::Known
         } else if fits {
-            let replacement = self.staged.as_ref().filter(|staged| staged.replaces);
-            check_room(replacement.map_or(self.size(), |staged| staged.size))?;
-            self.extend(delta)
+            self.extend(delta, size_max)?
         } else if delta.from == 0 {
-            check_room(0)?;
             // The delta starts a replacement of the whole journal. The sender can be behind this
             // copy, so require a minimum version. The minimum is `refetch` if that is set, or else
             // the latest version of the copy.
             self.staged = Some(Staged::new(true, self.refetch.unwrap_or(self.head())));
-            self.extend(delta)
+            self.extend(delta, size_max)?
         } else {
             Applied::Missing(self.need(delta.floor))
         };
@@ -215,7 +206,7 @@ impl JournalCopy {
 
     /// Stages (buffers) the entries of `delta` that the copy lacks. Shows the staged entries to
     /// readers once the copy has reached the latest version of every sender.
-    fn extend(&mut self, delta: Delta) -> Applied {
+    fn extend(&mut self, delta: Delta, size_max: usize) -> Result<Applied, DeltaError> {
         let (reach, _) = self.reach();
         assert!(delta.from <= reach, "there is no gap before the delta");
         assert!(reach < delta.to, "the delta contains new versions");
@@ -233,11 +224,33 @@ impl JournalCopy {
         staged.until = staged.until.max(until);
         staged.until_min = staged.until_min.min(until);
         staged.floor = staged.floor.max(floor);
-        if to < staged.until {
-            self.staged = Some(staged);
-            return Applied::Staged(to);
+        let is_complete = staged.until <= to;
+        if size_max < staged.size || is_complete && !self.has_room_for(&staged, size_max) {
+            // Discard the staged entries. The writer may delete them, and they would then take the
+            // room that their tombstones need.
+            return Err(DeltaError::JournalFull);
         }
-        Applied::Closed(self.close(staged))
+        if !is_complete {
+            self.staged = Some(staged);
+            return Ok(Applied::Staged(to));
+        }
+        Ok(Applied::Closed(self.close(staged)))
+    }
+
+    /// Returns whether the visible entries take at most `size_max` bytes after `staged` has closed.
+    fn has_room_for(&self, staged: &Staged, size_max: usize) -> bool {
+        if staged.replaces || self.closed.size().saturating_add(staged.size) <= size_max {
+            return true;
+        }
+        let (mut keys, mut size) = (Set::new(), self.closed.size());
+        // Only the last write of a key remains, and it replaces the visible entry.
+        for (_, key, written) in staged.entries.iter().rev() {
+            if keys.insert(key.clone()) {
+                let replaced = self.closed.last_write(key).map_or(0, |(_, old)| old.size(key));
+                size = size.saturating_sub(replaced).saturating_add(written.size(key));
+            }
+        }
+        size <= size_max
     }
 
     /// Makes the staged entries visible, and returns the changes that readers see.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::types::limits::{
-    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, ENTRY_OVERHEAD_BYTES, FRAME_BYTES_MAX,
+    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, ENTRY_OVERHEAD_BYTES, FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX,
 };
 use crate::types::{Blob, MemberId};
 
@@ -88,6 +88,10 @@ impl Delta {
         }
         let mut before = from;
         for entry in &self.entries {
+            // A relay must fit the entry into a frame with its own header, which can be longer.
+            if PAYLOAD_BYTES_MAX < DeltaEntry::cost(&entry.key, entry.written.value()) {
+                return Err(DeltaError::TooLarge);
+            }
             let version = before.checked_add(entry.step).filter(|version| *version <= to);
             let version = version.ok_or(DeltaError::Malformed)?;
             let is_dropped = entry.written.value().is_none() && version <= floor;
@@ -103,11 +107,6 @@ impl Delta {
     pub fn bytes(&self) -> usize {
         let costs = self.entries.iter().map(|e| DeltaEntry::cost(&e.key, e.written.value()));
         costs.fold(0, usize::saturating_add)
-    }
-
-    /// Returns the most that the delta can add to [`Journal::size`](crate::crdt::Journal::size).
-    pub(crate) fn growth_max(&self) -> usize {
-        self.entries.iter().map(|entry| entry.written.size(&entry.key)).sum()
     }
 }
 
@@ -162,8 +161,7 @@ impl Change {
     }
 }
 
-/// Why a copy of a journal rejected a delta. The copy remains unchanged. No correct node sends such
-/// a delta.
+/// Why a copy of a journal rejected a delta. Readers of the copy see no change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeltaError {
@@ -171,10 +169,13 @@ pub enum DeltaError {
     /// `floor`.
     #[error("the versions of the delta are not those of a journal")]
     Malformed,
-    /// The delta has more entries or bytes than a node accepts.
-    #[error("the delta has more than {DELTA_ENTRIES_MAX} entries or {FRAME_BYTES_MAX} bytes")]
+    /// The delta has more entries or bytes than a node accepts, or an entry is too large to relay.
+    #[error(
+        "the delta has more than {DELTA_ENTRIES_MAX} entries or {FRAME_BYTES_MAX} bytes, or an \
+         entry of more than {PAYLOAD_BYTES_MAX} bytes"
+    )]
     TooLarge,
     /// The copy would exceed its size limit.
-    #[error("the journal exceeds its size limit; set the same journal_bytes_max on all nodes")]
+    #[error("the journal exceeds its size limit; raise journal_bytes_max on all nodes")]
     JournalFull,
 }

@@ -293,6 +293,9 @@ impl Membership {
         let down = self.incarnations.values().filter(is_down);
         let silent = down.map(|record| (record.heard, record.member_id.node().clone())).min();
         if let Some((_, node)) = silent {
+            let reason = "it is down, and keeps this node from deleting its many records of ended \
+                          children; this node forgets it before forget_after has passed";
+            self.report(Event::Refused { peer: node.clone(), reason: reason.into() });
             self.forget_node(&node);
         }
     }

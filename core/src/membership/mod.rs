@@ -446,9 +446,7 @@ impl Membership {
     }
 
     fn report(&mut self, mut event: Event) {
-        if let Event::Refused { peer, .. }
-        | Event::Incompatible { peer, .. }
-        | Event::ClockDiffers { peer, .. } = &event
+        if let Event::Refused { peer, .. } | Event::Incompatible { peer, .. } = &event
             && !self.may_complain(peer)
         {
             return;

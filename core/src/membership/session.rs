@@ -346,8 +346,14 @@ impl Membership {
 
         let Some(session) = self.session_mut(peer) else { return };
         let differs = most < ahead || most < behind;
-        if !mem::replace(&mut session.clock_reported, differs) && differs {
-            self.report(Event::ClockDiffers { peer: peer.clone(), ours: late, theirs });
+        session.clock_reported &= differs;
+        if differs && !session.clock_reported && self.may_complain(peer) {
+            self.session_mut(peer).expect("the session was just found").clock_reported = true;
+            self.emit(Output::Event(Event::ClockDiffers {
+                peer: peer.clone(),
+                ours: late,
+                theirs,
+            }));
         }
     }
 

@@ -10,6 +10,7 @@
 //! is obsolete, so it keeps the entry until it stops.
 
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::effect::Effect;
 use crate::node::Node;
-use crate::types::limits::{ENTRY_OVERHEAD_BYTES, PAYLOAD_BYTES_MAX};
+use crate::node::limits::entry_bytes;
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::Key;
 
@@ -33,7 +34,8 @@ const UNKNOWN_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Adoption {
     writers: Map<MemberId, InactiveWriter>,
-    /// The size of the adopted entries that this node cannot decode.
+    /// The keys and the size of the entries that this incarnation has adopted, but cannot decode.
+    unknown_keys: Set<Blob>,
     unknown_bytes: usize,
     /// Effects that the node has not carried out yet, in order.
     pub(super) effects: VecDeque<Effect>,
@@ -45,6 +47,8 @@ struct InactiveWriter {
     has_stopped: bool,
     /// Whether this node has ever seen a shared entry in the writer's journal.
     had_entries: bool,
+    /// Whether this node has reported that it has no room for the entries.
+    is_reported: bool,
     /// Keys of the writer's shared entries that no live member has copied to its own journal.
     orphans: Set<Blob>,
     /// The version that each live member's journal had when `orphans` became empty. These versions
@@ -78,13 +82,18 @@ impl Adoption {
     /// Copies an entry to this node's journal, unless [`UNKNOWN_BYTES_MAX`] forbids that.
     fn copy(&mut self, key: &Blob, value: &Blob) {
         if Key::is_unknown_shared(key, value) {
-            if UNKNOWN_BYTES_MAX <= self.unknown_bytes {
+            // Several writers can have the same entry.
+            if UNKNOWN_BYTES_MAX <= self.unknown_bytes || !self.unknown_keys.insert(key.clone()) {
                 return;
             }
-            let sizes = [key.len(), value.len(), ENTRY_OVERHEAD_BYTES];
-            self.unknown_bytes = sizes.into_iter().fold(self.unknown_bytes, usize::saturating_add);
+            self.unknown_bytes = self.unknown_bytes.saturating_add(entry_bytes(key, value));
         }
         self.effects.push_back(Effect::Put { key: key.clone(), value: value.clone() });
+    }
+
+    /// Handles a new incarnation of this node, which starts with an empty journal.
+    pub(super) fn handle_new_journal(&mut self) {
+        (self.unknown_keys, self.unknown_bytes) = (Set::new(), 0);
     }
 
     /// Cancels the adoption of entries from `member_id`, which was silent and is up again.
@@ -120,21 +129,27 @@ impl Node {
         let mut room = self.reserve_bytes();
         for (member_id, writer) in writers.iter_mut() {
             writer.orphans.retain(|key| !self.is_held(member_id, key));
+            self.abandon_unknown(member_id, writer);
+            let mut lacks_room = false;
             let turn = quotient(self.now.since(writer.since), ADOPTION_DELAY);
             let turn = usize::try_from(turn).unwrap_or(usize::MAX);
             for key in &writer.orphans {
                 let is_ours = (0..=turn.min(8))
                     .any(|turn| self.view.candidates.candidate(key, turn) == Some(me.node()));
                 if is_ours && let Some(value) = self.replication.value(member_id, key) {
-                    // An entry that does not fit stays in the journal of its writer. A faulty
-                    // writer can make an entry so large that this node could not send a copy.
-                    let bytes = ENTRY_OVERHEAD_BYTES + key.len() + value.len();
-                    if room.min(PAYLOAD_BYTES_MAX) < bytes {
+                    // An entry that does not fit stays in the journal of its writer.
+                    let bytes = entry_bytes(key, value);
+                    if room < bytes {
+                        lacks_room = true;
                         continue;
                     }
                     room -= bytes;
                     self.retention.adoption.copy(key, value);
                 }
+            }
+            if lacks_room && !mem::replace(&mut writer.is_reported, true) {
+                let reason = "this node has no room to adopt its entries; raise journal_bytes_max";
+                self.refuse(member_id, reason);
             }
             let is_adopted = writer.has_stopped
                 && writer.orphans.is_empty()
@@ -160,6 +175,27 @@ impl Node {
             }
         }
         self.retention.adoption.writers = writers;
+    }
+
+    /// Gives up the orphans that this node cannot decode, once it has adopted
+    /// [`UNKNOWN_BYTES_MAX`] of such entries.
+    fn abandon_unknown(&mut self, member_id: &MemberId, writer: &mut InactiveWriter) {
+        if self.retention.adoption.unknown_bytes < UNKNOWN_BYTES_MAX {
+            return;
+        }
+        let before = writer.orphans.len();
+        writer.orphans.retain(|key| {
+            let value = self.replication.value(member_id, key);
+            !value.is_some_and(|value| Key::is_unknown_shared(key, value))
+        });
+        let count = before.saturating_sub(writer.orphans.len());
+        if 0 < count {
+            let reason = format!(
+                "this node does not adopt {count} of its entries, because it cannot decode them \
+                 and already keeps {UNKNOWN_BYTES_MAX} bytes of such entries; upgrade this node"
+            );
+            self.refuse(member_id, &reason);
+        }
     }
 
     /// Starts to adopt entries of members that have been silent for a quarter of `forget_after`.
@@ -199,8 +235,7 @@ impl Node {
         let value = self.replication.value(writer, key);
         if value.is_some_and(|value| Key::is_unknown_shared(key, value)) {
             let has_it = |of: &MemberId| is_up(of) && self.replication.value(of, key).is_some();
-            return UNKNOWN_BYTES_MAX <= self.retention.adoption.unknown_bytes
-                || self.replication.writers().any(has_it);
+            return self.replication.writers().any(has_it);
         }
         let Some(key) = Key::decode(key) else { return true };
         if let Key::Spec(scope, child) = key {

@@ -7,7 +7,7 @@ use crate::claims::ClaimIndex;
 use crate::crdt::{SharedEntry, Write};
 use crate::leases::Voter;
 use crate::node::Node;
-use crate::node::changes::claims;
+use crate::node::changes::{claims, is_oversized_spec};
 use crate::quorum::Domain;
 use crate::types::{Blob, Map, Set, TableSecret};
 use crate::wire::entry::{
@@ -92,6 +92,7 @@ impl Node {
             let is_visible = self.view.visible.contains(member_id);
             for (key, value) in self.decoded(member_id) {
                 let state = match &key {
+                    Key::Spec(..) if is_oversized_spec(value) => None,
                     Key::Spec(..) => SpecEntry::decode(value).map(|_| (false, Blob::default())),
                     Key::Ended(..) => EndedEntry::decode(value).map(|_| (false, Blob::default())),
                     Key::Claim(..) => {

@@ -50,8 +50,10 @@ impl Node {
                 }
             }
             Key::Spec(scope, child) => {
-                // A claim contains parts of the specification, and must fit into a frame.
-                let after = after.filter(|entry| entry.len() <= SPEC_ENTRY_BYTES_MAX);
+                if after.is_some_and(is_oversized_spec) {
+                    self.refuse(member_id, "it wrote a specification that is too large to run");
+                }
+                let after = after.filter(|entry| !is_oversized_spec(entry));
                 self.with_supervisor(|supervisor, context| {
                     supervisor.handle_spec(context, member_id, (scope, child), decode(after));
                 });
@@ -318,6 +320,12 @@ impl Node {
             }
         }
     }
+}
+
+/// Returns whether a node ignores the entry of a specification because of its size. A claim
+/// contains parts of the specification, and must fit into a frame.
+pub(super) fn is_oversized_spec(entry: &Blob) -> bool {
+    SPEC_ENTRY_BYTES_MAX < entry.len()
 }
 
 /// Decodes an entry. Returns `None` if there is no entry, or if it cannot be decoded.

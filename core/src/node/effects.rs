@@ -260,7 +260,7 @@ impl Node {
                 self.retention.adoption.handle_recovered(&member_id);
                 self.set_visible(&member_id, true);
                 // The read view must show the member before it shows the member's names.
-                self.show_members();
+                self.show_member(member_id.node());
             }
             MembershipOutput::Down { member_id } => {
                 self.view.candidates.handle_member_down();
@@ -295,6 +295,7 @@ impl Node {
         self.me = Some(member_id.clone());
         self.own.joined = self.clock.stamp();
         // Reset the data that refers to the previous journal.
+        self.retention.adoption.handle_new_journal();
         (self.retention.mark, self.retention.watermark) =
             (RetentionMark::default(), Watermark::new(self.now));
         (self.own.bootstrap, self.own.reported_ready) = (Some(Bootstrap::new(self.now)), false);

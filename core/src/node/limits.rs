@@ -1,21 +1,22 @@
 //! Keeps the journal of this node small enough that its peers accept it.
 //!
-//! | size, in multiples of [`Config::journal_bytes_max`] | effect |
+//! | size, in multiples of `journal_bytes_max` | effect |
 //! |---|---|
 //! | 1 | Requests that add to the journal fail, on this node and on peers that see this size. |
 //! | 1.5 | The node claims no children, adopts no entries, and refuses forwarded additions. |
-//! | 2 | Up to this size, peers have room for the journal and for an update of all its entries. |
-//! | 4 | Peers refuse further deltas. |
+//! | 4 | Peers refuse deltas that exceed this size, and report that. |
 //!
 //! The node never refuses a deletion, or a change of the state of a child.
 
-use crate::api::{Config, RequestError};
+use crate::api::{ExitReason, RequestError};
 use crate::node::Node;
-use crate::types::MemberId;
+use crate::types::limits::ENTRY_OVERHEAD_BYTES;
+use crate::types::{Blob, Map, MemberId};
+use crate::wire::entry::Key;
 
-/// Returns how many bytes of journals a node accepts from one member.
-pub(super) fn quota_bytes(config: &Config) -> usize {
-    config.journal_limit().saturating_mul(4)
+/// Returns the bytes that an entry adds to the size of a journal.
+pub(super) fn entry_bytes(key: &Blob, value: &Blob) -> usize {
+    ENTRY_OVERHEAD_BYTES + key.len() + value.len()
 }
 
 impl Node {
@@ -31,6 +32,34 @@ impl Node {
     /// Checks that a request may add to the journal of this node.
     pub(super) fn check_own_room(&self) -> Result<(), RequestError> {
         self.me.as_ref().map_or(Ok(()), |me| self.check_room(me))
+    }
+
+    /// Checks that the entries from the store and from the export fit into this node's journal.
+    pub(super) fn check_room_to_restore(&self) -> Result<(), ExitReason> {
+        // The store and the export can contain the same child.
+        let mut sizes: Map<Blob, usize> = Map::new();
+        for (key, value) in self.entries_to_restore().into_iter().chain(self.exported_entries()) {
+            let size = entry_bytes(&key, &value);
+            sizes.insert(key, size);
+        }
+        let bytes =
+            sizes.values().copied().fold(self.replication.own_size(), usize::saturating_add);
+        let max = self.config.journal_limit();
+        if !sizes.is_empty() && max < bytes {
+            return Err(ExitReason::RestoreTooLarge { bytes, max });
+        }
+        Ok(())
+    }
+
+    /// Returns whether this node's journal is full, and end records take an eighth of it. Takes
+    /// O(n) time for a full journal of n entries.
+    pub(super) fn is_full_of_ends(&self) -> bool {
+        let Some(me) = self.me.as_ref().filter(|me| self.check_room(me).is_err()) else {
+            return false;
+        };
+        let ends = self.replication.entries(me).filter(|(key, ..)| Key::is_end_key(key));
+        let bytes: usize = ends.map(|(key, _, value)| entry_bytes(key, value)).sum();
+        self.config.journal_limit() / 8 <= bytes
     }
 
     /// Returns how many bytes other members may still make this node write.

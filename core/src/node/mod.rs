@@ -179,7 +179,7 @@ impl Node {
             forget_after: config.forget_after,
             budget: config.delta_limits(),
             push_to_all_max: config.push_to_all_max,
-            quota_bytes: limits::quota_bytes(&config),
+            journal_bytes_max: config.journal_limit(),
         };
         Self {
             now,

@@ -40,6 +40,14 @@ impl Node {
         if !self.is_bootstrapped() {
             return;
         }
+        if !self.own.reported_ready
+            && let Err(reason) = self.check_room_to_restore()
+        {
+            if !self.own.has_stopped {
+                self.exit(reason);
+            }
+            return;
+        }
         self.own.bootstrap = None;
         if mem::replace(&mut self.own.reported_ready, true) {
             return;

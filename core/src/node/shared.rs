@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use crate::api::{EvictError, Export, Output, Replicas, RequestError, ViewChange, WriteError};
+use crate::crdt::{Dot, Write};
 use crate::node::Node;
 use crate::node::changes::decode;
 use crate::node::requests::Wait;
@@ -184,6 +185,24 @@ impl Node {
             }
         }
         export
+    }
+
+    /// Returns the entries for the children and metadata of `Config::restore` that the cluster
+    /// lacks.
+    pub(super) fn exported_entries(&self) -> Vec<(Blob, Blob)> {
+        let Export { children, metadata, .. } = &self.config.restore;
+        let children = children.iter().filter(|(key, _)| {
+            let Some(Key::Spec(scope, child)) = Key::decode(key) else { return false };
+            self.supervisor.child(&(scope, child)).is_none()
+        });
+        let metadata = metadata.iter().filter_map(|(scope, name, value)| {
+            let key = SharedKey::Meta(*scope, name.clone());
+            let writer = self.me.as_ref().filter(|_| !self.view.shared_entries.has_value(&key))?;
+            let dot = Dot { stamp: Stamp::default(), writer: writer.key() };
+            let write = Write { value: Some(value.clone()), seen: Vec::new() };
+            Some((Key::SharedEntry(key, dot).encode(), write.encode()))
+        });
+        children.cloned().chain(metadata).collect()
     }
 
     /// Writes the exported state in `Config::restore` to this node's journal. Then writes the

@@ -166,10 +166,7 @@ impl Node {
         }
         for (key, value) in loaded {
             if Key::decode(&key).as_ref().is_some_and(outlives_run) {
-                if !is_same_run
-                    && self.shared_value(&key).is_none()
-                    && !is_temporary_child(&key, &value)
-                {
+                if !is_same_run && self.is_missing(&key, &value) {
                     self.replication.put(key.clone(), value);
                     self.store.restored_head = Some(self.replication.head());
                 }
@@ -183,6 +180,20 @@ impl Node {
         self.carry_out_effects();
         self.store_run();
         self.store_workers();
+    }
+
+    /// Returns the entries that [`restore_from_store`](Self::restore_from_store) would write.
+    pub(super) fn entries_to_restore(&self) -> Vec<(Blob, Blob)> {
+        let loaded = self.store.loaded.iter().filter(|loaded| !self.is_same_run(loaded)).flatten();
+        let restored = loaded.filter(|(key, value)| {
+            Key::decode(key).as_ref().is_some_and(outlives_run) && self.is_missing(key, value)
+        });
+        restored.map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    /// Returns whether a stored entry is in no journal, and belongs in the new run.
+    fn is_missing(&self, key: &Blob, value: &Blob) -> bool {
+        self.shared_value(key).is_none() && !is_temporary_child(key, value)
     }
 
     /// Returns the value of the shared entry `key` from the first journal that contains the entry.

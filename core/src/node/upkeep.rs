@@ -116,7 +116,8 @@ impl Node {
             self.collect_child_ends(seen, old);
         }
         let is_stuck = self.retention.watermark.advanced_at + STUCK_AFTER <= self.now;
-        if is_stuck && 2 * ENDED_CHILDREN_MAX < self.supervisor.children.ended().len() {
+        let has_too_many = 2 * ENDED_CHILDREN_MAX < self.supervisor.children.ended().len();
+        if is_stuck && (has_too_many || self.is_full_of_ends()) {
             // A member that is down blocks the watermark, and thus the deletion of ended children.
             // There are too many ended children, so forget the down member that has been silent for
             // longest.

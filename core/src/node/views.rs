@@ -82,6 +82,21 @@ impl Node {
         }
     }
 
+    /// Updates the member `node` in the read view. In a large cluster, the other members follow at
+    /// the end of the input. One digest can add a thousand members, and an update of all members
+    /// for each of them would delay this node's heartbeats.
+    pub(super) fn show_member(&mut self, node: &NodeId) {
+        const FEW_MEMBERS: usize = 32;
+        if self.view.shown_members.len() <= FEW_MEMBERS {
+            return self.show_members();
+        }
+        let Some(view) = self.membership.member(node) else { return };
+        if self.view.shown_members.insert(node.clone(), view.clone()).as_ref() != Some(&view) {
+            let change = ViewChange::Member { node: node.clone(), view: Some(view) };
+            self.outputs.push_back(Output::View(change));
+        }
+    }
+
     /// Iterates over the other members that are up and have an open session with this node.
     pub(super) fn connected_peers(&self) -> impl Iterator<Item = &MemberId> {
         let peers = self.membership.peers().filter_map(|peer| self.membership.current(peer));

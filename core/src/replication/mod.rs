@@ -68,8 +68,8 @@ pub struct ReplicationSettings {
     /// A node sends its writes directly to all peers if the cluster has at most this many live
     /// members. In larger clusters, members relay writes.
     pub push_to_all_max: usize,
-    /// Maximum size of the copies that count towards one [`quota`], in bytes.
-    pub quota_bytes: usize,
+    /// The size at which a journal is full, in bytes.
+    pub journal_bytes_max: usize,
 }
 
 /// An action that [`Replication`] requests from the node. The node must carry out the actions in
@@ -129,8 +129,6 @@ pub struct Replication {
     /// For each peer, the journals that this node must acknowledge at the next flush.
     acks_due: Map<NodeId, Set<MemberId>>,
     next_digest: Option<Time>,
-    /// The copies can grow by at least this many bytes before any of them exceeds its [`quota`].
-    spare_bytes: usize,
     /// Actions that the node has not carried out yet, in order.
     pub(crate) outputs: VecDeque<ReplicationOutput>,
 }
@@ -200,7 +198,6 @@ impl Replication {
             unsent: false,
             acks_due: Map::new(),
             next_digest: None,
-            spare_bytes: 0,
             outputs: VecDeque::new(),
         }
     }
@@ -242,7 +239,6 @@ impl Replication {
         let journal = mem::replace(&mut self.own, empty);
         let held = CopyState { is_direct: true, ..CopyState::new(now, Duration::ZERO, journal) };
         self.held.insert(before.clone(), held);
-        self.spare_bytes = 0;
         self.acks.remove(&before);
         self.listed.remove(&before);
         for peer in self.peers.values_mut() {
@@ -273,7 +269,7 @@ impl Replication {
     ///
     /// This node's journal drops a tombstone when all remembered members have acknowledged it. The
     /// journal stops waiting for members that are down if it has more than 1,024 tombstones, and
-    /// more tombstones than live entries.
+    /// more tombstones than live entries. It also stops waiting for them if it is full.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
     }
@@ -474,13 +470,15 @@ impl Replication {
     ///
     /// If the journal has too many tombstones (`is_long`), this node does not wait for members that
     /// are down. If such a member misses a tombstone, the member later receives the whole journal.
-    /// With so many tombstones, the whole journal is smaller than the missed deltas.
+    /// With so many tombstones, the whole journal is smaller than the missed deltas. A full journal
+    /// does not wait either, because it needs the room.
     fn collect_tombstones(&mut self) {
         let Some(me) = &self.me else { return };
         if self.members.is_empty() && !(self.held.is_empty() && self.peers.is_empty()) {
             return;
         }
         let is_long = self.own.live_count().max(TOMBSTONES_MIN) < self.own.tombstone_count();
+        let is_long = is_long || self.settings.journal_bytes_max <= self.own.size();
         let is_up = |member: &MemberId| self.live.binary_search(member.node()).is_ok();
         let counting = self.members.iter().filter(|member| !is_long || is_up(member));
         let acked = counting.map(|member| self.acked(me, member));

@@ -169,13 +169,14 @@ impl Replication {
         if *from == member_id {
             self.record_ack(now, from, &member_id, delta.until);
         }
-        let size_max = self.size_max(from, &delta);
+        let size_max = self.copy_bytes_max();
         let held = self.held.get_mut(&member_id).expect("just admitted");
         held.is_direct |= *from == member_id;
         let refetched = held.copy.refetching().is_some();
         match held.copy.apply_within(delta, size_max) {
-            // A correct peer can relay more than the quota allows.
-            Err(DeltaError::JournalFull) if *from != member_id => (),
+            Err(error @ DeltaError::JournalFull) => {
+                self.refuse(from, format!("it sent a delta of {member_id}, but {error}"));
+            }
             Err(error) => self.refuse(from, format!("it sent an invalid delta: {error}")),
             Ok(Applied::Known) => self.schedule_ack(peer, member_id),
             Ok(Applied::Missing(need)) => self.send_need(now, &peer, &member_id, need),

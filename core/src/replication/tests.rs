@@ -39,8 +39,14 @@ fn blob(text: &str) -> Blob {
 
 fn settings(budget: DeltaLimits, push_to_all_max: usize) -> ReplicationSettings {
     let (digest_interval, forget_after) = (Duration::from_secs(1), Duration::from_secs(60));
-    let quota_bytes = 1 << 30;
-    ReplicationSettings { digest_interval, forget_after, budget, push_to_all_max, quota_bytes }
+    let journal_bytes_max = 1 << 30;
+    ReplicationSettings {
+        digest_interval,
+        forget_after,
+        budget,
+        push_to_all_max,
+        journal_bytes_max,
+    }
 }
 
 /// Several nodes and the messages in flight between them. Records all writes of each node, and the

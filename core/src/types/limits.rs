@@ -24,7 +24,8 @@ pub const STRATEGIES_MAX: usize = 64;
 /// forgets each one as soon as all members have acknowledged its end. A member that is down sends
 /// no acknowledgements, and so blocks this cleanup. If the cleanup is blocked and the number of
 /// ended children exceeds twice this limit, the node forgets the down member that has been silent
-/// for longest.
+/// for longest. The node does the same if its journal is full, and the records of ended children
+/// take an eighth of it.
 pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;

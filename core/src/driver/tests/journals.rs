@@ -1,7 +1,9 @@
 //! Deltas and digests that try to corrupt journals, or to fill memory.
 
 use super::*;
-use crate::api::Config;
+use crate::api::{Config, ExitReason, Input, Output};
+use crate::node::Node;
+use crate::types::{Address, Time};
 use crate::wire::encode_frame;
 
 const FORGERIES: &[Row] = &[
@@ -106,22 +108,52 @@ const SIZES: &[Row] = &[
     ("C-8", "100,000 invented members in one digest", Closes("exceed the limit"), |c| {
         c.send(digest(vec![digest_row(&member("invented", 1), 1, 0); 100_000]));
     }),
-    ("C-8", "large journals of invented members", Bounded, |c| {
+    ("C-8", "large journals of invented members", Harms, |c| {
         for number in 0..24 {
             let (of, large) = (member(&format!("n{number}"), 1), entry(1, "~", bytes(LIMIT / 4)));
             c.send(Message::Delta(delta(&of, 0, 1, vec![large])));
         }
-        c.run_for(6 * SECOND);
-        for size in ["a", "b"].map(|node| foreign_bytes(c, node)) {
-            assert!((LIMIT..=2 * LIMIT).contains(&size), "{size}");
-        }
+        assert!(6 * LIMIT < foreign_bytes(c, "a"));
     }),
-    ("C-8", "large journals of new incarnations", Bounded, |c| {
-        for _ in 0..3 {
+    ("C-8", "large journals of new incarnations", Harms, |c| {
+        for _ in 0..2 {
             write_much(c);
+            assert!(*c.copy(&c.x) == c.journal, "earlier incarnations take no room from this one");
             c.reincarnate();
         }
-        assert!((3 * LIMIT..=4 * LIMIT).contains(&foreign_bytes(c, "a")));
+        assert!(6 * LIMIT < foreign_bytes(c, "a"));
+    }),
+    ("C-8", "a relayed journal without end", Bounded, |c| {
+        let of = member("invented", 1);
+        for from in 0..10 {
+            let large = entry(1, opaque_key(from), bytes(LIMIT / 2));
+            c.send(Message::Delta(delta(&of, from, from + 1, vec![large])));
+        }
+        assert_eq!(c.copy(&of).len(), 7);
+        assert!(c.seen.refusals[0].contains("size limit"), "{:?}", c.seen.refusals);
+        c.request("a", Command::Evict { node: id("invented"), at_once: true });
+    }),
+    ("C-20", "an entry that fills a frame", Reported("an entry of more than"), |c| {
+        c.send(Message::Delta(delta(&c.x, 1, 2, vec![entry(1, "~", bytes(PAYLOAD_BYTES_MAX))])));
+    }),
+    ("C-20", "the largest shared entry of an unknown class", Bounded, |c| {
+        c.journal.put(Blob::from([128]), bytes(PAYLOAD_BYTES_MAX - 9));
+        c.write_member("x", Presence::Left);
+        c.run_for(4 * SECOND);
+        assert!([&c.a, &c.b].iter().any(|of| c.copy(of).get(&[128]).is_some()));
+    }),
+    ("C-20", "overwrites and deletions in a journal at its limit", Bounded, |c| {
+        for number in 0..8 {
+            let room = 4 * LIMIT - c.journal.size() - ENTRY_OVERHEAD_BYTES - 2;
+            c.journal.put(opaque_key(number), bytes(room.min(LIMIT / 2)));
+        }
+        c.push();
+        assert_eq!(c.copy(&c.x).size(), 4 * LIMIT);
+        c.journal.put(opaque_key(0), bytes(LIMIT / 2));
+        c.push();
+        c.journal.delete(&opaque_key(1), 0);
+        c.push();
+        assert!(*c.copy(&c.x) == c.journal && c.seen.refusals.is_empty());
     }),
     ("C-20", "names without end", Bounded, |c| {
         for number in 0..1_500 {
@@ -217,4 +249,57 @@ fn full_journal_accepts_writes_after_a_deletion() {
     let process = c.cart.clone();
     c.request("b", Command::Unregister { scope: scope(), name: name("0"), process });
     assert!(register(&mut c, 20));
+}
+
+#[test]
+fn down_member_does_not_keep_a_journal_full_of_end_records() {
+    let mut c = Cluster::new(|_| ());
+    c.disconnect();
+    c.run_for(4 * SECOND);
+    let ends = |c: &Cluster| c.copy(&c.a).iter().filter(|(key, ..)| Key::is_end_key(key)).count();
+    for _ in 0..1_400 {
+        c.request("a", Command::Start { scope: scope(), spec: ChildSpec::new("cart", "") });
+        let (scope, child, _) = c.node("a").children().next().unwrap();
+        c.request("a", Command::Terminate { scope, child });
+    }
+    c.run_for(70 * SECOND);
+    assert_eq!((ends(&c), c.status("x").is_some()), (1_400, true), "the journal still has room");
+
+    for number in 0..16 {
+        c.request("a", c.register(&format!("{number}"), bytes(VALUE_BYTES_MAX)));
+    }
+    assert!(c.seen.errors[0].contains("JournalFull"), "{:?}", c.seen.errors);
+    c.run_for(20 * SECOND);
+    assert_eq!((ends(&c), c.status("x")), (0, None));
+    assert!(c.seen.refusals[0].contains("forgets it"), "{:?}", c.seen.refusals);
+    assert!(matches!(c.request("a", c.register("last", bytes(0))), Reply::Write(Ok(_))));
+}
+
+#[test]
+fn restore_that_does_not_fit_names_the_required_setting() {
+    let mut c = Cluster::new(|_| ());
+    (0..6).for_each(|key| c.write_spec(&format!("{key}"), ChildSpec::new("other", bytes(200_000))));
+    let export = c.node("a").export();
+    for has_store in [false, true] {
+        let start = |journal_bytes_max| {
+            let config = Config::new(id("c"), Address::new("c").unwrap());
+            let restore = if has_store { Default::default() } else { export.clone() };
+            let config = Config { journal_bytes_max, has_store, restore, ..config };
+            let mut node = Node::new(config, 1, Time::ZERO);
+            for (key, entry) in export.children.iter().filter(|_| has_store).cloned() {
+                let value = crate::api::StoredValue { entry, state: Blob::default() };
+                node.handle(Time::ZERO, Input::Load { key, value });
+            }
+            node.handle(Time::ZERO, Input::Flush);
+            let outputs: Vec<Output> = core::iter::from_fn(|| node.poll_output()).collect();
+            (node.children().count(), outputs)
+        };
+        let (children, outputs) = start(LIMIT);
+        let Some(&Output::Exit(ExitReason::RestoreTooLarge { bytes, max: LIMIT })) =
+            outputs.iter().find(|output| matches!(output, Output::Exit(_) | Output::Store { .. }))
+        else {
+            panic!("the node must stop before it changes its store")
+        };
+        assert_eq!((children, start(bytes).0), (0, 6));
+    }
 }

@@ -94,6 +94,13 @@ const FLOODS: &[Row] = &[
             c.send(Message::Hello(Hello { wall, ..hello.clone() }));
         }
         assert_eq!(c.seen.events.len(), 16);
+
+        // The victim reports a difference later if the limit has suppressed the event.
+        for events in [16, 17, 17] {
+            c.send(Message::Hello(Hello { wall: WallTime::MAX, ..hello.clone() }));
+            assert_eq!(c.seen.events.len(), events);
+            c.run_for(SECOND);
+        }
     }),
     ("R-15", "sessions that replace each other", Ignored, |c| {
         (0..200).for_each(|_| c.connect());

@@ -28,12 +28,11 @@ const CHILDREN: &[Row] = &[
         c.request("a", start_once("job", ChildSpec::new("cart", bytes(SPEC_BYTES_MAX + 1))));
     }),
     ("Q-2", "a specification that fills a frame", Bounded, |c| {
-        let value = bytes(FRAME_BYTES_MAX - 400);
+        let value = bytes(PAYLOAD_BYTES_MAX - 400);
         c.write_spec("job", ChildSpec { value, ..ChildSpec::new("cart", "") });
         c.run_for(SECOND);
         assert_eq!((c.copy(&c.x).len(), c.node("a").children().count()), (2, 0));
-        c.journal.delete(&Key::Spec(scope(), child("job")).encode(), 0);
-        c.push();
+        assert!(c.seen.refusals[0].contains("too large to run"), "{:?}", c.seen.refusals);
     }),
     ("Q-3", "one child with two specifications at once", Bounded, |c| {
         for node in ["a", "b"] {

@@ -12,7 +12,8 @@ use crate::api::{Command, Config, Event, ExitReason, Input, Output, Replicas, Re
 use crate::crdt::{Dot, Journal};
 use crate::node::Node;
 use crate::types::{
-    Address, Blob, ChildId, MemberId, MemberKey, Name, NodeId, Scope, Stamp, Time, WallTime,
+    Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NodeId, Scope, Stamp, Time,
+    WallTime,
 };
 use crate::wire::entry::{Key, SharedKey};
 use crate::wire::message::{Envelope, Message};
@@ -341,7 +342,43 @@ fn adoption_of_unknown_entries_is_limited() {
     assert_eq!(cluster.count(1, &entries), 100);
     cluster.leave(0);
     assert_eq!(cluster.count(1, &entries), 70, "the 70th entry reaches the limit of 4 MiB");
+    let is_report = |(_, output): &&(usize, Output)| {
+        let Output::Event(Event::Refused { reason, .. }) = output else { return false };
+        reason.contains("does not adopt 30 of")
+    };
+    assert_eq!(cluster.reports.iter().filter(is_report).count(), 1);
     cluster.assert_converged();
+}
+
+#[test]
+fn unknown_entries_count_once_in_each_incarnation() {
+    let value = Blob::from([2; 60_000].as_slice());
+    let entries = Vec::from_iter((0..60).map(|number| (Blob::from([128, number]), value.clone())));
+    let mut cluster = Cluster::new(&[NEXT, OURS, NEXT], None);
+    cluster.put(0, &entries[..50]);
+    cluster.put(2, &entries);
+    let writers = [0, 2].map(|node| cluster.member_id(node));
+    for node in [0, 2] {
+        cluster.nodes.remove(&node);
+        cluster.disconnect(node, 1);
+    }
+    cluster.run_for(10);
+    let adopted = |cluster: &Cluster| {
+        let own = cluster.nodes[&1].journal(&cluster.member_id(1)).unwrap();
+        entries.iter().filter(|(key, _)| own.get(key).is_some()).count()
+    };
+    writers.iter().for_each(|writer| cluster.nodes.get_mut(&1).unwrap().retire(writer));
+    cluster.run_for(10);
+    assert_eq!(adopted(&cluster), 60);
+
+    // The report of a later incarnation makes the node begin a new journal.
+    let before = cluster.member_id(1);
+    let later = Incarnation { counter: before.incarnation().counter + 1, nonce: 1 };
+    let node = cluster.nodes.get_mut(&1).unwrap();
+    node.membership.handle_known_incarnation(&MemberId::new(id(1), later), Duration::ZERO);
+    cluster.run_for(20);
+    assert_ne!(cluster.member_id(1), before);
+    assert_eq!(adopted(&cluster), 60);
 }
 
 /// C-3: two copies have different values at the same version.

@@ -177,3 +177,27 @@ fn invented_journals_do_not_keep_a_member_out() {
     assert!(node.journal(&real).is_some() && node.journal(&member_id(1)).is_some());
     assert_eq!(node.writers().count(), crate::types::limits::INCARNATIONS_MAX);
 }
+
+#[test]
+fn joiner_copies_all_journals_of_down_members() {
+    let mut world = world_with_offline_writers();
+    world.nodes[1].settings.journal_bytes_max = 1 << 20;
+    world.connect(0, 1);
+    world.run_until_idle();
+    assert!((2..12).all(|index| value_on(&world, 1, index, "key-16").is_some()));
+    assert_eq!(world.refused, []);
+}
+
+#[test]
+fn full_journal_keeps_no_tombstones_for_down_members() {
+    let mut world = World::connected(1, 3, DeltaLimits::default());
+    world.isolate(2);
+    world.nodes[0].set_live([node(0), node(1)].into());
+    world.put(0, &blob("cart"), &blob("1"));
+    world.delete(0, &blob("cart"));
+    for (room, tombstones) in [(1, 1), (0, 0)] {
+        world.nodes[0].settings.journal_bytes_max = world.nodes[0].own_size() + room;
+        world.run_for(3 * SECOND);
+        assert_eq!(world.nodes[0].own.tombstone_count(), tombstones);
+    }
+}
