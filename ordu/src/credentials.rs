@@ -15,7 +15,7 @@ use crate::blocking::run_blocking;
 use crate::node::Node;
 
 /// The maximum size of a file with credentials, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 impl Node {
     /// Replaces the secrets or the certificate of the node. New sessions use the new credentials.
@@ -44,6 +44,9 @@ impl Node {
     /// A session is outdated if its secret or the authority of the peer was removed, or if the
     /// certificate that the peer has shown has expired. Peers with valid credentials connect again
     /// at once, but calls in flight can fail. The method has no effect on a custom transport.
+    ///
+    /// A renewal under the same authority ends no session, and a leaked key stays valid until its
+    /// certificate expires. To withdraw a key, replace the authority.
     pub fn end_outdated_sessions(&self) -> BTreeSet<NodeId> {
         self.shared.tcp.upgrade().map(|tcp| tcp.end_outdated_sessions()).unwrap_or_default()
     }
@@ -68,7 +71,8 @@ pub enum SetCredentialsError {
 /// The node reads the files at an interval, on the blocking threads of tokio. It applies a change
 /// like [`Node::set_credentials`] once two reads have returned the same content. While a file is
 /// missing or invalid, the node keeps its credentials, logs a warning, and reports
-/// [`Problem::InvalidCredentials`](crate::Problem::InvalidCredentials). A file can have 1 MiB.
+/// [`Problem::InvalidCredentials`](crate::Problem::InvalidCredentials). The same applies once the
+/// certificate in the files has expired. A file can have 1 MiB.
 #[derive(Clone, Debug)]
 pub struct CredentialFiles {
     paths: Vec<PathBuf>,
@@ -85,7 +89,8 @@ impl CredentialFiles {
     /// Reads one or two secrets from the file at `path`, one in each line. The node dials with the
     /// first secret, and accepts both.
     ///
-    /// The last line must end with a line break, which shows that the secret is complete.
+    /// The last line must end with a line break, which shows that the secret is complete. The file
+    /// cannot contain comments: a line with `#` at its start or with a space within it is an error.
     pub fn secrets(path: impl Into<PathBuf>) -> Self {
         let parse = |contents: &[FileContent]| parse_secrets(&contents[0]);
         Self { paths: vec![path.into()], parse, interval: Self::INTERVAL }
@@ -119,22 +124,41 @@ impl CredentialFiles {
     }
 
     fn credentials(&self, contents: &[FileContent]) -> Result<Credentials, String> {
-        (self.parse)(contents).map_err(|error| {
-            let paths: Vec<_> = self.paths.iter().map(|path| path.display().to_string()).collect();
-            format!("{}: {error}", paths.join(", "))
-        })
+        (self.parse)(contents).map_err(|error| self.describe(&error))
+    }
+
+    fn describe(&self, error: &str) -> String {
+        let paths: Vec<_> = self.paths.iter().map(|path| path.display().to_string()).collect();
+        format!("{}: {error}", paths.join(", "))
     }
 }
 
 fn read_file(path: &Path) -> io::Result<FileContent> {
-    let mut content = FileContent::default();
     File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
-        .and_then(|bytes| {
-            let is_small = bytes as u64 <= FILE_BYTES_MAX;
-            is_small.then_some(content).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
-        })
+        .and_then(read_all)
         .map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
+}
+
+/// Unlike [`Read::read_to_end`], this function zeroes each buffer that it outgrows.
+fn read_all(mut file: impl Read) -> io::Result<FileContent> {
+    let (mut content, mut length) = (FileContent::new(vec![0; 1 << 10]), 0);
+    while length <= FILE_BYTES_MAX {
+        if length == content.len() {
+            let mut larger = FileContent::new(vec![0; 2 * length]);
+            larger[..length].copy_from_slice(&content);
+            content = larger;
+        }
+        match file.read(&mut content[length..]) {
+            Ok(0) => {
+                content.truncate(length);
+                return Ok(content);
+            }
+            Ok(bytes) => length += bytes,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(io::ErrorKind::FileTooLarge.into())
 }
 
 fn parse_secrets(content: &[u8]) -> Result<Credentials, String> {
@@ -142,7 +166,11 @@ fn parse_secrets(content: &[u8]) -> Result<Credentials, String> {
     if !text.ends_with('\n') {
         return Err("the file is incomplete; end its last line with a line break".to_owned());
     }
-    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    // A long comment would be a valid secret, and easy to guess.
+    if lines.iter().any(|line| line.starts_with('#') || line.contains(char::is_whitespace)) {
+        return Err("a line starts with `#` or contains a space; remove all comments".to_owned());
+    }
     let secret = |line: &str| line.parse::<Secret>().map_err(|error| error.to_string());
     match lines[..] {
         [only] => Ok(secret(only)?.into()),
@@ -156,6 +184,7 @@ pub(crate) struct CredentialWatcher {
     files: CredentialFiles,
     /// The contents from which the node has its credentials.
     applied: Vec<FileContent>,
+    credentials: Credentials,
 }
 
 impl CredentialWatcher {
@@ -163,7 +192,7 @@ impl CredentialWatcher {
     pub(crate) async fn load(files: CredentialFiles) -> Result<(Self, Credentials), String> {
         let applied = files.read().await?;
         let credentials = files.credentials(&applied)?;
-        Ok((Self { files, applied }, credentials))
+        Ok((Self { files, applied, credentials: credentials.clone() }, credentials))
     }
 
     /// Watches the files until `node` stops.
@@ -194,11 +223,45 @@ impl CredentialWatcher {
     }
 
     fn apply(&mut self, node: &Node, contents: Vec<FileContent>) -> Result<(), String> {
-        if contents != self.applied {
-            let credentials = self.files.credentials(&contents)?;
-            node.set_credentials(credentials).map_err(|error| error.to_string())?;
-            self.applied = contents;
+        if contents == self.applied {
+            return self
+                .credentials
+                .check()
+                .map_err(|error| self.files.describe(&error.to_string()));
         }
+        let credentials = self.files.credentials(&contents)?;
+        node.set_credentials(credentials.clone()).map_err(|error| error.to_string())?;
+        (self.applied, self.credentials) = (contents, credentials);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comment_is_no_secret() {
+        let secret = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
+        parse_secrets(format!(" {secret} \r\n\n").as_bytes()).unwrap();
+        for rest in [
+            "\n# rotated on 2026-01-01 by the operator",
+            "\n  #rotated-on-2026-01-01-by-the-operator",
+            "\n// rotated on 2026-01-01 by the operator",
+            " # the new one",
+        ] {
+            let error = parse_secrets(format!("{secret}{rest}\n").as_bytes()).unwrap_err();
+            assert!(error.contains("comments"), "{error}");
+        }
+    }
+
+    #[test]
+    fn file_is_read_up_to_the_limit() {
+        let bytes = b"abc".repeat(FILE_BYTES_MAX / 2);
+        for length in [0, 1 << 10, 5_000, FILE_BYTES_MAX] {
+            assert!(*read_all(&bytes[..length]).unwrap() == bytes[..length], "{length} bytes");
+        }
+        let error = read_all(&bytes[..=FILE_BYTES_MAX]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
     }
 }

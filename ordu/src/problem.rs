@@ -46,7 +46,8 @@ pub enum Problem {
         /// The text of the error.
         error: String,
     },
-    /// The [credential files](crate::CredentialFiles) have become unreadable or invalid.
+    /// The [credential files](crate::CredentialFiles) have become unreadable or invalid, or their
+    /// certificate has expired.
     #[error("the node keeps its old credentials, because the files are invalid: {error}")]
     InvalidCredentials {
         /// What is wrong with the files.

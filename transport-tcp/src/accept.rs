@@ -21,6 +21,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of unauthenticated connections from one IP address, except for loopback.
 const UNAUTHENTICATED_PER_IP_MAX: usize = 8;
 
+/// How long a failed TLS handshake occupies its permit, from its start. TLS signs for any stranger,
+/// so this limits that work to four signatures a second for each permit.
+const FAILED_TLS_HOLD: Duration = Duration::from_millis(250);
+
 /// Accepts connections until the transport closes, then stops listening.
 pub(crate) async fn accept_all<N: Net>(
     shared: Arc<Shared<N>>,
@@ -65,16 +69,23 @@ async fn accept_each<N: Net>(shared: &Arc<Shared<N>>, listener: &N::Listener) {
 }
 
 async fn accept_peer<N: Net>(shared: &Arc<Shared<N>>, stream: N::Stream, from: SocketAddr) {
+    let is_tls = shared.identity.keyring().has_certificate();
+    let held_until = is_tls.then(|| shared.net.now() + FAILED_TLS_HOLD);
     let greeted = shared.with_timeout(shared.limits.handshake, greet(shared, stream)).await;
-    match greeted.unwrap_or(Err(GreetError::TimedOut)) {
+    let Err(error) = greeted.unwrap_or(Err(GreetError::TimedOut)) else { return };
+    match &error {
         // The node has dialled itself. The dialling side reports this.
-        Ok(()) | Err(GreetError::Handshake(HandshakeError::OwnAddress)) => (),
-        Err(error @ (GreetError::Handshake(_) | GreetError::TimedOut)) => {
+        GreetError::Handshake(HandshakeError::OwnAddress) => return,
+        GreetError::Handshake(_) | GreetError::TimedOut => {
             shared.report_rejection(from.ip(), &error);
         }
-        Err(error @ (GreetError::Io(_) | GreetError::Superseded { .. } | GreetError::Closing)) => {
+        GreetError::Io(_) | GreetError::Superseded { .. } | GreetError::Closing => {
             tracing::debug!(%from, %error, "an incoming connection failed")
         }
+    }
+    // Honest peers that dial each other at the same time supersede a connection.
+    if let Some(at) = held_until.filter(|_| !matches!(error, GreetError::Superseded { .. })) {
+        shared.net.sleep_until(at).await;
     }
 }
 

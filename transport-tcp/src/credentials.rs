@@ -40,8 +40,9 @@ impl Credentials {
 
     /// Creates credentials for mutual TLS 1.3 from three texts in the PEM format.
     ///
-    /// * `chain` is the certificate of the node, followed by those of intermediate authorities. One
-    ///   of its DNS names (subject alternative names) must be exactly the name of the node.
+    /// * `chain` is the certificate of the node, followed by at most 3 of intermediate authorities.
+    ///   One of its DNS names (subject alternative names) must be exactly the name of the node. So
+    ///   a node with a name such as `1`, `10.0.0.1` or `a@host` cannot use certificates.
     /// * `key` is the private key of this certificate, without a password.
     /// * `authorities` contains the certificates of all trusted authorities. Each certificate that
     ///   they sign admits a node to the cluster.
@@ -61,6 +62,20 @@ impl Credentials {
         let certificates = Certificates::parse(chain.as_ref(), key.as_ref(), authorities.as_ref())?;
         certificates.check_own()?;
         Ok(Self(Material::Certificates(Arc::new(certificates))))
+    }
+
+    /// Checks that the credentials are still valid. The call verifies a certificate again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a peer with the same authorities would refuse the certificate now, usually because
+    /// it has expired. Secrets stay valid.
+    pub fn check(&self) -> Result<(), CredentialsError> {
+        match &self.0 {
+            Material::Secrets(_) => Ok(()),
+            #[cfg(feature = "tls")]
+            Material::Certificates(certificates) => certificates.check_own(),
+        }
     }
 }
 
@@ -101,6 +116,10 @@ impl Keyring {
 
     pub(crate) fn has_secret(&self) -> bool {
         matches!(self, Self::Noise(_))
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        !matches!(self, Self::Plain | Self::Noise(_))
     }
 
     /// Creates one side of a channel. Only Noise uses `prologue` and `entropy`.
@@ -150,8 +169,12 @@ pub enum CredentialsError {
         /// What is wrong, and what to do.
         defect: &'static str,
     },
-    /// The certificate does not contain the name of the node. Issue another certificate.
-    #[error("the certificate is not for node {node}; issue one with exactly this DNS name")]
+    /// The certificate does not contain the name of the node. Issue another certificate. If the
+    /// name is not a valid DNS name, no certificate fits, so rename the node.
+    #[error(
+        "the certificate is not for node {node}; issue one with exactly this DNS name, and rename \
+         a node that has no valid DNS name, such as `1`, `10.0.0.1` or `a@host`"
+    )]
     OtherName {
         /// The name of the node.
         node: NodeId,

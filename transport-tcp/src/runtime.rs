@@ -1,11 +1,13 @@
 //! The runtime on tokio. No other file of this crate reads a clock, spawns a task or opens a
 //! socket.
 
-use std::io;
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock, mpsc};
-use std::thread;
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{io, ptr, thread};
 
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Time, WallTime};
@@ -118,11 +120,17 @@ impl Runtime for TokioNet {
                 if left.is_zero() {
                     return;
                 }
-                let timer = {
-                    let _guard = net.timers().enter();
+                let timers = net.timers();
+                let mut timer = pin!({
+                    let _guard = timers.enter();
                     tokio::time::sleep(left.min(Self::SLEEP_MAX))
-                };
-                timer.await;
+                });
+                // A future that has moved to another runtime needs another timer.
+                poll_fn(|context| {
+                    let has_moved = !ptr::eq(timers, net.timers());
+                    if has_moved { Poll::Ready(()) } else { timer.as_mut().poll(context) }
+                })
+                .await;
             }
         })
     }
@@ -238,6 +246,19 @@ mod tests {
         net.sleep_until(at).await;
         assert!(net.now() >= at, "woke at {}, before {at}", net.now());
         net.sleep_until(Time::ZERO).await;
+    }
+
+    #[test]
+    fn sleep_can_move_away_from_a_runtime_that_has_ended() {
+        let [first, second] = [(); 2].map(|()| Builder::new_current_thread().enable_all().build());
+        let (first, second) = (first.unwrap(), second.unwrap());
+        let net = TokioNet::new(first.handle().clone());
+        let mut sleep = net.sleep_until(net.now() + Duration::from_secs(3_600));
+        let mut poll =
+            |context: &mut std::task::Context<'_>| Poll::Ready(sleep.as_mut().poll(context));
+        assert!(first.block_on(poll_fn(&mut poll)).is_pending());
+        drop(first);
+        assert!(second.block_on(poll_fn(&mut poll)).is_pending());
     }
 
     #[tokio::test]

@@ -91,8 +91,8 @@ impl<N: Net> Tcp<N> {
     /// transport](Self::second). Returns the peers of these sessions.
     ///
     /// A session is outdated if its secret or the authority of the peer was removed, or if the
-    /// certificate that the peer has shown has expired. With certificates, the call verifies the
-    /// chain of each session.
+    /// certificate that the peer has shown has expired. A renewal under the same authority ends no
+    /// session. With certificates, the call verifies the chain of each session.
     pub fn end_outdated_sessions(&self) -> BTreeSet<NodeId> {
         let both = std::iter::once(&self.shared).chain(self.shared.second.get());
         both.flat_map(|shared| shared.end_outdated()).collect()

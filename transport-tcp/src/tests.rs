@@ -9,6 +9,7 @@
 
 #[path = "../tests/it/authority.rs"]
 mod authority;
+mod mutations;
 mod scene;
 
 use std::sync::Arc;
@@ -21,9 +22,13 @@ use ordu_core::transport::{Lane, SendError, Transport};
 use ordu_core::wire::Greeting;
 use ordu_core::{Address, Blob};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, date_time_ymd};
-use rustls::client::{ClientSessionMemoryCache, ClientSessionStore, Resumption};
+use rustls::client::{
+    ClientSessionMemoryCache, ClientSessionStore, ResolvesClientCert, Resumption,
+};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use self::authority::Authority;
 use self::scene::Mode::{Noise, Tls};
 use self::scene::Outcome::{self, Delivered, Ended, NoEvent, Rejected};
 use self::scene::{ATTACKER, HOST, Scene, TARGET, node, write};
@@ -38,6 +43,13 @@ use crate::testing::{pass, soon};
 
 /// The content of a record with one frame.
 const FRAME: &[u8] = b"\x02\x00\x01a";
+
+/// A first message that a server with TLS 1.2 would accept. Its extensions list the signatures, the
+/// groups, the formats of points, the extended master secret, and the application protocol.
+const TLS_1_2_HELLO: &[u8] = b"\x16\x03\x01\0\x58\x01\0\0\x54\x03\x03\
+    thirty-two bytes are the random.\0\0\x02\xc0\x2b\x01\0\0\x29\
+    \0\x0d\0\x04\0\x02\x04\x03\0\x0a\0\x06\0\x04\0\x1d\0\x17\0\x0b\0\x02\x01\0\
+    \0\x17\0\0\0\x10\0\x09\0\x07\x06ordu/1";
 
 macro_rules! table {
     ($($name:ident, $modes:expr, $expected:expr, |$scene:ident| $attack:expr;)*) => {$(
@@ -100,6 +112,14 @@ table! {
     h5_acceptor_of_other_authority, [Tls], Rejected(WrongCertificate), |s| {
         answer(s, Some(s.attacker(&[1, 0]))).await
     };
+    h5_dialer_without_certificate, [Tls], Rejected(WrongCertificate), |s| {
+        configure(s, |client| client.client_auth_cert_resolver = Arc::new(NoCertificate)).await;
+        assert!(s.reasons()[0].contains("is missing"));
+    };
+    h5_dialer_without_the_key, [Tls], Rejected(WrongCertificate), |s| s.dial(thief(s)).await;
+    h5_acceptor_without_the_key, [Tls], Rejected(WrongCertificate), |s| {
+        answer(s, Some(thief(s))).await
+    };
     h6_dialer_with_other_name, [Tls], Rejected(WrongCertificate), |s| {
         for name in ["y", "X", "x.shop"] {
             s.dial(Scene::holder(s.certificates(s.authorities[0].issue(name)))).await;
@@ -149,6 +169,20 @@ table! {
         let chain = chain + &s.authorities[1].pem().repeat(40);
         s.dial(Scene::holder(s.certificates([chain, key]))).await;
     };
+    h14_forged_chain_with_distinct_keys, [Tls], Rejected(WrongCertificate), |s| {
+        let forged = [(); 9].map(|()| Authority::new("forged"));
+        let [chain, key] = forged[0].issue(ATTACKER);
+        let chain = chain + &forged.each_ref().map(Authority::pem).concat();
+        let identity = Scene::holder(s.certificates([chain, key]));
+        s.dial(Arc::clone(&identity)).await;
+        answer(s, Some(identity)).await;
+        assert_eq!(s.reasons().iter().filter(|reason| reason.contains("more than 3")).count(), 2);
+    };
+    h14_chain_at_the_limit, [Tls], Delivered(0), |s| s.dial(padded(s, 3)).await;
+    h14_chain_above_the_limit, [Tls], Rejected(WrongCertificate), |s| {
+        s.dial(padded(s, 4)).await;
+        answer(s, Some(padded(s, 4))).await;
+    };
     h15_handshake_versions_0_and_255, [Noise, Tls], Rejected(Incompatible), |s| {
         s.send_within(0, 0, &[]).await;
         s.send_within(255, 0, &[]).await;
@@ -195,6 +229,10 @@ table! {
         let (stream, _) = s.shake(s.attacker(&[1, 0]), 1, remove).await;
         s.kept.push(stream);
     };
+    h18_credentials_removed_while_the_node_dials, [Noise, Tls], NoEvent, |s| {
+        s.rotate(&[1, 0]);
+        answer_after(s, Some(s.attacker(&[1])), |s| s.rotate(&[0])).await;
+    };
     h19_no_ticket_for_resumption_or_early_data, [Tls], Delivered(0), |s| {
         let tickets = Arc::new(ClientSessionMemoryCache::new(256));
         let resumption = Resumption::store(tickets.clone());
@@ -203,8 +241,10 @@ table! {
         assert!(tickets.take_tls13_ticket(&SERVER_NAME.try_into().unwrap()).is_none());
     };
     h19_tls_1_2, [Tls], Rejected(Other), |s| {
-        let (start, end) = (b"\x16\x03\x01\0\x2d\x01\0\0\x29\x03\x03", b"\0\0\x02\xc0\x2b\x01\0");
-        s.send(&[start.as_slice(), &[7; 32], end].concat()).await;
+        s.send(TLS_1_2_HELLO).await;
+        let mut answer = [0; 7];
+        s.kept[0].read_exact(&mut answer).await.unwrap();
+        assert_eq!((answer[0], answer[6]), (0x15, 70), "the alert `protocol_version`");
     };
     h19_second_handshake_within_a_session, [Noise, Tls], Ended(0), |s| {
         // A node with a secret reads the preamble as the length of a record, and waits for it.
@@ -289,7 +329,12 @@ table! {
     };
     r2_flood_of_half_handshakes, [Noise, Tls], Rejected(TimedOut), |s| {
         let hello = s.recorded().await.remove(0);
+        pass(250).await;
         assert_eq!(flood(s, 10_000, 100, &hello).await, 64);
+    };
+    r2_abandoned_handshakes_get_few_signatures, [Tls], NoEvent, |s| {
+        assert_eq!(count_answers(s, 1).await, 8);
+        assert_eq!(count_answers(s, 100).await, 64);
     };
     r4_flood_from_one_address, [Noise, Tls], Rejected(TimedOut), |s| {
         assert_eq!(flood(s, 100, 1, &[]).await, 8);
@@ -351,10 +396,15 @@ fn set_unusable_certificates(scene: &Scene) {
         (other.issue(TARGET), "trusted authority"),
         (signed(|params| params.not_after = date_time_ymd(2001, 1, 1)), "has expired"),
         (for_servers, "clientAuth"),
+        ([chain.repeat(5), key.clone()], "more than 3"),
         ([chain.repeat(80), key], "16 KiB"),
     ] {
         let error = error(pem, &trusted);
         assert!(error.to_string().contains(words), "{error}");
+    }
+    for name in ["1", "10.0.0.1", "a@host"] {
+        let error = scene.certificates(authority.issue(name)).check_name(&node(name)).unwrap_err();
+        assert!(error.to_string().contains("no valid DNS name"), "{error}");
     }
 }
 
@@ -378,6 +428,36 @@ async fn configure(scene: &mut Scene, change: impl FnOnce(&mut rustls::ClientCon
     scene.dial(Scene::holder(certificates)).await;
 }
 
+#[derive(Debug)]
+struct NoCertificate;
+
+impl ResolvesClientCert for NoCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
+    }
+}
+
+/// Returns an attacker that shows a valid certificate, but signs with another key.
+fn thief(scene: &Scene) -> Arc<Identity> {
+    let [mut own, stolen] =
+        [(); 2].map(|()| scene.certificates(scene.authorities[0].issue(ATTACKER)));
+    let pair = CertifiedKey::new(stolen.own.cert.clone(), Arc::clone(&own.own.key));
+    let resolver = Arc::new(SingleCertAndKey::from(pair));
+    Arc::make_mut(&mut own.client).client_auth_cert_resolver = resolver.clone();
+    Arc::make_mut(&mut own.server).cert_resolver = resolver;
+    Scene::holder(own)
+}
+
+/// Returns an attacker with a valid certificate, and with `unused` certificates after it.
+fn padded(scene: &Scene, unused: usize) -> Arc<Identity> {
+    let [chain, key] = scene.authorities[0].issue(ATTACKER);
+    Scene::holder(scene.certificates([chain + &scene.authorities[1].pem().repeat(unused), key]))
+}
+
 async fn dial_after_rotation(scene: &mut Scene) {
     scene.rotate(&[1]);
     scene.dial(scene.attacker(&[0, 1])).await;
@@ -386,6 +466,15 @@ async fn dial_after_rotation(scene: &mut Scene) {
 /// Lets the target dial the attacker once. The attacker answers as `identity`, or else returns the
 /// bytes of the target.
 async fn answer(scene: &mut Scene, identity: Option<Arc<Identity>>) {
+    answer_after(scene, identity, |_| ()).await;
+}
+
+/// Like [`answer`], but calls `before_verdict` while the target waits for the verdict.
+async fn answer_after(
+    scene: &mut Scene,
+    identity: Option<Arc<Identity>>,
+    before_verdict: fn(&Scene),
+) {
     let net = scene.net.host(HOST);
     let (listener, address) = net.bind(net.address()).await.unwrap();
     let address = Address::new(address.to_string()).unwrap();
@@ -394,6 +483,7 @@ async fn answer(scene: &mut Scene, identity: Option<Arc<Identity>>) {
     if let Some(identity) = identity {
         let mut handshake = Handshake::acceptor(identity, Entropy { key: [1; 32], nonce: 1 });
         if crate::greet::advance(&mut stream, &mut handshake).await.is_ok() {
+            before_verdict(scene);
             handshake.decide(crate::handshake::Verdict { admitted: true, sequence: 1 });
             write(&mut stream, &handshake.take_output()).await;
         }
@@ -454,4 +544,18 @@ async fn flood(scene: &mut Scene, count: usize, hosts: u8, bytes: &[u8]) -> usiz
         scene.kept.push(stream);
     }
     scene.open_connections().await
+}
+
+/// Starts and abandons 100 handshakes from `hosts` addresses, one in each millisecond. Returns how
+/// many the target answers.
+async fn count_answers(scene: &Scene, hosts: u8) -> usize {
+    pass(250).await;
+    let (hello, mut answers) = (scene.recorded().await.remove(0), 0);
+    pass(250).await;
+    for host in (HOST..HOST + hosts).cycle().take(100) {
+        let mut stream = scene.connect(host).await;
+        write(&mut stream, &hello).await;
+        answers += stream.read(&mut [0]).await.unwrap();
+    }
+    answers
 }

@@ -17,8 +17,12 @@ use crate::channel::{Channel, ChannelError, Proof};
 /// The application protocol (ALPN). It keeps other TLS programs with the same authority apart.
 pub(crate) const PROTOCOL: &[u8] = b"ordu/1";
 
+/// The error for a chain with too many intermediate certificates.
+pub(crate) const LONG_CHAIN: CertificateError = CertificateError::ApplicationVerificationFailure;
+
 /// The alerts by which a peer refuses a certificate.
-const CERTIFICATE_ALERTS: [AlertDescription; 6] = [
+const CERTIFICATE_ALERTS: [AlertDescription; 7] = [
+    AlertDescription::AccessDenied,
     AlertDescription::BadCertificate,
     AlertDescription::CertificateExpired,
     AlertDescription::CertificateUnknown,
@@ -45,7 +49,8 @@ impl TlsChannel {
 impl Channel for TlsChannel {
     fn encrypt_stream(&self, bytes: &mut Vec<u8>, start: usize) {
         let mut connection = self.connection();
-        connection.writer().write_all(&bytes[start..]).expect("the buffer has no limit");
+        // Only a failed connection refuses bytes. The reader then ends the session.
+        let _ = connection.writer().write_all(&bytes[start..]);
         bytes.truncate(start);
         while connection.wants_write() {
             connection.write_tls(bytes).expect("a vector takes all bytes");
@@ -66,7 +71,10 @@ impl Channel for TlsChannel {
             }
             let end = bytes.len();
             bytes.resize(end + state.plaintext_bytes_to_read(), 0);
-            connection.reader().read_exact(&mut bytes[end..]).expect("these bytes are decrypted");
+            if let Err(error) = connection.reader().read_exact(&mut bytes[end..]) {
+                bytes.truncate(end);
+                return Err(violation(format!("TLS has failed: {error}")));
+            }
         }
         Ok(())
     }
@@ -107,6 +115,8 @@ pub(crate) fn defect(error: &Error) -> &'static str {
         "is not signed by a trusted authority; give all nodes the same authorities"
     } else if matches!(error, Defect::InvalidPurpose | Defect::InvalidPurposeContext { .. }) {
         "needs the extended key usages serverAuth and clientAuth"
+    } else if *error == LONG_CHAIN {
+        "has more than 3 intermediate certificates; shorten its chain"
     } else {
         "is malformed, belongs to an authority, or uses an unsupported algorithm or extension"
     }

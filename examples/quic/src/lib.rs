@@ -13,6 +13,7 @@
 //! logs rejected incoming connections, but reports no event for them. It keeps a small entry for
 //! each node name that has ever authenticated.
 
+mod chain;
 mod connect;
 mod handshake;
 mod session;

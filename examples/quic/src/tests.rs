@@ -10,11 +10,17 @@ use ordu_core::NodeId;
 use ordu_core::transport::{RejectionKind, Runtime, Transport, TransportEvent};
 use ordu_transport_mem::conformance::{self, Factory};
 use ordu_transport_tcp::TokioNet;
+use quinn::rustls::client::Resumption;
 use quinn::rustls::pki_types::PrivatePkcs8KeyDer;
+use quinn::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use quinn::rustls::{
+    self, ClientConfig, ClientConnection, HandshakeKind, ServerConfig, ServerConnection,
+};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::time::timeout;
 
 use crate::session::read_frame;
+use crate::tls::settings;
 use crate::{Config, Credentials, Quic, SERVER_NAME};
 
 /// The limit of every wait, sized for slow machines.
@@ -118,6 +124,8 @@ async fn wrong_certificates_are_rejected_on_both_sides() {
             ("b", foreign(), "handshake failed"),
             ("b", ours.certify("c"), "not for node b"),
             ("B", ours.certify("b"), "not for node B"),
+            ("b", ours.certify("B"), "not for node b"),
+            ("b.shop.example", ours.certify("*.shop.example"), "not for node b."),
             ("b.", ours.certify("b"), "not for node b."),
             (SERVER_NAME, ours.certify("b"), "not for node node."),
         ] {
@@ -131,6 +139,53 @@ async fn wrong_certificates_are_rejected_on_both_sides() {
             };
             assert_eq!(kind, RejectionKind::WrongCertificate, "{name}: {reason}");
             assert!(reason.contains(expected), "{name}: {reason}");
+        }
+    }
+}
+
+/// Performs a handshake of TLS in memory.
+fn shake(client: &ClientConfig, server: &ServerConfig) -> Result<HandshakeKind, rustls::Error> {
+    let client = ClientConnection::new(Arc::new(client.clone()), SERVER_NAME.try_into().unwrap())?;
+    let server = ServerConnection::new(Arc::new(server.clone()))?;
+    let mut sides: [rustls::Connection; 2] = [client.into(), server.into()];
+    for _ in 0..4 {
+        let mut bytes = Vec::new();
+        sides[0].write_tls(&mut bytes).unwrap();
+        let mut rest = bytes.as_slice();
+        while !rest.is_empty() {
+            sides[1].read_tls(&mut rest).unwrap();
+            sides[1].process_new_packets()?;
+        }
+        sides.reverse();
+    }
+    assert!(sides.iter().all(|side| !side.is_handshaking()));
+    Ok(sides[1].handshake_kind().unwrap())
+}
+
+#[test]
+fn acceptor_resumes_no_session() {
+    let (mut client, server) = settings(Authority::new().certify("a")).unwrap();
+    client.resumption = Resumption::default();
+    for _ in 0..2 {
+        assert_eq!(shake(&client, &server), Ok(HandshakeKind::Full));
+    }
+}
+
+#[test]
+fn long_chain_is_refused_on_both_sides() {
+    let authority = Authority::new();
+    let (client, server) = settings(authority.certify("a")).unwrap();
+    for unused in [3, 4] {
+        let Credentials { certificate, key, .. } = authority.certify("b");
+        let mut chain = vec![certificate];
+        chain.extend((0..unused).map(|_| Authority::new().0.der().clone()));
+        let pair = CertifiedKey::from_der(chain, key, client.crypto_provider()).unwrap();
+        let resolver = Arc::new(SingleCertAndKey::from(pair));
+        let (mut dialer, mut acceptor) = (client.clone(), server.clone());
+        dialer.client_auth_cert_resolver = resolver.clone();
+        acceptor.cert_resolver = resolver;
+        for result in [shake(&dialer, &server), shake(&client, &acceptor)] {
+            assert_eq!(result.is_ok(), unused == 3, "{unused}: {result:?}");
         }
     }
 }

@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use ordu_core::NodeId;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::rustls::client::{Resumption, verify_server_name};
-use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use quinn::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use quinn::rustls::client::{Resumption, WebPkiServerVerifier};
+use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use quinn::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use quinn::rustls::{self, RootCertStore};
 use quinn::{Connection, Endpoint, TransportConfig};
+use webpki::EndEntityCert;
+
+use crate::chain::ShortChains;
 
 /// The DNS name that every certificate contains, in addition to the name of its node.
 ///
@@ -33,11 +36,10 @@ pub struct Credentials {
     pub key: PrivateKeyDer<'static>,
 }
 
-/// Opens a socket that both dials and accepts with `credentials`.
-pub(crate) fn endpoint(
-    listen: SocketAddr,
+/// Returns the settings of TLS for dialing and for accepting.
+pub(crate) fn settings(
     credentials: Credentials,
-) -> Result<Endpoint, Box<dyn Error + Send + Sync>> {
+) -> Result<(rustls::ClientConfig, rustls::ServerConfig), Box<dyn Error + Send + Sync>> {
     let Credentials { authority, certificate, key } = credentials;
     #[allow(deprecated, reason = "ring has no post-quantum algorithms, but it builds quickly")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -46,16 +48,29 @@ pub(crate) fn endpoint(
     let roots = Arc::new(roots);
 
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let server = rustls::ServerConfig::builder_with_provider(provider.clone())
+    let mut server = rustls::ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(verifier.build()?)
+        .with_client_cert_verifier(Arc::new(ShortChains(verifier.build()?)))
         .with_single_cert(vec![certificate.clone()], key.clone_key())?;
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
     let mut client = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_root_certificates(roots)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ShortChains(verifier.build()?)))
         .with_client_auth_cert(vec![certificate], key)?;
     // A resumed session would not check whether a certificate has expired.
     client.resumption = Resumption::disabled();
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    server.send_tls13_tickets = 0;
+    Ok((client, server))
+}
+
+/// Opens a socket that both dials and accepts with `credentials`.
+pub(crate) fn endpoint(
+    listen: SocketAddr,
+    credentials: Credentials,
+) -> Result<Endpoint, Box<dyn Error + Send + Sync>> {
+    let (client, server) = settings(credentials)?;
 
     // Each stream and the datagrams have a receive buffer, so allow only what a session needs: one
     // stream for the handshake, and one for each lane.
@@ -77,15 +92,11 @@ pub(crate) fn endpoint(
 /// Returns whether the peer's certificate contains the name `node`. Without this check, each member
 /// could act as any other member.
 pub(crate) fn is_certified(connection: &Connection, node: &NodeId) -> bool {
-    let name = node.as_str();
-    // `A` and `a.` match a certificate for `a`, but they are the names of other nodes.
-    if name == SERVER_NAME || name.ends_with('.') || name != name.to_lowercase() {
-        return false;
-    }
     let verify = || {
         let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer>>().ok()?;
-        let certificate = ParsedCertificate::try_from(chain.first()?).ok()?;
-        verify_server_name(&certificate, &ServerName::try_from(name).ok()?).ok()
+        let certificate = EndEntityCert::try_from(chain.first()?).ok()?;
+        // The usual rules for wildcards and upper case would also match the names of other nodes.
+        Some(certificate.valid_dns_names().any(|name| name == node.as_str()))
     };
-    verify().is_some()
+    node.as_str() != SERVER_NAME && verify() == Some(true)
 }

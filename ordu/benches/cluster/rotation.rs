@@ -181,6 +181,9 @@ async fn start(builder: NodeBuilder) -> Node {
 }
 
 /// Performs the three steps of the guide. After each change, waits until a probe sees its effect.
+///
+/// With secrets, the second step changes only how a node dials, which a probe cannot see. The third
+/// step can therefore overtake it. That does no harm, because no session starts in between.
 async fn change_files(all: &Generations, folder: &Path, nodes: [&Node; 2], pause: Duration) {
     let steps: [(&[usize], &[usize], bool); 3] = [
         (&[OLD, NEW], &[NEW, OLD], true),

@@ -2,12 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
 
 use ordu::{CredentialsError, FlightRecorder, Node, SetCredentialsError, StartNodeError};
 use ordu_core::transport::RejectionKind;
+use rcgen::{CertificateParams, date_time_ymd};
 
+use crate::authority::Authority;
 use crate::cluster::{started, wait_until};
 use crate::flight::directory;
 use crate::health::codes;
@@ -28,6 +30,47 @@ async fn rotation_of_the_secret_fails_no_call() {
 #[tokio::test]
 async fn rotation_of_the_authority_fails_no_call() {
     check_rotation(Generations::authorities(), "rotate-authority").await;
+}
+
+/// The second step of a rotation changes only how a node dials.
+#[tokio::test]
+async fn node_dials_with_the_first_secret_of_its_file() {
+    let (all, folder) = (Generations::secrets(), directory("first-secret"));
+    let a = started(Node::builder("a").credentials(all.credentials("a", &[NEW]))).await;
+    for (generations, joins) in [([OLD, NEW], false), ([NEW, OLD], true)] {
+        let b = watching("b", &all.write(&folder, "b", &generations));
+        let b = b.seeds([a.local_addr()]).may_create_cluster(false).start().await.unwrap();
+        let ready = b.wait_ready().timeout(Duration::from_secs(60)).await;
+        assert_eq!(ready.is_ok(), joins, "{generations:?}: {ready:?}");
+        b.abort().await;
+    }
+    a.abort().await;
+    fs::remove_dir_all(folder).unwrap();
+}
+
+#[tokio::test]
+async fn expired_certificate_in_unchanged_files_is_reported() {
+    let (authority, folder) = (Authority::new("shop"), directory("expired"));
+    let paths = Generations::authorities().write(&folder, "a", &[OLD]);
+    let mut params = CertificateParams::new(["a".to_owned()]).unwrap();
+    let mut lifetime = Duration::from_secs(1);
+    let node = loop {
+        params.not_after = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap() + lifetime;
+        let [chain, key] = authority.sign(&params);
+        for (path, text) in paths.iter().zip([chain, key, authority.pem()]) {
+            fs::write(path, text).unwrap();
+        }
+        match watching("a", &paths).start().await {
+            Ok(node) => break node,
+            // On a slow machine, the certificate can expire before the start.
+            Err(error) => assert!(format!("{error:?}").contains("has expired"), "{error:?}"),
+        }
+        lifetime *= 2;
+    };
+    wait_until("the problem", async || codes(&node).await == ["invalid-credentials"]).await;
+    assert!(node.health().await.problems[0].to_string().contains("has expired"));
+    node.abort().await;
+    fs::remove_dir_all(folder).unwrap();
 }
 
 /// Cuts off the last bytes of the file at `path`.

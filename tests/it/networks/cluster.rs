@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::fmt::Debug;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use crate::networks::network::{HOSTS, Killed, Network};
-use crate::networks::node::{ARGUMENTS, LedgerWrite, NAMES, PORT, Report, Request, Status, now};
+use crate::networks::node::{
+    ARGUMENTS, LedgerWrite, NAMES, PATIENT, PORT, Report, Request, Status, now,
+};
 
 /// The limit of every wait, sized for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,15 +31,32 @@ pub(super) struct Cluster {
     /// The items that the cart has confirmed, and must therefore contain in the end.
     pub(super) confirmed: BTreeSet<u32>,
     next_item: u32,
+    is_patient: bool,
 }
 
 impl Cluster {
     /// Starts the nodes and their children. Returns `None` unless `tests/check-networks` runs the
     /// test.
     pub(super) fn start() -> Option<Self> {
-        let network = Network::new(&env::var("ORDU_NETWORKS").ok()?);
+        Self::start_with(false)
+    }
+
+    /// Like [`Cluster::start`], but with timeouts that a stall of the machine does not reach.
+    pub(super) fn start_patient() -> Option<Self> {
+        Self::start_with(true)
+    }
+
+    fn start_with(is_patient: bool) -> Option<Self> {
+        let Ok(prefix) = env::var("ORDU_NETWORKS") else {
+            let test = thread::current().name().unwrap_or_default().to_owned();
+            let line = format!("SKIPPED: {test} needs root; run tests/check-networks\n");
+            // The harness would hide the output of `eprintln`.
+            io::stderr().write_all(line.as_bytes()).unwrap();
+            return None;
+        };
+        let network = Network::new(&prefix);
         let (nodes, writes, confirmed) = Default::default();
-        let mut cluster = Self { nodes, network, writes, confirmed, next_item: 0 };
+        let mut cluster = Self { nodes, network, writes, confirmed, next_item: 0, is_patient };
         cluster.start_node(0, &[]);
         cluster.start_node(1, &[0]);
         cluster.start_node(2, &[0]);
@@ -61,6 +80,7 @@ impl Cluster {
         let arguments = format!("{} {} {}", NAMES[host], self.network.ips[host], seeds.join(" "));
         let mut command = self.network.on(host);
         command.arg(env::current_exe().unwrap()).env(ARGUMENTS, arguments);
+        command.envs(self.is_patient.then_some((PATIENT, "1")));
         command.args(["--exact", "networks::node::run_node", "--nocapture"]);
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Killed(command.spawn().unwrap());

@@ -1,6 +1,6 @@
 //! Real node processes in network namespaces, with faults that the kernel injects.
 //!
-//! These tests need root. They do nothing unless `tests/check-networks` runs them.
+//! These tests need root. Unless `tests/check-networks` runs them, they only print `SKIPPED`.
 
 mod cluster;
 mod network;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::networks::cluster::{Cluster, require};
 use crate::networks::network::HOSTS;
-use crate::networks::node::{NAMES, now};
+use crate::networks::node::{LONG_LEASE, NAMES, now};
 
 /// Longer than the default lease and the default failure timeout.
 const BEYOND_TIMEOUTS: Duration = Duration::from_secs(8);
@@ -63,12 +63,12 @@ fn holder_that_only_receives_is_replaced() {
 
 #[test]
 fn one_way_cut_of_one_link_restarts_nothing() {
-    let Some(mut cluster) = Cluster::start() else { return };
+    let Some(mut cluster) = Cluster::start_patient() else { return };
     let before = cluster.wait_write(|_| true);
     let started = cluster.statuses().map(|status| status.carts_started);
 
     cluster.network.cut(before.host, others(before.host)[0]);
-    let end = now() + BEYOND_TIMEOUTS;
+    let end = now() + LONG_LEASE + Duration::from_secs(3);
     cluster.wait_until("a broken link", |all| all.iter().any(|one| one.has_broken_link));
     cluster.wait_write(|write| end < write.at);
 

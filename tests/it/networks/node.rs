@@ -1,4 +1,5 @@
-//! The program of a node, which is this test binary again. It has the default timeouts.
+//! The program of a node, which is this test binary again. It has the default timeouts, unless
+//! [`PATIENT`] is set.
 //!
 //! The node reads one [`Request`] from each line of its input, and writes each [`Report`] as a line
 //! after an `@`. It runs two children: an exclusive ledger, and an eventual cart.
@@ -18,6 +19,10 @@ use serde::{Deserialize, Serialize};
 
 /// The environment variable with the name, the IP address and the seeds of the node.
 pub(super) const ARGUMENTS: &str = "ORDU_TEST_NETWORK_NODE";
+/// With this environment variable, the node has a long lease and a long failure timeout.
+pub(super) const PATIENT: &str = "ORDU_TEST_NETWORK_PATIENT";
+pub(super) const LONG_LEASE: Duration = Duration::from_secs(20);
+const LONG_FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 pub(super) const PORT: u16 = 4000;
 
@@ -157,7 +162,7 @@ fn run_node() {
     let [name, ip, seeds @ ..] = &words[..] else { panic!("invalid arguments: {arguments}") };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
-    let builder = Node::builder(*name)
+    let mut builder = Node::builder(*name)
         .secret(Secret::from_bytes((1..=32).collect::<Vec<u8>>()).unwrap())
         .listen((Ipv4Addr::UNSPECIFIED, PORT))
         .advertise(*ip)
@@ -168,6 +173,10 @@ fn run_node() {
         .rebalance(Rebalance::Passive)
         .kind::<Cart>()
         .kind_fn("ledger", write_ledger);
+    if env::var_os(PATIENT).is_some() {
+        builder = builder.failure_timeout(LONG_FAILURE_TIMEOUT);
+        builder = builder.configure(|config| config.voters.as_mut().unwrap().lease = LONG_LEASE);
+    }
     let node = runtime.block_on(builder.start()).unwrap();
     for line in io::stdin().lines() {
         let request = serde_json::from_str(&line.unwrap()).unwrap();

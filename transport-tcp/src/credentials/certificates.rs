@@ -8,13 +8,13 @@ use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, Error, PeerIncompatible, RootCertStore,
-    ServerConfig, ServerConnection, SignatureScheme,
+    ClientConfig, ClientConnection, DigitallySignedStruct, DistinguishedName, Error,
+    PeerIncompatible, RootCertStore, ServerConfig, ServerConnection, SignatureScheme,
 };
 
 use super::CredentialsError;
@@ -23,15 +23,18 @@ use crate::tls::{self, TlsChannel};
 /// The maximum size of a node's own chain, which leaves room for the rest of the handshake.
 const CHAIN_BYTES_MAX: usize = 16 << 10;
 
+/// The maximum number of certificates after the first one. The search for a path to an authority
+/// tries them in each order, so a long forged chain would occupy the thread for seconds.
+const INTERMEDIATES_MAX: usize = 3;
+
 /// A dialer must name a server. The name is neither sent nor checked.
 pub(crate) const SERVER_NAME: &str = "node.invalid";
 
 pub(crate) struct Certificates {
     pub(crate) client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
-    own: Arc<CertifiedKey>,
-    acceptors: Arc<AcceptorVerifier>,
-    dialers: Arc<dyn ClientCertVerifier>,
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) own: Arc<CertifiedKey>,
+    verifier: Arc<Verifier>,
 }
 
 impl Certificates {
@@ -58,9 +61,8 @@ impl Certificates {
 
         let (roots, algorithms) = (Arc::new(roots), provider.signature_verification_algorithms);
         let dialers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        // Without hints, the size of the handshake does not depend on the number of authorities.
-        let dialers = dialers.clear_root_hint_subjects().build().expect("there is an authority");
-        let acceptors = Arc::new(AcceptorVerifier { roots, algorithms });
+        let dialers = dialers.build().expect("there is an authority");
+        let verifier = Arc::new(Verifier { roots, algorithms, dialers });
         let resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&own)));
 
         // A resumed session would skip the check of the certificate. Early data needs resumption.
@@ -68,7 +70,7 @@ impl Certificates {
             .with_protocol_versions(&[&TLS13])
             .expect("ring supports TLS 1.3")
             .dangerous()
-            .with_custom_certificate_verifier(acceptors.clone())
+            .with_custom_certificate_verifier(verifier.clone())
             .with_client_cert_resolver(resolver.clone());
         client.alpn_protocols = vec![Vec::from(tls::PROTOCOL)];
         client.resumption = Resumption::disabled();
@@ -76,12 +78,12 @@ impl Certificates {
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .expect("ring supports TLS 1.3")
-            .with_client_cert_verifier(Arc::clone(&dialers))
+            .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(resolver);
         server.alpn_protocols = vec![Vec::from(tls::PROTOCOL)];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), own, acceptors, dialers })
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), own, verifier })
     }
 
     /// Checks that peers with the same authorities accept the certificate of this node.
@@ -104,8 +106,8 @@ impl Certificates {
     pub(crate) fn verify(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         let (first, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         let now = UnixTime::now();
-        self.dialers.verify_client_cert(first, rest, now)?;
-        self.acceptors.verify(first, rest, now)
+        self.verifier.verify_client_cert(first, rest, now)?;
+        self.verifier.verify_acceptor(first, rest, now)
     }
 
     pub(crate) fn channel(&self, dialer: bool) -> TlsChannel {
@@ -125,26 +127,33 @@ fn parse_all(text: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     (!all.is_empty()).then_some(all)
 }
 
-/// Verifies the certificate of an acceptor, except for its name, which the dialer learns later.
-#[derive(Debug)]
-struct AcceptorVerifier {
-    roots: Arc<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
+fn check_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+    let is_short = intermediates.len() <= INTERMEDIATES_MAX;
+    is_short.then_some(()).ok_or(tls::LONG_CHAIN.into())
 }
 
-impl AcceptorVerifier {
-    fn verify(
+/// Verifies the certificate of a peer, except for its name, which the greeting tells later.
+#[derive(Debug)]
+struct Verifier {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+    dialers: Arc<dyn ClientCertVerifier>,
+}
+
+impl Verifier {
+    fn verify_acceptor(
         &self,
         first: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
+        check_length(rest)?;
         let (first, algorithms) = (ParsedCertificate::try_from(first)?, self.algorithms.all);
         verify_server_cert_signed_by_trust_anchor(&first, &self.roots, rest, now, algorithms)
     }
 }
 
-impl ServerCertVerifier for AcceptorVerifier {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         first: &CertificateDer<'_>,
@@ -153,7 +162,46 @@ impl ServerCertVerifier for AcceptorVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify(first, rest, now).map(|()| ServerCertVerified::assertion())
+        self.verify_acceptor(first, rest, now).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+impl ClientCertVerifier for Verifier {
+    /// Without hints, the size of the handshake does not depend on the number of authorities.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        check_length(rest)?;
+        self.dialers.verify_client_cert(first, rest, now)
     }
 
     fn verify_tls12_signature(
