@@ -73,7 +73,7 @@ pub(crate) fn event(event: &Event) {
             warn!(?domain, up, of, "this node has lost a quorum");
         }
         Event::Refused { peer, reason } => {
-            warn!(%peer, ?reason, "ignored an invalid message from a peer");
+            warn!(%peer, ?reason, "refused data of a peer");
         }
         Event::MessageDropped { number, failure } => {
             debug!(number, ?failure, "dropped a message to a process");

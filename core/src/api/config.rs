@@ -165,6 +165,12 @@ pub struct Config {
     /// to its journal. If they do not fit, the node stops
     /// ([`ExitReason::RestoreTooLarge`](crate::ExitReason::RestoreTooLarge)).
     pub journal_bytes_max: usize,
+    /// Maximum size of this node's copies of all other journals together. Default: 2 GiB.
+    ///
+    /// The setting limits the memory that invented members can take. At this size, the node refuses
+    /// further entries, also those of correct members, and logs that. So choose a value well above
+    /// the size of all journals of the cluster, including those of members that are down.
+    pub all_journals_bytes_max: usize,
     /// Up to this cluster size, a node sends its writes directly to all members. Default: 16. In
     /// larger clusters, members relay the writes. Set the same value on all nodes, or some writes
     /// may be delayed until the next heartbeat.
@@ -229,6 +235,7 @@ impl Config {
             delta_entries_max: DELTA_ENTRIES_MAX,
             delta_bytes_max: DELTA_BYTES_MAX,
             journal_bytes_max: 256 << 20,
+            all_journals_bytes_max: 2 << 30,
             push_to_all_max: 16,
             rule: Rule::default(),
             voters: None,
@@ -265,6 +272,7 @@ impl Config {
             ("delta_entries_max", self.delta_entries_max, DELTA_ENTRIES_MAX),
             ("delta_bytes_max", self.delta_bytes_max, DELTA_BYTES_MAX),
             ("journal_bytes_max", self.journal_bytes_max, JOURNAL_BYTES_MAX),
+            ("all_journals_bytes_max", self.all_journals_bytes_max, usize::MAX),
             ("strategies", self.strategies.names().count().max(1), STRATEGIES_MAX),
             ("metadata keys", metadata_keys.unwrap_or(1), METADATA_ENTRIES_MAX),
             ("metadata value", metadata_bytes.unwrap_or(1), VALUE_BYTES_MAX),

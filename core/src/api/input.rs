@@ -361,3 +361,8 @@ pub enum ProcessEvent {
 /// call.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct CallId(pub u64, pub u64);
+
+/// Cuts off the reason of a failure, so that it fits into a journal entry and into a frame.
+pub(crate) fn shorten_failure(reason: &str) -> String {
+    reason.chars().take(crate::types::limits::FAILURE_CHARS_MAX).collect()
+}

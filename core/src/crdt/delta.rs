@@ -176,6 +176,8 @@ pub enum DeltaError {
     )]
     TooLarge,
     /// The copy would exceed its size limit.
-    #[error("the journal exceeds its size limit; raise journal_bytes_max on all nodes")]
+    #[error(
+        "the journal exceeds its size limit; raise journal_bytes_max or all_journals_bytes_max"
+    )]
     JournalFull,
 }

@@ -11,7 +11,7 @@ use core::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::ProcessEvent;
+use crate::api::{ProcessEvent, shorten_failure};
 use crate::codec::{INITIAL_CAPACITY, WireError, decode_with_limit, encode_onto};
 use crate::types::limits::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::types::{Blob, MemberKey, Name, Scope};
@@ -71,7 +71,7 @@ impl ProcessEvent {
             Self::Started => return None,
             Self::Ignored | Self::Exited { failure: None } => EndReason::Finished,
             Self::StartFailed { reason } | Self::Exited { failure: Some(reason) } => {
-                EndReason::Failed(reason.clone())
+                EndReason::Failed(shorten_failure(reason))
             }
             Self::Stopped { .. } => EndReason::Stopped,
         })

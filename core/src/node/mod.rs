@@ -180,6 +180,7 @@ impl Node {
             budget: config.delta_limits(),
             push_to_all_max: config.push_to_all_max,
             journal_bytes_max: config.journal_limit(),
+            all_journals_bytes_max: config.all_journals_bytes_max,
         };
         Self {
             now,

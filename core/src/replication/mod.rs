@@ -70,6 +70,8 @@ pub struct ReplicationSettings {
     pub push_to_all_max: usize,
     /// The size at which a journal is full, in bytes.
     pub journal_bytes_max: usize,
+    /// The size of all copies together, beyond which they no longer grow.
+    pub all_journals_bytes_max: usize,
 }
 
 /// An action that [`Replication`] requests from the node. The node must carry out the actions in

@@ -1,8 +1,7 @@
-//! Limits the size of each copy of a journal, and the number of copies.
+//! Limits the size of each copy of a journal, the size of all copies, and their number.
 //!
-//! Copies share no limit of bytes. A node cannot tell an invented member from one that is down, or
-//! an invented incarnation from one that has crashed. A shared limit would therefore discard the
-//! journals of correct members, and with them the specifications of children.
+//! A node cannot tell an invented member from one that is down, or an invented incarnation from one
+//! that has crashed. So all copies share one limit, which a correct cluster must not reach.
 
 use core::time::Duration;
 
@@ -10,11 +9,21 @@ use crate::replication::Replication;
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{MemberId, Time};
 
+/// A copy can always grow to this size, so that a member can still join.
+const COPY_BYTES_MIN: usize = 64 << 10;
+
 impl Replication {
-    /// Returns the maximum size of a copy. A correct journal can exceed `journal_bytes_max`,
-    /// because its writer must still claim, adopt and end children.
-    pub(super) fn copy_bytes_max(&self) -> usize {
-        self.settings.journal_bytes_max.saturating_mul(4)
+    /// Returns the maximum size of the copy of `owner`'s journal. Takes O(j) time for j journals.
+    ///
+    /// A correct journal can exceed `journal_bytes_max`, because its writer must still claim, adopt
+    /// and end children. If the other copies leave no room, the copy can still change or shrink.
+    pub(super) fn copy_bytes_max(&self, owner: &MemberId) -> usize {
+        let Some(copy) = self.held.get(owner).map(|held| &held.copy) else { return 0 };
+        let all = self.held.values().map(|held| held.copy.size()).fold(0, usize::saturating_add);
+        let others = all.saturating_sub(copy.size());
+        let room = self.settings.all_journals_bytes_max.saturating_sub(others);
+        let room = room.max(copy.journal().size()).max(COPY_BYTES_MIN);
+        room.min(self.settings.journal_bytes_max.saturating_mul(4))
     }
 
     /// Creates a copy of the journal of a peer with a session, if this node has none.

@@ -169,7 +169,7 @@ impl Replication {
         if *from == member_id {
             self.record_ack(now, from, &member_id, delta.until);
         }
-        let size_max = self.copy_bytes_max();
+        let size_max = self.copy_bytes_max(&member_id);
         let held = self.held.get_mut(&member_id).expect("just admitted");
         held.is_direct |= *from == member_id;
         let refetched = held.copy.refetching().is_some();

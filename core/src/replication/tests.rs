@@ -39,13 +39,13 @@ fn blob(text: &str) -> Blob {
 
 fn settings(budget: DeltaLimits, push_to_all_max: usize) -> ReplicationSettings {
     let (digest_interval, forget_after) = (Duration::from_secs(1), Duration::from_secs(60));
-    let journal_bytes_max = 1 << 30;
     ReplicationSettings {
         digest_interval,
         forget_after,
         budget,
         push_to_all_max,
-        journal_bytes_max,
+        journal_bytes_max: 1 << 30,
+        all_journals_bytes_max: usize::MAX,
     }
 }
 

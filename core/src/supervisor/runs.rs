@@ -7,7 +7,9 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Event, Lease, Output, ProcessEvent, Start, StartReason, StopReason};
+use crate::api::{
+    Event, Lease, Output, ProcessEvent, Start, StartReason, StopReason, shorten_failure,
+};
 use crate::effect::Effect;
 use crate::spec::{ChildSpec, FencingToken, Origin, Outcome, Restart};
 use crate::supervisor::{Context, Supervisor};
@@ -412,9 +414,11 @@ impl Supervisor {
 /// tells whether the child has ever run.
 fn end_of_run(event: ProcessEvent, has_run: bool) -> Option<Outcome> {
     match event {
-        ProcessEvent::StartFailed { reason } if !has_run => Some(Outcome::StartFailed { reason }),
+        ProcessEvent::StartFailed { reason } if !has_run => {
+            Some(Outcome::StartFailed { reason: shorten_failure(&reason) })
+        }
         ProcessEvent::StartFailed { reason } | ProcessEvent::Exited { failure: Some(reason) } => {
-            Some(Outcome::Failed { reason })
+            Some(Outcome::Failed { reason: shorten_failure(&reason) })
         }
         ProcessEvent::Exited { failure: None } => Some(Outcome::Finished),
         ProcessEvent::Ignored => Some(Outcome::Ignored),

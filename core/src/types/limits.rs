@@ -31,6 +31,8 @@ pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of the idempotency key in a request to start a child.
 pub const REQUEST_KEY_BYTES_MAX: usize = 256;
+/// Maximum characters of the reason why a process has failed. A node cuts off a longer text.
+pub const FAILURE_CHARS_MAX: usize = 4 << 10;
 /// Maximum bytes of a frame, including its header.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Maximum bytes of a message to a process, or of its reply.

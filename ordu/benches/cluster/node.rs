@@ -136,7 +136,10 @@ impl Bench {
         // Rebalancing would add its work to whatever a row measures.
         builder = builder.rebalance(ordu::placement::Rebalance::Passive);
         if let Some(max) = setup.journal_bytes_max {
-            builder = builder.configure(|config| config.journal_bytes_max = max);
+            builder = builder.configure(|config| {
+                config.journal_bytes_max = max;
+                config.all_journals_bytes_max = 8 * max;
+            });
         }
         let (mut counter, mut faults) = (ByteCounter::default(), FaultControl::default());
         if setup.is_observed {

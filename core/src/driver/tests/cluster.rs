@@ -115,6 +115,7 @@ impl Cluster {
             config.kinds = ["cart".into(), "crash".into()].into();
             config.voters = Some(Voters { epoch: 2, ..Voters::new(NODES.map(id)) });
             config.journal_bytes_max = LIMIT;
+            config.all_journals_bytes_max = 7 * LIMIT;
             configure(&mut config);
             (id(node), Driver::new(config, seed, Time::ZERO))
         };
@@ -487,6 +488,10 @@ impl Cluster {
         };
         if let Output::Start(start) = output {
             self.seen.starts += 1;
+            if start.args.as_ref() == b"verbose" {
+                let reason = "é".repeat(1 << 20);
+                return report(start.number, ProcessEvent::StartFailed { reason });
+            }
             report(start.number, ProcessEvent::Started);
             if start.kind == "crash" {
                 report(start.number, ProcessEvent::Exited { failure: Some("it fails".into()) });

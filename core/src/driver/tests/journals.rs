@@ -108,20 +108,25 @@ const SIZES: &[Row] = &[
     ("C-8", "100,000 invented members in one digest", Closes("exceed the limit"), |c| {
         c.send(digest(vec![digest_row(&member("invented", 1), 1, 0); 100_000]));
     }),
-    ("C-8", "large journals of invented members", Harms, |c| {
-        for number in 0..24 {
-            let (of, large) = (member(&format!("n{number}"), 1), entry(1, "~", bytes(LIMIT / 4)));
+    ("C-8", "large journals of invented members", Bounded, |c| {
+        for number in 0..16 {
+            let (of, large) = (member(&format!("n{number}"), 1), entry(1, "~", bytes(LIMIT / 2)));
             c.send(Message::Delta(delta(&of, 0, 1, vec![large])));
         }
-        assert!(6 * LIMIT < foreign_bytes(c, "a"));
+        assert!((6 * LIMIT..=7 * LIMIT).contains(&foreign_bytes(c, "a")));
+        assert!(c.seen.refusals[0].contains("all_journals_bytes_max"), "{:?}", c.seen.refusals);
+        for number in 0..16 {
+            c.request("a", Command::Evict { node: id(&format!("n{number}")), at_once: true });
+        }
     }),
-    ("C-8", "large journals of new incarnations", Harms, |c| {
+    ("C-8", "large journals of new incarnations", Bounded, |c| {
         for _ in 0..2 {
             write_much(c);
             assert!(*c.copy(&c.x) == c.journal, "earlier incarnations take no room from this one");
             c.reincarnate();
         }
-        assert!(6 * LIMIT < foreign_bytes(c, "a"));
+        write_much(c);
+        assert!((6 * LIMIT..=7 * LIMIT).contains(&foreign_bytes(c, "a")));
     }),
     ("C-8", "a relayed journal without end", Bounded, |c| {
         let of = member("invented", 1);

@@ -57,6 +57,11 @@ const CHILDREN: &[Row] = &[
         }
         assert_eq!((c.node("a").children().count(), c.seen.starts), (0, 1));
     }),
+    ("Q-15", "a failure with a reason that exceeds a frame", Bounded, |c| {
+        c.write_spec("job", ChildSpec::new("crash", "verbose"));
+        c.run_for(3 * SECOND);
+        assert!(0 < c.seen.starts && c.seen.refusals.is_empty(), "{:?}", c.seen.refusals);
+    }),
     ("Q-5", "a restart budget of zero", Bounded, |c| {
         let budget = Some(Budget { failures: 0, within: Duration::ZERO, nodes: 0 });
         c.write_spec("job", ChildSpec { budget, ..ChildSpec::new("crash", "") });

@@ -30,6 +30,7 @@ pub(super) enum Attack {
     EvictCurrent,
     Epoch,
     Bulk,
+    Swarm,
 }
 
 struct Attacker {
@@ -113,6 +114,7 @@ impl Attacker {
             Attack::Mute | Attack::Idle | Attack::Hijack => return,
             Attack::Epoch => return self.claim_highest_epoch(&victim),
             Attack::Bulk => return self.write_much(),
+            Attack::Swarm => return self.relay_much(),
             Attack::Crowd => invented_members(),
             Attack::Reborn => {
                 Message::Welcome(Welcome { counter: self.round, ..Welcome::default() })
@@ -157,6 +159,17 @@ impl Attacker {
             self.journal.put(key.as_str().into(), value.clone());
         }
         self.push();
+    }
+
+    /// Sends 10 MB in the journals of 20 new members.
+    fn relay_much(&self) {
+        let mut journal = Journal::new();
+        journal.put("~".into(), Blob::from(vec![7; 500_000]));
+        for number in 0..20 {
+            let of = member(&format!("invented-{}-{number}", self.round));
+            let delta = journal.delta(&of, 0, DeltaLimits::default());
+            self.send(Message::Delta(delta.expect("the journal has an entry")));
+        }
     }
 
     /// Sends new entries until the queue is full. Each delta is complete, so the victim relays it.

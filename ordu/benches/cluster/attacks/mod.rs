@@ -14,11 +14,12 @@ use crate::protocol::{Answer, Request};
 /// How long each attack lasts. This is longer than the failure timeout.
 const DURATION: Duration = Duration::from_secs(5);
 
-/// The value of `journal_bytes_max` on both nodes. It is low, so that an attack reaches the limit.
+/// The value of `journal_bytes_max` on both nodes, and an eighth of `all_journals_bytes_max`. It is
+/// low, so that an attack reaches the limits.
 const JOURNAL_BYTES_MAX: usize = 16 << 20;
 
 /// The name of each attack, and what the attacker does.
-const ATTACKS: [(&str, Option<Attack>, &str); 10] = [
+const ATTACKS: [(&str, Option<Attack>, &str); 11] = [
     ("none", None, "no attacker"),
     ("mute", Some(Attack::Mute), "sends heartbeats, but no journal"),
     ("idle", Some(Attack::Idle), "sends only greetings"),
@@ -29,6 +30,7 @@ const ATTACKS: [(&str, Option<Attack>, &str); 10] = [
     ("evict-exact", Some(Attack::EvictCurrent), "evicts the current incarnation"),
     ("epoch", Some(Attack::Epoch), "claims a child with the highest epoch"),
     ("bulk", Some(Attack::Bulk), "writes a journal without end"),
+    ("swarm", Some(Attack::Swarm), "relays journals of invented members"),
 ];
 
 /// Runs the attacks in `names`, or all if there are none, and prints a table.
