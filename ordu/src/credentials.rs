@@ -33,8 +33,10 @@ impl Node {
         credentials: impl Into<Credentials>,
     ) -> Result<(), SetCredentialsError> {
         let tcp = self.shared.tcp.upgrade().ok_or(SetCredentialsError::NoTransport)?;
-        tcp.set_credentials(&credentials.into())?;
-        tracing::info!(node = %self.id(), "replaced the credentials");
+        let credentials = credentials.into();
+        tcp.set_credentials(&credentials)?;
+        self.shared.symptoms.set_validity(credentials.validity());
+        tracing::info!(node = %self.id(), %credentials, "replaced the credentials");
         Ok(())
     }
 
@@ -127,6 +129,12 @@ impl CredentialFiles {
         (self.parse)(contents).map_err(|error| self.describe(&error))
     }
 
+    /// Returns the secret with which the node dials, unless the files are for TLS.
+    fn first_secret(contents: &[FileContent]) -> Option<&[u8]> {
+        let [secrets] = contents else { return None };
+        secrets.split(u8::is_ascii_whitespace).find(|line| !line.is_empty())
+    }
+
     fn describe(&self, error: &str) -> String {
         let paths: Vec<_> = self.paths.iter().map(|path| path.display().to_string()).collect();
         format!("{}: {error}", paths.join(", "))
@@ -163,7 +171,7 @@ fn read_all(mut file: impl Read) -> io::Result<FileContent> {
 
 fn parse_secrets(content: &[u8]) -> Result<Credentials, String> {
     let text = str::from_utf8(content).map_err(|_| "expected text; use hexadecimal digits")?;
-    if !text.ends_with('\n') {
+    if !text.is_empty() && !text.ends_with('\n') {
         return Err("the file is incomplete; end its last line with a line break".to_owned());
     }
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
@@ -217,7 +225,7 @@ impl CredentialWatcher {
             let error = read.and_then(|contents| self.apply(node, contents)).err();
             let is_new = node.shared.symptoms.set_credentials_error(error.clone());
             if let Some(error) = error.filter(|_| is_new) {
-                tracing::warn!(node = %node.id(), error, "keeping the old credentials");
+                tracing::warn!(node = %node.id(), error, "cannot use the credential files");
             }
         }
     }
@@ -231,6 +239,10 @@ impl CredentialWatcher {
         }
         let credentials = self.files.credentials(&contents)?;
         node.set_credentials(credentials.clone()).map_err(|error| error.to_string())?;
+        if CredentialFiles::first_secret(&contents) != CredentialFiles::first_secret(&self.applied)
+        {
+            tracing::info!(node = %node.id(), "dialling with another secret");
+        }
         (self.applied, self.credentials) = (contents, credentials);
         Ok(())
     }
@@ -253,6 +265,11 @@ mod tests {
             let error = parse_secrets(format!("{secret}{rest}\n").as_bytes()).unwrap_err();
             assert!(error.contains("comments"), "{error}");
         }
+    }
+
+    #[test]
+    fn empty_file_has_no_secrets() {
+        assert!(parse_secrets(b"").unwrap_err().starts_with("found 0 secrets"));
     }
 
     #[test]

@@ -57,7 +57,8 @@ impl Node {
         };
         let (now, phase) = (self.shared.runtime.now(), self.shared.lifecycle.now());
         let mut problems = Vec::from_iter(self.join_problem(&phase));
-        problems.extend(self.shared.symptoms.problems(now, &self.connected_members()));
+        let wall = self.shared.runtime.wall();
+        problems.extend(self.shared.symptoms.problems(now, wall, &self.connected_members()));
         problems.extend(found);
         let (count, workers) = self.lacking_copies(&self.shared.processes.all());
         problems.extend((0 < count).then_some(Problem::CopiesMissing { count, workers }));

@@ -96,8 +96,12 @@ impl Node {
     /// timeout: 30 s.
     ///
     /// If the evicted member is down, the cluster forgets it, as if it had left. An evicted node
-    /// stops with [`ExitReason::Evicted`]. The node can join again after a restart, unless the list
-    /// of members excludes it ([`Node::set_members`]). A node can evict itself.
+    /// stops with [`ExitReason::Evicted`] once it hears of the eviction. The node can join again
+    /// after a restart, unless the list of members excludes it ([`Node::set_members`]). A node can
+    /// evict itself.
+    ///
+    /// A node that cannot open a session, for example with outdated credentials, never hears of its
+    /// eviction. It keeps running as the other side of a split, so stop its process.
     ///
     /// The operation completes when this node knows that the member has left. Dropping the future
     /// does not cancel the eviction.

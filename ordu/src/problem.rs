@@ -47,11 +47,18 @@ pub enum Problem {
         error: String,
     },
     /// The [credential files](crate::CredentialFiles) have become unreadable or invalid, or their
-    /// certificate has expired.
-    #[error("the node keeps its old credentials, because the files are invalid: {error}")]
+    /// certificate has expired. The node still has the credentials that it applied last.
+    #[error("the node cannot use its credential files: {error}")]
     InvalidCredentials {
         /// What is wrong with the files.
         error: String,
+    },
+    /// The certificate that the node uses has expired, or is in the last tenth of its validity and
+    /// has at most 30 days left. Peers refuse new sessions with an expired certificate.
+    #[error("the certificate of this node {}; renew it", expiry_text(*.hours_left))]
+    CertificateExpires {
+        /// The time until the expiry, rounded up to hours; 0 after the expiry.
+        hours_left: u64,
     },
     /// A peer has another secret, or only one of the two nodes has a secret. With secrets, the
     /// dialled node also reports this problem if only the names of the clusters differ.
@@ -186,6 +193,7 @@ impl Problem {
             Self::Alone { .. } => "alone",
             Self::DiscoveryFails { .. } => "discovery-fails",
             Self::InvalidCredentials { .. } => "invalid-credentials",
+            Self::CertificateExpires { .. } => "certificate-expires",
             Self::WrongSecret { .. } => "wrong-secret",
             Self::WrongCertificate { .. } => "wrong-certificate",
             Self::OtherCluster { .. } => "other-cluster",
@@ -242,6 +250,13 @@ pub enum SeedFailure {
 
 pub(crate) fn exit_text(reason: &Option<ExitReason>) -> String {
     reason.as_ref().map_or_else(|| "it was aborted or has panicked".to_owned(), ToString::to_string)
+}
+
+fn expiry_text(hours_left: u64) -> String {
+    match hours_left {
+        0 => "has expired, so peers refuse each new session".to_owned(),
+        1.. => format!("expires within {hours_left} h"),
+    }
 }
 
 /// Describes the first few seeds, in parentheses.

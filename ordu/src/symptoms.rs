@@ -1,13 +1,14 @@
 //! Observations for the health report that the state machine does not keep.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use ordu_core::limits::MEMBERS_MAX;
 use ordu_core::message::Hello;
 use ordu_core::transport::{RejectionKind, Runtime, TransportEvent};
-use ordu_core::{Address, Config, Event, MemberId, MemberView, NodeId, Time};
+use ordu_core::{Address, Config, Event, MemberId, MemberView, NodeId, Time, WallTime};
 
 use crate::locks::lock;
 use crate::problem::{Problem, Seed, SeedFailure};
@@ -17,6 +18,9 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum length of each list of refusals, and of the list of retired incarnations.
 const RECENT_MAX: usize = 32;
+
+/// The longest time before its expiry in which a certificate is reported.
+const EXPIRY_MARGIN_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 #[derive(Debug)]
 pub(crate) struct Symptoms {
@@ -33,6 +37,8 @@ struct Observed {
     discoveries: BTreeMap<usize, String>,
     /// Why the node cannot use its credential files.
     credentials_error: Option<String>,
+    /// When the certificate in use is valid.
+    validity: Option<Range<WallTime>>,
     /// The peers with a session, each with the difference of its clock if that is too large.
     sessions: BTreeMap<NodeId, Option<i64>>,
     /// The latest refusals of dialled addresses and authenticated peers, oldest first.
@@ -79,6 +85,10 @@ impl Symptoms {
     pub(crate) fn set_credentials_error(&self, error: Option<String>) -> bool {
         let last = &mut lock(&self.observed).credentials_error;
         std::mem::replace(last, error) != *last
+    }
+
+    pub(crate) fn set_validity(&self, validity: Option<Range<WallTime>>) {
+        lock(&self.observed).validity = validity;
     }
 
     /// Observes an event of the transport that the state machine uses.
@@ -206,7 +216,12 @@ impl Symptoms {
 
     /// Returns the current problems with peers, discoveries and credentials. `connected` contains
     /// the members that this node has accepted.
-    pub(crate) fn problems(&self, now: Time, connected: &[MemberView]) -> Vec<Problem> {
+    pub(crate) fn problems(
+        &self,
+        now: Time,
+        wall: WallTime,
+        connected: &[MemberView],
+    ) -> Vec<Problem> {
         let names = connected.iter().map(|member| member.node.as_str());
         let addresses = connected.iter().filter_map(|member| member.address.as_ref());
         let accepted: BTreeSet<&str> = names.chain(addresses.map(Address::as_str)).collect();
@@ -220,11 +235,20 @@ impl Symptoms {
         problems.extend(errors.map(|error| Problem::DiscoveryFails { error }));
         let error = observed.credentials_error.clone();
         problems.extend(error.map(|error| Problem::InvalidCredentials { error }));
+        problems.extend(observed.validity.as_ref().and_then(|of| expiry(of, wall)));
         problems.extend(observed.sessions.iter().filter_map(|(peer, ahead_ms)| {
             ahead_ms.map(|ahead_ms| Problem::ClocksApart { peer: peer.clone(), ahead_ms })
         }));
         problems
     }
+}
+
+/// Reports a certificate from the last tenth of its validity on. Tools renew it well before that.
+fn expiry(validity: &Range<WallTime>, now: WallTime) -> Option<Problem> {
+    let left = |at: WallTime| validity.end.as_millis().saturating_sub(at.as_millis());
+    let margin = EXPIRY_MARGIN_MS_MAX.min(left(validity.start) / 10);
+    let hours_left = left(now).div_ceil(3_600_000);
+    (left(now) <= margin).then_some(Problem::CertificateExpires { hours_left })
 }
 
 fn push_recent<T>(recent: &mut VecDeque<T>, latest: T) {

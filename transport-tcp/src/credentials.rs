@@ -4,11 +4,12 @@
 pub(crate) mod certificates;
 
 use std::fmt;
+use std::ops::Range;
 #[cfg(feature = "tls")]
 use std::sync::Arc;
 
-use ordu_core::NodeId;
 use ordu_core::wire::Greeting;
+use ordu_core::{NodeId, WallTime};
 
 use crate::channel::{Channel, Key, Plain, Proof};
 #[cfg(feature = "tls")]
@@ -20,6 +21,9 @@ use crate::secret::Secret;
 ///
 /// Credentials are one [`Secret`], [two secrets](Self::secrets), or a certificate with its
 /// authorities (`Credentials::tls`, with the feature `tls`). Secrets and keys are never printed.
+///
+/// The text form is meant for logs. It has only the number of secrets, or the expiry and the first
+/// 8 bytes of the SHA-256 fingerprints of the certificate and of each authority.
 #[derive(Clone)]
 pub struct Credentials(Material);
 
@@ -43,7 +47,8 @@ impl Credentials {
     /// * `chain` is the certificate of the node, followed by at most 3 of intermediate authorities.
     ///   One of its DNS names (subject alternative names) must be exactly the name of the node. So
     ///   a node with a name such as `1`, `10.0.0.1` or `a@host` cannot use certificates.
-    /// * `key` is the private key of this certificate, without a password.
+    /// * `key` is the private key of this certificate, without a password: ECDSA with P-256 or
+    ///   P-384, Ed25519, or RSA with 2048 to 4096 bits.
     /// * `authorities` contains the certificates of all trusted authorities. Each certificate that
     ///   they sign admits a node to the cluster.
     ///
@@ -75,6 +80,31 @@ impl Credentials {
             Material::Secrets(_) => Ok(()),
             #[cfg(feature = "tls")]
             Material::Certificates(certificates) => certificates.check_own(),
+        }
+    }
+
+    /// Returns when the certificate is valid, or `None` for secrets. The period ends early if an
+    /// intermediate certificate expires first. The call verifies the certificate a few times.
+    pub fn validity(&self) -> Option<Range<WallTime>> {
+        match &self.0 {
+            Material::Secrets(_) => None,
+            #[cfg(feature = "tls")]
+            Material::Certificates(certificates) => {
+                let time =
+                    |since: std::time::Duration| WallTime::from_millis(since.as_secs() * 1000);
+                Some(time(certificates.not_before())..time(certificates.not_after()))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Material::Secrets(secrets) if secrets.len() == 1 => f.write_str("1 secret"),
+            Material::Secrets(secrets) => write!(f, "{} secrets", secrets.len()),
+            #[cfg(feature = "tls")]
+            Material::Certificates(certificates) => f.write_str(&certificates.describe()),
         }
     }
 }
@@ -160,8 +190,17 @@ pub enum CredentialsError {
         /// `certificate`, `private key` or `authorities`.
         what: &'static str,
     },
-    /// The private key belongs to another certificate. Replace both together.
-    #[error("the private key does not belong to the certificate; replace both together")]
+    /// The private key has an unsupported algorithm or size, or its content is damaged.
+    #[error(
+        "the private key is damaged or not supported; use ECDSA with P-256 or P-384, Ed25519, or \
+         RSA with 2048 to 4096 bits"
+    )]
+    UnsupportedKey,
+    /// The private key does not belong to the first certificate of the chain.
+    #[error(
+        "the private key does not belong to the certificate; replace both together, and put the \
+         certificate of the node first, before intermediate certificates"
+    )]
     OtherKey,
     /// Peers with the same authorities would refuse the certificate.
     #[error("the certificate of this node {defect}")]
@@ -172,11 +211,14 @@ pub enum CredentialsError {
     /// The certificate does not contain the name of the node. Issue another certificate. If the
     /// name is not a valid DNS name, no certificate fits, so rename the node.
     #[error(
-        "the certificate is not for node {node}; issue one with exactly this DNS name, and rename \
-         a node that has no valid DNS name, such as `1`, `10.0.0.1` or `a@host`"
+        "the certificate is not for node {node}, but for the DNS names {names:?}; issue one with \
+         exactly the name of the node, and rename a node that has no valid DNS name, such as `1`, \
+         `10.0.0.1` or `a@host`"
     )]
     OtherName {
         /// The name of the node.
         node: NodeId,
+        /// The DNS names in the certificate.
+        names: Vec<String>,
     },
 }

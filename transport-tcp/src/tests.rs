@@ -392,7 +392,8 @@ fn set_unusable_certificates(scene: &Scene) {
     let signed = |change: fn(&mut CertificateParams)| authority.sign(&params(TARGET, change));
     let for_servers = signed(|p| p.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth));
     for (pem, words) in [
-        (authority.issue("y"), "not for node"),
+        (authority.issue("y"), r#"but for the DNS names ["y"]"#),
+        ([chain.clone(), chain.replace("CERTIFICATE", "PRIVATE KEY")], "P-256 or P-384"),
         (other.issue(TARGET), "trusted authority"),
         (signed(|params| params.not_after = date_time_ymd(2001, 1, 1)), "has expired"),
         (for_servers, "clientAuth"),

@@ -249,7 +249,8 @@ impl Source for Live {
         let health = self.node.health().await;
         let problem = |problem: &ordu::Problem, is_stranger: bool| {
             let tolerated = ["joining", "clocks-apart", "copies-missing", "discovery-fails"];
-            let is_warning = is_stranger || tolerated.contains(&problem.code());
+            let is_early = matches!(problem, ordu::Problem::CertificateExpires { hours_left: 1.. });
+            let is_warning = is_stranger || is_early || tolerated.contains(&problem.code());
             Problem {
                 code: problem.code().to_owned(),
                 severity: if is_warning { Severity::Warning } else { Severity::Error },

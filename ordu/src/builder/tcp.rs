@@ -21,12 +21,18 @@ pub(super) struct TcpParts {
     /// The transport for messages.
     pub(super) messages: Option<Arc<Tcp<TokioNet>>>,
     watcher: Option<CredentialWatcher>,
+    /// The credentials at the start.
+    credentials: Option<Credentials>,
 }
 
 impl TcpParts {
     /// Starts the tasks of the parts, on the runtime of the processes.
     pub(super) fn start(self, node: &Node) {
         let runtime = &node.shared.runtime;
+        if let Some(credentials) = self.credentials {
+            node.shared.symptoms.set_validity(credentials.validity());
+            tracing::info!(node = %node.id(), %credentials, "loaded the credentials");
+        }
         if let Some(messages) = self.messages {
             runtime.spawn(Box::pin(receive_messages(messages, node.clone())));
         }
@@ -102,6 +108,7 @@ impl NodeBuilder {
             .await
             .map_err(|source| StartNodeError::Transport { source: source.into() })?;
         let transport = Arc::new(transport);
+        self.parts.credentials = self.tcp.credentials.clone();
         self.parts.first = Arc::downgrade(&transport);
         self.parts.messages = Some(Arc::new(transport.second(Arc::clone(&net))));
         Ok((transport, net))

@@ -5,7 +5,9 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
 
-use ordu::{CredentialsError, FlightRecorder, Node, SetCredentialsError, StartNodeError};
+use ordu::{
+    Credentials, CredentialsError, FlightRecorder, Node, SetCredentialsError, StartNodeError,
+};
 use ordu_core::transport::RejectionKind;
 use rcgen::{CertificateParams, date_time_ymd};
 
@@ -67,10 +69,37 @@ async fn expired_certificate_in_unchanged_files_is_reported() {
         }
         lifetime *= 2;
     };
-    wait_until("the problem", async || codes(&node).await == ["invalid-credentials"]).await;
-    assert!(node.health().await.problems[0].to_string().contains("has expired"));
+    let expected = ["invalid-credentials", "certificate-expires"];
+    wait_until("the problems", async || codes(&node).await == expected).await;
+    for problem in node.health().await.problems {
+        assert!(problem.to_string().contains("has expired"), "{problem}");
+    }
     node.abort().await;
     fs::remove_dir_all(folder).unwrap();
+}
+
+#[tokio::test]
+async fn certificate_is_reported_in_the_last_tenth_of_its_validity() {
+    let authority = Authority::new("shop");
+    let credentials = |age: u64, left: u64| {
+        let now = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap();
+        let mut params = CertificateParams::new(["a".to_owned()]).unwrap();
+        params.not_before = now - Duration::from_secs(age * 3600);
+        params.not_after = now + Duration::from_secs(left * 3600);
+        let [chain, key] = authority.sign(&params);
+        Credentials::tls(chain, key, authority.pem()).unwrap()
+    };
+    let node = started(Node::builder("a").credentials(credentials(91, 9))).await;
+    let problems = node.health().await.problems;
+    assert_eq!(
+        problems[0].to_string(),
+        "the certificate of this node expires within 9 h; renew it"
+    );
+    for (age, left, count) in [(2, 1, 0), (89, 11, 0), (50_000, 719, 1), (50_000, 721, 0)] {
+        node.set_credentials(credentials(age, left)).unwrap();
+        assert_eq!(codes(&node).await, vec!["certificate-expires"; count], "{left} h left");
+    }
+    node.abort().await;
 }
 
 /// Cuts off the last bytes of the file at `path`.
@@ -120,7 +149,7 @@ async fn method_replaces_the_credentials_if_they_fit() {
     let with_secret = async || probe(&node, secrets.credentials("probe", &[OLD])).await;
 
     let of_other_node = authorities.credentials("b", &[OLD]);
-    let error = CredentialsError::OtherName { node: node.id().clone() };
+    let error = CredentialsError::OtherName { node: node.id().clone(), names: vec!["b".into()] };
     assert_eq!(node.set_credentials(of_other_node.clone()), Err(error.into()));
     assert_eq!(with_secret().await, None);
     Node::builder("a").credentials(of_other_node.clone()).start().await.unwrap_err();
@@ -152,7 +181,10 @@ async fn secrets_and_keys_are_never_shown() {
             .unwrap();
         let shown = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.success(), "{shown}");
-        assert_eq!(shown.matches("keeping the old credentials").count(), 1, "{shown}");
+        assert_eq!(shown.matches("cannot use the credential files").count(), 1, "{shown}");
+        // Two nodes start, and one of them replaces its credentials.
+        assert_eq!(shown.matches(["2 secrets", "valid until"][private]).count(), 3, "{shown}");
+        assert_eq!(shown.contains("dialling with another secret"), private == 0, "{shown}");
 
         for line in text.lines().filter(|line| line.len() == 64) {
             let part = &line[8..24];
@@ -184,9 +216,16 @@ async fn show_everything(paths: &[PathBuf]) {
     let (content, next) = (fs::read(private).unwrap(), private.with_extension("next"));
     fs::write(&next, &content).unwrap();
     truncate(&next);
-    fs::rename(next, private).unwrap();
+    fs::rename(&next, private).unwrap();
     wait_until("the problem", async || codes(&a).await == ["invalid-credentials"]).await;
     let error = watching("a", of_a).start().await.unwrap_err();
     let dump = fs::read(a.dump_flight().await.unwrap()).unwrap();
     println!("{a:?} {:?} {:?} {error:?} {dump:?}", a.health().await, a.stats());
+
+    // Secrets change places, and a key only gets an empty line.
+    let text = String::from_utf8(content).unwrap();
+    let swapped = text.split_inclusive('\n').rev().collect();
+    fs::write(&next, if of_a.len() == 1 { swapped } else { text + "\n" }).unwrap();
+    fs::rename(next, private).unwrap();
+    wait_until("the valid files", async || codes(&a).await.is_empty()).await;
 }

@@ -1,6 +1,7 @@
 //! The certificate, the key and the authorities of a node, and the settings of TLS.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ordu_core::NodeId;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -13,9 +14,10 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVeri
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, DistinguishedName, Error,
-    PeerIncompatible, RootCertStore, ServerConfig, ServerConnection, SignatureScheme,
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, DistinguishedName,
+    Error, PeerIncompatible, RootCertStore, ServerConfig, ServerConnection, SignatureScheme,
 };
+use webpki::EndEntityCert;
 
 use super::CredentialsError;
 use crate::tls::{self, TlsChannel};
@@ -35,6 +37,8 @@ pub(crate) struct Certificates {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) own: Arc<CertifiedKey>,
     verifier: Arc<Verifier>,
+    /// The fingerprints of the authorities.
+    authorities: Vec<String>,
 }
 
 impl Certificates {
@@ -50,12 +54,14 @@ impl Certificates {
         let provider = Arc::new(ring::default_provider());
         let chain = parse_all(chain).ok_or(malformed("certificate"))?;
         ParsedCertificate::try_from(&chain[0]).map_err(|_| malformed("certificate"))?;
-        let key = PrivateKeyDer::from_pem_slice(key).ok();
-        let key = key.and_then(|key| provider.key_provider.load_private_key(key).ok());
-        let own = Arc::new(CertifiedKey::new(chain, key.ok_or(malformed("private key"))?));
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| malformed("private key"))?;
+        let key = provider.key_provider.load_private_key(key).ok();
+        let own = Arc::new(CertifiedKey::new(chain, key.ok_or(CredentialsError::UnsupportedKey)?));
         own.keys_match().map_err(|_| CredentialsError::OtherKey)?;
         let mut roots = RootCertStore::empty();
-        for authority in parse_all(authorities).ok_or(malformed("authorities"))? {
+        let trusted = parse_all(authorities).ok_or(malformed("authorities"))?;
+        let authorities = trusted.iter().map(fingerprint).collect();
+        for authority in trusted {
             roots.add(authority).map_err(|_| malformed("authorities"))?;
         }
 
@@ -83,7 +89,7 @@ impl Certificates {
         server.alpn_protocols = vec![Vec::from(tls::PROTOCOL)];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), own, verifier })
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), own, verifier, authorities })
     }
 
     /// Checks that peers with the same authorities accept the certificate of this node.
@@ -93,13 +99,58 @@ impl Certificates {
             let defect = "has a chain of more than 16 KiB; remove unused certificates";
             return Err(CredentialsError::Refused { defect });
         }
-        self.verify(chain)
-            .map_err(|error| CredentialsError::Refused { defect: tls::defect(&error) })
+        self.verify(chain).map_err(|error| {
+            let defect = if error == CertificateError::UnknownIssuer.into() {
+                "is not signed by a trusted authority; append its intermediate certificates to it, \
+                 or add its authority to the trusted ones"
+            } else {
+                tls::defect(&error)
+            };
+            CredentialsError::Refused { defect }
+        })
+    }
+
+    /// Returns the defect of the own chain at a Unix time. Only such errors reveal its dates.
+    fn defect_at(&self, time: Duration) -> Option<CertificateError> {
+        let (chain, time) = (&self.own.cert, UnixTime::since_unix_epoch(time));
+        let result = self.verifier.verify_acceptor(&chain[0], &chain[1..], time);
+        if let Err(Error::InvalidCertificate(defect)) = result { Some(defect) } else { None }
+    }
+
+    /// Returns the Unix time from which the own certificate is valid.
+    pub(crate) fn not_before(&self) -> Duration {
+        match self.defect_at(Duration::ZERO) {
+            Some(CertificateError::NotValidYetContext { not_before, .. }) => {
+                Duration::from_secs(not_before.as_secs())
+            }
+            Some(_) | None => Duration::ZERO,
+        }
+    }
+
+    /// Returns the Unix time of the first expiry in the own chain.
+    pub(crate) fn not_after(&self) -> Duration {
+        // No date in a certificate is that late. Each round moves to an earlier time.
+        let mut end = Duration::from_secs(1 << 38);
+        while let Some(CertificateError::ExpiredContext { not_after, .. }) = self.defect_at(end) {
+            end = Duration::from_secs(not_after.as_secs());
+        }
+        end
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        let (own, end) = (fingerprint(&self.own.cert[0]), date_text(self.not_after().as_secs()));
+        format!("certificate {own}, valid until {end}, authorities {}", self.authorities.join(" "))
     }
 
     pub(crate) fn check_name(&self, node: &NodeId) -> Result<(), CredentialsError> {
-        let is_named = tls::has_name(&self.own.cert[0], node);
-        is_named.then_some(()).ok_or_else(|| CredentialsError::OtherName { node: node.clone() })
+        let own = &self.own.cert[0];
+        if tls::has_name(own, node) {
+            return Ok(());
+        }
+        let names = EndEntityCert::try_from(own)
+            .map(|own| own.valid_dns_names().map(str::to_owned).collect())
+            .unwrap_or_default();
+        Err(CredentialsError::OtherName { node: node.clone(), names })
     }
 
     /// Checks that `chain` is valid now, both for a dialer and for an acceptor.
@@ -125,6 +176,32 @@ impl Certificates {
 fn parse_all(text: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     let all: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().ok()?;
     (!all.is_empty()).then_some(all)
+}
+
+/// Returns the start of what `openssl x509 -fingerprint -sha256` prints.
+fn fingerprint(certificate: &CertificateDer<'_>) -> String {
+    let suite = ring::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13().expect("a suite of TLS 1.3");
+    let hash = suite.common.hash_provider.hash(certificate);
+    hash.as_ref()[..8].iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().join(":")
+}
+
+/// Formats a Unix time as in RFC 3339.
+fn date_text(seconds: u64) -> String {
+    let (mut year, mut month, mut days) = (1970_u64, 1, seconds / 86_400);
+    loop {
+        let is_leap = year.is_multiple_of(if year.is_multiple_of(100) { 400 } else { 4 });
+        let length = match month {
+            2 => 28 + u64::from(is_leap),
+            4 | 6 | 9 | 11 => 30,
+            _ => 31,
+        };
+        if days < length {
+            break;
+        }
+        (year, month, days) = (year + month / 12, month % 12 + 1, days - length);
+    }
+    let (day, hour, minute) = (days + 1, seconds / 3600 % 24, seconds / 60 % 60);
+    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{:02}Z", seconds % 60)
 }
 
 fn check_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
@@ -224,5 +301,51 @@ impl ClientCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
+    };
+
+    use super::*;
+    use crate::credentials::Credentials;
+
+    #[test]
+    fn fingerprint_and_dates_have_the_usual_forms() {
+        assert_eq!(fingerprint(&b"abc"[..].into()), "BA:78:16:BF:8F:01:CF:EA");
+        assert_eq!(date_text(951_868_799), "2000-02-29T23:59:59Z");
+        assert_eq!(date_text(4_107_542_400), "2100-03-01T00:00:00Z");
+    }
+
+    #[test]
+    fn chain_with_an_intermediate_is_explained() {
+        let params = |name: &str, is_ca, year| {
+            let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+            params.distinguished_name.push(DnType::CommonName, name);
+            (params.is_ca, params.not_after) = (is_ca, date_time_ymd(year, 1, 1));
+            params
+        };
+        let (ca, key) =
+            (IsCa::Ca(BasicConstraints::Unconstrained), || KeyPair::generate().unwrap());
+        let root = CertifiedIssuer::self_signed(params("root", ca, 2500), key()).unwrap();
+        let middle = CertifiedIssuer::signed_by(params("middle", ca, 2300), key(), &root).unwrap();
+        let key = key();
+        let own = params("a", IsCa::NoCa, 2400).signed_by(&key, &middle).unwrap();
+        let load = |chain: String| Credentials::tls(chain, key.serialize_pem(), root.pem());
+
+        let (of_own, of_root) = (fingerprint(own.der()), fingerprint(root.der()));
+        assert_eq!(
+            load(own.pem() + &middle.pem()).unwrap().to_string(),
+            format!(
+                "certificate {of_own}, valid until 2300-01-01T00:00:00Z, authorities {of_root}"
+            )
+        );
+        for (chain, words) in [(own.pem(), "append"), (middle.pem() + &own.pem(), "node first")] {
+            let error = load(chain).unwrap_err();
+            assert!(error.to_string().contains(words), "{error}");
+        }
     }
 }
