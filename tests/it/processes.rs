@@ -9,16 +9,15 @@ use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ordu_tests::root;
+use ordu_tests::{cargo, root};
 use serde_json::Value;
 
 /// Builds the examples once, and returns their directory.
 pub(crate) fn examples() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let build = || {
-        let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let names = ["tour", "promises", "exclusive", "udp", "smol"];
-        let mut command = Command::new(cargo);
+        let mut command = cargo();
         command.args(["build", "--workspace", "--locked"]).current_dir(root());
         command.args(names.map(|name| format!("--example={name}")));
         let output = command.output().unwrap();

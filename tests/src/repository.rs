@@ -13,6 +13,20 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package has a parent").to_owned()
 }
 
+/// Returns a command that runs cargo without the variables that describe this package.
+///
+/// The build script of `ring` watches these variables. With them, cargo would build it again, and
+/// all crates that depend on it.
+pub fn cargo() -> Command {
+    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let is_inherited =
+        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)) {
+        command.env_remove(name);
+    }
+    command
+}
+
 /// Returns the files below `directory` with one of `extensions`, sorted. Skips hidden directories,
 /// build output and the packages of npm.
 ///
@@ -52,9 +66,8 @@ pub struct Metadata {
 ///
 /// Panics if `cargo metadata` fails. It succeeds wherever cargo has just built the workspace.
 pub fn metadata() -> Metadata {
-    let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let arguments = ["metadata", "--format-version=1", "--locked", "--all-features"];
-    let output = Command::new(cargo)
+    let output = cargo()
         .args(arguments)
         .args(["--filter-platform", &host()])
         .current_dir(root())

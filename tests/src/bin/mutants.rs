@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs, iter, thread};
 
 use ordu_tests::mutants::{Detector, Mutant, SWITCHED_ON, with_switches};
-use ordu_tests::root;
+use ordu_tests::{cargo, root};
 use serde_json::Value;
 
 const USAGE: &str = "\
@@ -173,7 +173,7 @@ impl Workspace {
             library.insert_str(0, "#![cfg(not(test))]\n");
         }
         copy_files(Path::new(""), &tree, &files)?;
-        let output = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        let output = cargo()
             .current_dir(&tree)
             .env("CARGO_TARGET_DIR", ours.join("build"))
             .args(["test", "--no-run", "--locked", "--quiet", "--message-format", "json"])
