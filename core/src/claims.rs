@@ -37,14 +37,14 @@ pub(crate) struct Claimant {
 
 impl Claimant {
     /// Returns the simplest claimant of a name: an unsupervised process with no value, no lease and
-    /// no precedence (a user-defined priority). `stamp` is the spawn time of the process.
+    /// no user-defined priority. `stamp` is the spawn time of the process.
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
         let inputs = RankInputs::unsupervised(process.number, stamp, Precedence::default());
         let (rank, value) = (inputs.rank(&process.member_id), Blob::default());
         Self { rank, child: None, running: true, has_run: true, value, token: None }
     }
 
-    /// Returns how a child ends if it loses its name to this claimant.
+    /// Returns the outcome to record for a child that loses its name to this claimant.
     pub(crate) fn outcome_of_loser(&self) -> Outcome {
         match self.child {
             Some((_, winner)) => Outcome::MergedInto { winner },
@@ -61,7 +61,7 @@ impl Claimant {
 
 /// The claimants of one key, in a compact form. The claimant with the best rank comes first.
 ///
-/// Most names have a single unsupervised claimant with no value, lease or precedence. The `Plain`
+/// Most names have a single unsupervised claimant with no value, lease or priority. The `Plain`
 /// variant stores such a claimant in 24 bytes instead of 200.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Vec<Claimant>", into = "Vec<Claimant>")]
@@ -289,9 +289,8 @@ pub(crate) fn is_leased(config: &Config, claim_key: &ClaimKey) -> bool {
 
 /// Returns whether only one of `a` and `b` can keep `claim_key`.
 ///
-/// Two processes that run the same child may both claim a *name*. The two claims on the name are
-/// not a conflict. The processes already conflict over the child, and that conflict stops one of
-/// them.
+/// Two processes that run the same child are not rivals for a *name*. Their conflict over the child
+/// already stops one of them.
 pub(crate) fn are_rivals(claim_key: &ClaimKey, a: &Claimant, b: &Claimant) -> bool {
     let is_name = matches!(claim_key, ClaimKey::Name(..));
     let is_of_one_child = is_name && a.child.is_some() && a.child == b.child;

@@ -33,9 +33,10 @@ use crate::wire::message::{ClaimKey, ConflictNotice, LoserState, Message};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Conflicts {
-    /// The losers on this node, by process number. Each loser is stopping or has stopped.
+    /// The local processes that have lost a conflict and are stopping or stopped, by process
+    /// number.
     pub(crate) frozen: Map<u64, FrozenLoser>,
-    /// Conflict notices that arrived before the claim of the winner. The keys are the loser's
+    /// Conflict notices that arrived before the winner's journal entry. The keys are the loser's
     /// process number and the winner's incarnation.
     notices: Map<u64, Map<MemberId, ConflictNotice>>,
     /// One record for each merge of a loser's state into a winner on this node. The key is the
@@ -51,7 +52,7 @@ pub(crate) struct Conflicts {
 pub(crate) struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
-    /// How the loser's child ends; `None` if the child continues.
+    /// The outcome to record for the child that the loser runs; `None` if the child continues.
     ///
     /// A child ends only if the lost name is the name given in the child's specification. If the
     /// lost name was registered at run time, the child restarts without that name. If two processes
@@ -117,8 +118,8 @@ impl Conflicts {
     /// Resends unanswered messages: conflict notices to losers, and the states of losers to
     /// winners.
     pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>) {
-        // Drop the notices that arrived before the winner's claim. A winner that is still running
-        // resends its notice at each heartbeat.
+        // Dropping the buffered notices is safe, because a running winner resends its notice at
+        // each heartbeat.
         self.notices.clear();
         for claim_key in &own.claim_index.contested {
             self.notify(own, claim_key);
@@ -260,7 +261,7 @@ impl Conflicts {
         self.effects.push_back(Effect::event(Event::Merged { winner, loser: number }));
     }
 
-    /// Deletes each record of a merge if `is_needed` returns `false` for that record.
+    /// Keeps only the merge records for which `is_needed` returns `true`.
     pub(crate) fn collect(&mut self, is_needed: impl Fn(MemberKey, u64, &MergedLoser) -> bool) {
         let effects = &mut self.effects;
         self.merged.retain(|&(member_id, number), merged_loser| {
@@ -310,7 +311,8 @@ impl Conflicts {
         self.effects.push_back(Effect::SendToIncarnation { to, message });
     }
 
-    /// Resumes the stopped loser `number`, if its own claim or the winner's claim has disappeared.
+    /// Cancels the merge of the stopped loser `number` if either process no longer claims the
+    /// contested key. A supervised loser then restarts.
     fn resume_if_over(&mut self, own: &LocalState<'_>, number: u64) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let FrozenLoser { claim_key, winner, state: Some(state), .. } = frozen_loser else {

@@ -119,7 +119,7 @@ impl<T: Clone + Ord> Driver<T> {
         }
         match decode_frame(&frame) {
             Ok(Some(envelope)) => self.handle(now, Input::Message { from, envelope }),
-            // A peer with a newer version of Ordu has sent an unknown message that is safe to skip.
+            // A newer peer has sent an unknown message that is safe to skip.
             Ok(None) => (),
             Err(_) => self.router.refuse(from),
         }
@@ -145,7 +145,8 @@ impl<T: Clone + Ord> Driver<T> {
         node.into_iter().chain(self.router.poll_timeout()).min()
     }
 
-    /// Converts an output of the node. Also tells the router about members, names and processes.
+    /// Converts an output of the node. Also forwards changes of members, names and processes to the
+    /// router.
     fn output_of_node(&mut self, output: Output) -> DriverOutput<T> {
         let routed = match &output {
             Output::Send { to, envelope } => {

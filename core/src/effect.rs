@@ -13,8 +13,8 @@ use crate::wire::message::Message;
 /// An effect that an inner state machine requests. [`Node`](crate::Node) carries out effects in
 /// order.
 ///
-/// `number` is the local id of a process. `rank_inputs` determine the rank of the process in
-/// conflicts.
+/// `number` is the local id of a process. `rank_inputs` decide which process wins a conflict over a
+/// child or name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Effect {
     /// Write an entry to this node's journal, under its encoded key.
@@ -28,8 +28,8 @@ pub(crate) enum Effect {
     /// Write the copy of a child's state to the store, or delete the copy if `value` is `None`.
     /// Does nothing if the node has no store.
     StoreCopy { key: ChildKey, value: Option<StoredValue> },
-    /// The copies of a child's state are stored. The node checks whether it can now answer the
-    /// requests that wait for these copies.
+    /// Enough copies of a child's state are stored. The node answers the requests that wait for
+    /// them.
     Copied { key: ChildKey },
     /// Pass an output to the caller of the node, unchanged.
     Emit(Output),
@@ -40,21 +40,20 @@ pub(crate) enum Effect {
     /// A process has stopped. The node releases the process's names, group memberships and pending
     /// requests.
     Removed { number: u64 },
-    /// A process has lost a conflict and must stop. The process receives `conflict` as its stop
-    /// reason.
+    /// A process has lost a conflict and must stop. `conflict` is its stop reason.
     Freeze { number: u64, conflict: NameConflict },
     /// The loser of a conflict has stopped, and hands over `state` to the winner.
     Frozen { number: u64, state: Option<Blob> },
     /// The winner of a conflict has merged the loser's state, so the loser is removed. `outcome` is
     /// set if the loser's child ends permanently.
     Release { number: u64, outcome: Option<Outcome> },
-    /// The claim of the winner or of the loser has disappeared before the loser's state was merged.
-    /// A supervised loser restarts from `state`, and an unsupervised loser ends.
+    /// A conflict ended without a merge, because one side no longer claims the child or name. The
+    /// stopped loser restarts from `state`, or ends if it is unsupervised.
     Resume { number: u64, state: Option<Blob> },
-    /// A process has merged the state of a loser. The claim of the process now needs a higher epoch
-    /// (run number) than all other claims on the same child.
+    /// The winner of a conflict has merged the loser's state. The winner gets a higher epoch (run
+    /// number) than all other processes of its child.
     Merged { number: u64 },
-    /// Delete the journal of a stopped incarnation, because it is no longer needed.
+    /// Delete this node's copy of a stopped incarnation's journal.
     DeleteJournal { member_id: MemberId },
     /// The child of the process `number` has exceeded its restart budget on this node, and must
     /// move to another node. `failures` is the number of recent failures, and `reason` describes

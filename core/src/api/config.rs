@@ -38,39 +38,37 @@ pub struct Config {
     pub may_create_cluster: bool,
     /// The kinds of processes that the node has code for.
     pub kinds: Vec<String>,
-    /// Pairs of an old and a new kind. The node runs children of the old kind with the code of the
-    /// new kind. [`kinds`](Self::kinds) must contain both kinds. The specification of such a child
-    /// still names the old kind. The code that starts the process must therefore convert its
-    /// arguments, state and messages between the two kinds.
+    /// Code upgrades, as pairs of an old and a new process kind. The node runs children of the old
+    /// kind with the code of the new kind. [`kinds`](Self::kinds) must contain both kinds. Such a
+    /// child keeps its old specification, so the caller must convert its arguments, state and
+    /// messages between the two kinds.
     pub replaced_kinds: Vec<(String, String)>,
     /// Whether the node has a durable store ([`Output::Store`](crate::Output::Store)). The store
-    /// keeps this node's copies of child states. It also keeps the cluster's shared entries, such
-    /// as child specifications and metadata. Default: `false`.
+    /// keeps this node's copies of child states. It also keeps cluster-wide data, such as child
+    /// specifications and metadata. Default: `false`.
     ///
-    /// If a request changes a shared entry, the node replies only after it has stored the change.
-    /// The reply can therefore come after the timeout of the request. If all members have stopped,
-    /// a restarted node waits up to `min_members_wait` for the other workers. The node then
-    /// restores the stored entries.
+    /// If a request changes cluster-wide data, the node replies only after it has stored the
+    /// change, even if the timeout has passed. If all members have stopped, a restarted node waits
+    /// up to `min_members_wait` for the other workers. The node then restores the stored entries.
     pub has_store: bool,
     /// The role of the node. Default: [`Role::Worker`], which runs children.
     pub role: Role,
     /// Labels set by the operator, visible to all members.
     pub labels: Labels,
-    /// Initial metadata of registries. Once the node is ready, it writes each metadata key that has
-    /// no value yet. Concurrent writes by other members take precedence over this metadata.
+    /// Initial metadata of registries. After joining, the node writes each key that has no value
+    /// yet. Concurrent writes by other members take precedence over this metadata.
     pub metadata: BTreeMap<(Scope, Name), Blob>,
-    /// The exported state of an earlier cluster. Once the node is ready, it adds the exported
+    /// The exported state of an earlier cluster. After joining, the node adds the exported
     /// children, metadata and member list to the new cluster. The node skips anything that the new
     /// cluster already has.
     ///
-    /// Set this field on one or more members of a new cluster. Do not set this field in a running
-    /// cluster. A cluster may forget an ended child after ten minutes, and the export would then
-    /// start that child again.
+    /// Set this field on one or more members of a new cluster. Do not set it in a running cluster.
+    /// A cluster forgets ended children, so the export could start them again.
     pub restore: Export,
     /// The nodes that may be members. The list must include this node. Default: all nodes. Set the
     /// same list on all nodes.
     ///
-    /// Once the node is ready, it publishes this list as the cluster's member list
+    /// After joining, the node publishes this list as the cluster's member list
     /// ([`Command::SetMembers`]). The node skips this step if the cluster already has a member
     /// list, or if an operator removed the member list in the last ten minutes. Concurrent changes
     /// by operators take precedence over this setting. The list in [`restore`](Self::restore) also
@@ -91,10 +89,10 @@ pub struct Config {
     /// How long the cluster remembers a silent member and its journal. Default: 24 h. A forgotten
     /// node can only join again as a new incarnation.
     ///
-    /// While a member is silent, the other members cannot delete the records of ended children.
-    /// Each record takes a few hundred bytes. If more than two million such records pile up, the
-    /// cluster does not wait for `forget_after`. It forgets the member that has been down the
-    /// longest.
+    /// Members keep a record of each ended child until all members have acknowledged it. A silent
+    /// member therefore blocks this cleanup. Each record takes a few hundred bytes. If more than
+    /// two million such records pile up, the cluster immediately forgets the member that has been
+    /// down the longest.
     pub forget_after: Duration,
     /// The maximum difference between the wall clocks of two nodes. If the difference is larger,
     /// both nodes report [`Event::ClockDiffers`](crate::Event::ClockDiffers). Default: 500 ms.
@@ -116,20 +114,20 @@ pub struct Config {
     /// The maximum number of children on this node, including those that are starting, stopping, or
     /// waiting for a restart. Default: no limit. Children beyond the limit run on other members.
     pub max_children: Option<usize>,
-    /// How many members must be ready before this node starts children. Clients do not
+    /// How many members must have joined before this node starts children. Clients do not
     /// [count](Role::counts). Default: 1.
     ///
     /// With a higher value, the first members of a new cluster wait for more members, and do not
     /// take all children themselves. Once the minimum has been reached, the node keeps starting
     /// children even if the number of members drops again.
     pub min_members: usize,
-    /// How long a newly started node waits for `min_members` members to be ready. Default: 30 s.
+    /// How long a newly started node waits for `min_members` members to join. Default: 30 s.
     ///
     /// After a restart of the whole cluster, a node with a store also waits up to this long for the
     /// other workers. If a worker is still missing then, children can start from outdated copies of
     /// their states.
     pub min_members_wait: Duration,
-    /// Whether running children move after a membership change, to the members that their placement
+    /// Whether a membership change moves running children to the members that their placement
     /// strategy now prefers. Default: [`Rebalance::ACTIVE`].
     pub rebalance: Rebalance,
     /// The node leaves the cluster once this many children have failed here but run well on other
@@ -145,8 +143,8 @@ pub struct Config {
     /// Custom placement strategies. Default: none. A child only runs on nodes that have the code of
     /// its strategy.
     pub strategies: UserStrategies,
-    /// Maximum number of entries in one delta of a journal. Default and upper limit: 8,192. Smaller
-    /// deltas delay other messages less, but cost more messages.
+    /// Maximum number of entries in one delta (replication message). Default and upper limit:
+    /// 8,192. Smaller deltas delay other messages less, but cost more messages.
     pub delta_entries_max: usize,
     /// Maximum bytes of keys and values in one delta. Default and upper limit: 256 KiB. An entry
     /// that is larger than this setting is sent in its own delta.
@@ -155,11 +153,10 @@ pub struct Config {
     /// MiB, or about two million names. Maximum: 1 GiB. Values below 1 MiB count as 1 MiB. Set the
     /// same value on all nodes.
     ///
-    /// The journal contains the node's names, groups and claims, the children and metadata that the
-    /// node has accepted, and its records of ended children. A full node refuses requests that add
-    /// to its journal ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). The
-    /// setting also limits the journal of a faulty member: a node accepts four times this
-    /// size for each journal.
+    /// The journal holds all replicated data that the node writes: names, groups, metadata, and the
+    /// records of started and ended children. A full node refuses requests that add to its journal
+    /// ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). To guard against faulty
+    /// members, a node limits its copy of each other journal to four times this size.
     ///
     /// A node that restores an export or its store writes all children and metadata of the cluster
     /// to its journal. If they do not fit, the node stops
@@ -167,9 +164,9 @@ pub struct Config {
     pub journal_bytes_max: usize,
     /// Maximum size of this node's copies of all other journals together. Default: 2 GiB.
     ///
-    /// The setting limits the memory that invented members can take. At this size, the node refuses
-    /// further entries, also those of correct members, and logs that. So choose a value well above
-    /// the size of all journals of the cluster, including those of members that are down.
+    /// A faulty peer could otherwise exhaust the memory with journals of fake members. At this
+    /// size, the node refuses further entries, even from correct members, and logs the refusal.
+    /// Choose a value well above the total size of all journals, including those of down members.
     pub all_journals_bytes_max: usize,
     /// Up to this cluster size, a node sends its writes directly to all members. Default: 16. In
     /// larger clusters, members relay the writes. Set the same value on all nodes, or some writes
@@ -184,8 +181,8 @@ pub struct Config {
     /// The nodes that grant leases. Default: none. [`Mode::Exclusive`] and [`Quorum::Voters`]
     /// require voters. Nodes with different voters reject each other.
     pub voters: Option<Voters>,
-    /// The durable store for this node's decisions as a voter. Default: none. If the stored voter
-    /// set is newer than `voters`, the node uses the stored set.
+    /// The durable store for this node's votes on changes of the voter set. Default: none. If the
+    /// stored voter set is newer than `voters`, the node uses the stored set.
     pub voter_store: VoterStore,
     /// What happens to the children of each supervisor, and to the names of each registry, when the
     /// network splits. Default: each side of the split runs all children, and registers names
@@ -259,8 +256,7 @@ impl Config {
         let registries: Vec<Scope> = self.metadata.keys().map(|(scope, _)| *scope).collect();
         let metadata_keys = registries.chunk_by(|a, b| a == b).map(<[_]>::len).max();
         let metadata_bytes = self.metadata.values().map(|value| value.len().max(1)).max();
-        // The name, value and limit of each setting. The loop below rejects zero, so settings that
-        // may be zero use `max(1)`.
+        // The loop below rejects zero, so settings that may be zero use `max(1)`.
         let settings = [
             ("heartbeat_interval", ms(self.heartbeat_interval), usize::MAX),
             ("digest_interval", ms(self.digest_interval), usize::MAX),
@@ -285,7 +281,7 @@ impl Config {
                 return Err(ConfigError::TooLarge { what, value, max });
             }
         }
-        // The name and value of each duration. Each duration must be at least `count` times `unit`.
+        // Each row is `(what, value, unit, count)`. `value` must be at least `count` times `unit`.
         let times = [
             ("failure_timeout", self.failure_timeout, self.heartbeat_interval, 3),
             ("forget_after", self.forget_after, self.failure_timeout, 4),
@@ -396,8 +392,7 @@ pub enum ConfigError {
         /// The setting.
         what: &'static str,
     },
-    /// A setting is above its limit. If the setting is metadata, store the data outside the
-    /// cluster.
+    /// A setting is above its limit. Store oversized metadata outside the cluster.
     #[error("{what} of {value} exceeds the limit of {max}")]
     TooLarge {
         /// The setting.
@@ -433,8 +428,8 @@ pub enum ConfigError {
         /// The supervisor or the registry.
         domain: Domain,
     },
-    /// The stored voter set neither equals the configured voter set nor descends from it. Change
-    /// the configuration to match the stored voter set.
+    /// The stored voter set is neither the configured set nor a later version of it. Change the
+    /// configuration to match the stored voter set.
     ///
     /// To replace the stored voter set instead, stop all nodes and wait for the duration that
     /// [`Voters::promise`] returns. Then configure the new voters with a higher epoch.

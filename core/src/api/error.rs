@@ -14,8 +14,8 @@ use crate::wire::message::CallFailure;
 
 pub use crate::api::error::{child::*, node::*};
 
-/// This node has not declared the requested registry or group scope. A group scope is a namespace
-/// for process groups. The name probably has a typo.
+/// This node has not declared the requested registry or namespace for process groups. The name
+/// probably has a typo.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("{name:?} is not declared on this node; declared are {}", declared.join(", "))]
 pub struct UnknownRegistry {
@@ -30,7 +30,7 @@ pub struct UnknownRegistry {
 #[non_exhaustive]
 pub enum RequestError {
     /// This node is joining or leaving, or has stopped. Ask another node, or wait until this node
-    /// is ready. If the node stopped while it handled the request, the request may still take
+    /// has joined. If the node stopped while it handled the request, the request may still take
     /// effect.
     #[error("the node is not ready: it is joining or leaving, or has stopped")]
     NotReady,
@@ -51,8 +51,8 @@ pub enum RequestError {
     /// correct the name.
     #[error(transparent)]
     UnknownRegistry(#[from] UnknownRegistry),
-    /// The request would add to a journal that is full. Nothing was changed. Remove names, groups,
-    /// children or metadata of that node, use another node, or raise
+    /// The journal (replicated data) of `node` is full. Nothing was changed. Remove names, groups,
+    /// children or metadata there, use another node, or raise
     /// [`Config::journal_bytes_max`](crate::Config::journal_bytes_max) on all nodes.
     #[error(
         "the journal of node {node} has reached {max} bytes; remove names or children there, or \
@@ -122,10 +122,9 @@ pub enum WriteError {
         of: usize,
     },
     /// No majority of the voters granted the lease on the name in time, so the request is
-    /// withdrawn. If a voter has granted the lease to another process, the voter refuses the lease
-    /// until that grant has expired. The grant lasts even if the other process has stopped. A voter
-    /// that has just started refuses all leases. Retry after the duration of a lease, or with a
-    /// longer deadline.
+    /// withdrawn. Voters refuse a lease until the previous holder's lease has expired, even if that
+    /// holder has stopped. A voter that has just started refuses all leases. Retry after the
+    /// duration of a lease, or with a longer deadline.
     #[error("no majority of the voters granted the lease on name {name} in time")]
     NotGranted {
         /// The requested name.
@@ -146,8 +145,8 @@ pub enum WriteError {
         /// The name.
         name: Name,
     },
-    /// The process runs on another node, and the mode of this registry allows only that node to
-    /// register the name. Send the request to that node.
+    /// In this registry, only the node that runs the process can register the name. Send the
+    /// request to that node.
     #[error("register the name on the node of process {process}, as this registry requires")]
     OtherNode {
         /// The process.
@@ -170,8 +169,8 @@ pub enum WriteError {
         /// The node.
         node: NodeId,
     },
-    /// A rollout moves the children of a kind to newer code, but no member has newer code for this
-    /// kind. Start a member with that code first.
+    /// The request would upgrade the children of `kind`, but no member has newer code for them.
+    /// Start a member with that code first.
     #[error("no member has code that replaces the kind {kind}; start such a member first")]
     NotReplaced {
         /// The kind.
@@ -195,16 +194,17 @@ pub enum WriteError {
         /// Maximum number of members.
         max: usize,
     },
-    /// The deadline passed before enough members reported that they had stored the change. An
-    /// update of a name's value also times out if other users keep changing that value. The change
-    /// may still take effect. A change of metadata or of the member list is already stored on this
-    /// node. Repeat such a request to keep waiting for the other members.
+    /// The deadline passed before enough members reported that they had stored the change. The
+    /// change may still take effect. For metadata or the member list, this node has already stored
+    /// the change: repeat the request to keep waiting. An update of a name's value also times out
+    /// if other users keep changing that value.
     #[error("the deadline passed before {wanted} members confirmed the change")]
     TimedOut {
         /// The required number of members.
         wanted: usize,
     },
-    /// The request refers to a free name, or to a child that is not running. Nothing was changed.
+    /// The request refers to an unregistered name, or to a child that is not running. Nothing was
+    /// changed.
     #[error("no process found: the name is free, or the child is not running")]
     NotFound,
     /// The node did not carry out the request.
@@ -216,8 +216,8 @@ pub enum WriteError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The message was addressed to a free name, or to a child that is not running. Nothing was
-    /// delivered.
+    /// The message was addressed to an unregistered name, or to a child that is not running.
+    /// Nothing was delivered.
     #[error("no process found: the name is free, or the child is not running")]
     NotFound,
     /// This node has no session with the node of the process. Nothing was delivered.

@@ -50,9 +50,8 @@ pub enum Event {
         /// The incarnation that has ended.
         member_id: MemberId,
     },
-    /// Two processes claim the same child or name. The node of the losing process reports this
-    /// event when it stops that process. The node of the winning process reports the event when it
-    /// merges the loser's state.
+    /// Two processes claim the same child or name. The loser's node reports this event when it
+    /// stops the loser. The winner's node reports it when it merges the loser's state.
     Conflict(Conflict),
     /// A process of this node lost a conflict, and its state was merged into the winning process.
     Merged {
@@ -84,8 +83,8 @@ pub enum Event {
         /// Why no other process receives the state.
         reason: StateLoss,
     },
-    /// The state of a moving child did not reach this node. Either this node has no session with
-    /// `source`, or no chunk of the state has arrived within the failure timeout.
+    /// A child is moving to this node, but its state did not arrive. Either this node has no
+    /// session with `source`, or no chunk of the state has arrived within the failure timeout.
     MoveAborted {
         /// The child.
         child: ChildId,
@@ -96,8 +95,8 @@ pub enum Event {
         next: Option<NodeId>,
     },
     /// This node is starting a child, and has asked the members for the newest
-    /// [copy](crate::Copies) of the child's state. For a first start or a planned move, the event
-    /// is reported only if a member did not answer.
+    /// [copy](crate::Copies) of the child's state. A first start or a planned move causes this
+    /// event only if some member did not answer.
     StateRecovered {
         /// The child.
         child: ChildId,
@@ -134,9 +133,9 @@ pub enum Event {
         child: ChildId,
         /// The kind of the child.
         kind: String,
-        /// The obstacle on the member that comes closest to being able to run the child; `None` if
-        /// the placement strategy chose no member. [`Node::explain`](crate::Node::explain) lists
-        /// the obstacles on all members.
+        /// Why the most suitable member cannot run the child; `None` if the placement strategy
+        /// chose no member. [`Node::explain`](crate::Node::explain) lists the reasons for all
+        /// members.
         obstacle: Option<Exclusion>,
     },
     /// This node started its own cluster, because no seed answered. Other nodes that cannot reach
@@ -148,11 +147,11 @@ pub enum Event {
         /// The seeds that did not answer.
         seeds: Vec<Address>,
     },
-    /// The whole cluster has restarted, and this node no longer waits for the workers that have not
-    /// returned. The stores of those workers can contain newer states of children. Such states are
-    /// lost. See [`Config::min_members_wait`](crate::Config::min_members_wait).
+    /// After a restart of the whole cluster, this node has stopped waiting for the missing `nodes`.
+    /// Any newer states of children in their stores are lost. See
+    /// [`Config::min_members_wait`](crate::Config::min_members_wait).
     StoresMissing {
-        /// The workers that have not returned.
+        /// The worker nodes that have not restarted.
         nodes: Vec<NodeId>,
     },
     /// The wall clocks of this node and a peer differ by more than
@@ -167,8 +166,8 @@ pub enum Event {
         theirs: WallTime,
     },
     /// This node refused a session, because the settings of the peer are incompatible. Nodes with
-    /// different conflict rules, ring versions, voters, lease settings or modes could run the same
-    /// child twice.
+    /// different conflict rules, hash ring versions, voters, lease settings or partition modes
+    /// could run the same child twice.
     Incompatible {
         /// The peer.
         peer: NodeId,
@@ -183,9 +182,8 @@ pub enum Event {
     /// This node's lease on a child or a name has expired, because no majority of the voters
     /// renewed the lease.
     LeaseExpired(ClaimKey),
-    /// This node has gained or lost a quorum. The event is reported for the majority of the voters.
-    /// It is also reported for each supervisor or registry in the mode
-    /// [`Stopping`](crate::Mode::Stopping).
+    /// This node has gained or lost a quorum. The quorum is either the majority of the voters, or
+    /// the quorum of a supervisor or registry in the mode [`Stopping`](crate::Mode::Stopping).
     Quorum {
         /// The supervisor or registry that needs the quorum; `None` if the quorum is the majority
         /// of the voters.
@@ -206,7 +204,7 @@ pub enum Event {
         /// Why the message was not delivered.
         failure: CallFailure,
     },
-    /// This node ignored an invalid message or session of a peer, or applied a limit to the peer.
+    /// This node ignored an invalid message or session of a peer, or the peer has exceeded a limit.
     Refused {
         /// The peer.
         peer: NodeId,
@@ -219,8 +217,8 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateLoss {
-    /// The state exceeds the size limit. The loser of a conflict has a smaller limit than a child
-    /// that moves.
+    /// The state exceeds the size limit. The limit is 16 MiB after a move, and 512 KiB after a lost
+    /// conflict.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The length of the state.

@@ -25,9 +25,9 @@ pub struct GivenUp {
 /// A child in quarantine. No node starts the child, because the child exceeded its restart budget
 /// on too many nodes.
 ///
-/// [`Command::Release`](crate::Command::Release) ends the quarantine. A new member that can run the
-/// child also ends the quarantine, but only if the child has exceeded its budget on fewer than
-/// [`Budget::nodes`](crate::Budget::nodes) nodes.
+/// [`Command::Release`](crate::Command::Release) ends the quarantine. If the child has exceeded its
+/// budget on fewer than [`Budget::nodes`](crate::Budget::nodes) nodes, the quarantine also ends
+/// when a member joins that can run the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Quarantined {
@@ -76,14 +76,14 @@ pub struct ChildMove {
 pub struct Explanation {
     /// The name of the placement strategy. Default: `ring/1`.
     pub strategy: String,
-    /// The key that determines the child's position on the ring.
+    /// The key that determines the child's position on the consistent-hash ring.
     pub placement_key: Blob,
-    /// The claims of nodes to run the child, including claims of nodes that are down. A child
-    /// normally has one claim. A child that is moving to another node has no claim.
+    /// One entry for each node that claims to run the child, even if that node is down. There is
+    /// normally one entry, and none during a move.
     pub claims: Vec<ClaimView>,
-    /// The owner: the member that starts the child if the child is not running. The placement
-    /// strategy chooses the owner. Until the strategy has chosen, the owner is the first member in
-    /// `candidates` that can run the child. This provisional owner calls the strategy.
+    /// The member that starts the child if the child is not running, as chosen by the placement
+    /// strategy. Before that choice, this is the member that calls the strategy: the first in
+    /// `candidates` that can run the child.
     pub owner: Option<NodeId>,
     /// The member on which the child should run, if the child currently runs on a different member.
     /// [`Rebalance`](crate::placement::Rebalance) determines whether the child moves there.
@@ -91,21 +91,22 @@ pub struct Explanation {
     /// The child's most recent moves, oldest first. The list has at most 8 moves, and only those
     /// that this node has seen.
     pub history: Vec<ChildMove>,
-    /// All live members, in ring order.
+    /// All live members, in their order on the consistent-hash ring.
     pub candidates: Vec<CandidateView>,
     /// The nodes on which the child exceeded its restart budget, sorted by node id.
     pub given_up: Vec<GivenUp>,
     /// Whether the child is in quarantine, so that no node starts it.
     pub quarantined: bool,
-    /// Why the owner does not start the child yet; `None` if nothing prevents the start.
+    /// Why `owner` does not start the child yet; `None` if nothing prevents the start.
     pub delay: Option<Delay>,
 }
 
-/// A claim of a node to run a child.
+/// A node's announcement that it runs a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClaimView {
-    /// The rank of the process. A conflict rule compares ranks to choose between two claims.
+    /// The rank of the process. If two nodes run the child, the ranks decide which process
+    /// continues.
     pub rank: Rank,
     /// Whether the process is running; `false` while it is starting, stopping, or waiting for a
     /// restart.
@@ -117,7 +118,7 @@ pub struct ClaimView {
     pub epoch: u64,
 }
 
-/// Why a child's owner (the member responsible for starting it) does not start the child yet.
+/// Why the member that must start a child does not start it yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Delay {

@@ -1,4 +1,4 @@
-//! Exports the shared state of a cluster, so that a new cluster can start with it.
+//! Exports the cluster-wide state, so that a new cluster can start with it.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -10,13 +10,13 @@ use crate::types::limits::{MEMBERS_MAX, VALUE_BYTES_MAX};
 use crate::types::{Blob, Name, NodeId, Scope};
 use crate::wire::entry::{Entry as _, Key, SpecEntry};
 
-/// The shared state of a cluster: the children that have not ended, the metadata of registries, and
-/// the member list (if the cluster has one).
+/// The cluster-wide state: the children that have not ended, the metadata of registries, and the
+/// member list (if the cluster has one).
 ///
 /// [`Node::export`](crate::Node::export) returns an export, and
 /// [`Config::restore`](crate::Config::restore) passes the export to the nodes of a new cluster.
-/// Each child keeps its id, name and age. The export does not contain the state of processes, so
-/// each child starts again from its start arguments.
+/// Each child keeps its id, name and creation time. The export does not contain the state of
+/// processes, so each child starts again from its start arguments.
 ///
 /// # Example
 ///

@@ -47,7 +47,7 @@ pub enum Input {
         /// The message.
         envelope: Envelope,
     },
-    /// A request of a user. The node answers each request with exactly one
+    /// A request of a user. The node answers with exactly one
     /// [`Output::Reply`](crate::Output::Reply), at the latest after `timeout`. The reply has the id
     /// of the request.
     Request {
@@ -100,7 +100,7 @@ pub enum Input {
     },
 }
 
-/// A request of a user. The replies describe the cluster as this node sees it.
+/// A request of a user. The reply reflects only what this node knows.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// Start a child, and keep it running on some member of the cluster.
@@ -149,7 +149,7 @@ pub enum Command {
         /// The change.
         change: VoterChange,
     },
-    /// Pause or resume the moves of a supervisor's children, on all nodes.
+    /// Pause or resume the rebalancing of a supervisor's children, on all nodes.
     PauseMoves {
         /// The supervisor.
         scope: Scope,
@@ -231,10 +231,9 @@ pub enum Command {
     },
     /// Leave the cluster. Other members take over the children of this node, with their states.
     Leave,
-    /// Wait until more than half of the members are up and ready. The majority is computed over all
-    /// nodes on the member list. Without a member list, the majority is computed over all members
-    /// that have a [counted role](crate::Role::counts) (not clients), including members that are
-    /// down.
+    /// Wait until more than half of the members are up and have finished joining. The total is the
+    /// number of nodes that `SetMembers` has listed. Without such a list, the total includes all
+    /// members, up or down, [except clients](crate::Role::counts).
     AwaitMajority,
     /// Wait until all live members have the same state, and no work is in progress.
     Converged,
@@ -264,8 +263,8 @@ pub enum Command {
         /// its children first.
         at_once: bool,
     },
-    /// Save [copies](crate::Copies) of a child's state, and wait until the copies are stored. If
-    /// the request times out, the node still continues to send the copies.
+    /// Save [copies](crate::Copies) of a child's state, and wait until the copies are stored. The
+    /// node keeps sending the copies even after a timeout.
     SaveCopy {
         /// The local id of the child's process.
         number: u64,
@@ -280,12 +279,11 @@ pub enum Command {
         /// The restriction; `None` removes it.
         cordon: Option<Cordon>,
     },
-    /// Set the percentage of a kind's children that run the
-    /// [newer code](crate::Config::replaced_kinds) for that kind. The other children of the kind
-    /// run the old code. If no member can run a child with its assigned version, the child may run
-    /// the other version.
+    /// Upgrade `percent` percent of the children of `kind` to [newer
+    /// code](crate::Config::replaced_kinds). The other children run the old code. If no member can
+    /// run a child with its assigned version, the child may run the other version.
     SetRollout {
-        /// The replaced kind.
+        /// The process kind to upgrade.
         kind: Name,
         /// The percentage, at most 100. With `None`, each child may run the old or the newer code.
         percent: Option<u8>,
@@ -340,7 +338,7 @@ pub enum ProcessEvent {
         /// The error, panic or timeout of the start function.
         reason: String,
     },
-    /// The start function found nothing to run. The child ends, even if it is
+    /// The start function declined to start a process. The child ends, even if it is
     /// [permanent](crate::Restart::Permanent).
     Ignored,
     /// The process ended without a request to stop.
@@ -362,7 +360,7 @@ pub enum ProcessEvent {
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct CallId(pub u64, pub u64);
 
-/// Cuts off the reason of a failure, so that it fits into a journal entry and into a frame.
+/// Truncates a failure message to fit into a journal entry and a frame.
 pub(crate) fn shorten_failure(reason: &str) -> String {
     reason.chars().take(crate::types::limits::FAILURE_CHARS_MAX).collect()
 }

@@ -29,8 +29,8 @@ pub struct LinkView {
     /// The age of this report: the time since this node received the observer's last heartbeat. The
     /// age is zero if the observer is this node.
     pub age: Duration,
-    /// Whether the link looks broken. In that case, heartbeats of the subject arrive through other
-    /// members, but no frame has reached the observer directly for half of the failure timeout.
+    /// Whether the link looks broken: for half of the failure timeout, the observer has received
+    /// only relayed heartbeats from the subject.
     ///
     /// If one direction of a link fails, the receiver ends the session, so the opposite direction
     /// falls silent too. Only the direction that failed first is reported as broken. Both are

@@ -69,9 +69,9 @@ pub enum Output {
         /// Local ids of the processes with leases that are not extended.
         except: Vec<u64>,
     },
-    /// Replace the stored record of this node's decisions as a voter with `record`. Report the
-    /// result with [`Input::Persisted`](crate::Input::Persisted). When the node restarts, pass the
-    /// stored record in [`Config::voter_store`](crate::Config).
+    /// Store `record`, this node's votes on changes of the voter set, replacing the previous
+    /// record. Report the result with [`Input::Persisted`](crate::Input::Persisted). When the node
+    /// restarts, pass the stored record in [`Config::voter_store`](crate::Config).
     Persist {
         /// Id of this output. Pass the same id in [`Input::Persisted`](crate::Input::Persisted).
         number: u64,
@@ -104,9 +104,8 @@ pub enum Output {
         /// The lease; `None` if the name was unregistered.
         lease: Option<Lease>,
     },
-    /// Give a running process the final state of another process. The state can come from the loser
-    /// of a conflict. The state can also come from an earlier process of the same child, if the
-    /// state arrived too late for the start of the running process.
+    /// Give a running process the final state of another process. The other process either lost a
+    /// conflict, or ran the same child earlier and delivered its state late.
     Merge {
         /// Local id of the running process.
         number: u64,
@@ -120,7 +119,7 @@ pub enum Output {
         /// The answer.
         reply: Reply,
     },
-    /// Apply a change to the read view: the local tables in which users look up names and members.
+    /// Update the local tables in which users look up names and members.
     View(ViewChange),
     /// Publish an event.
     Event(Event),
@@ -140,8 +139,8 @@ pub enum StopReason {
     Restarting,
     /// A rebalance moves the child to another node, with its state.
     Moving,
-    /// This process is the parent of a child that is in quarantine after repeated failures. The
-    /// child's failure [escalates](crate::ChildSpec::escalates), so this process fails too.
+    /// A child of this process has failed too often and is no longer restarted. The failure
+    /// [escalates](crate::ChildSpec::escalates), so this process fails too.
     Escalated,
     /// The process lost a conflict with another process that runs the same child or claims the same
     /// name. The winner receives the state of this process.
@@ -222,11 +221,10 @@ pub enum Reply {
 /// How many nodes and group members a message was sent to.
 ///
 /// Sending does not guarantee delivery. A group member misses the message if the session with the
-/// member's node breaks, or if the member's mailbox is full. A member also misses the message if
-/// the member is a process of the wrong kind, has just stopped, or has just left the group. A node
-/// that drops the message reports [`Event::MessageDropped`]. This node sends the message only to
-/// nodes with a known group member. A process that has just joined the group can therefore miss the
-/// message.
+/// member's node breaks, or if the member's mailbox is full. A member also misses the message if it
+/// is not the kind of process that the sender expects, has just stopped, or has just left the
+/// group. A node that drops the message reports [`Event::MessageDropped`]. A new group member can
+/// miss the message if this node has not yet learned of it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Published {
@@ -251,12 +249,12 @@ pub struct StartedChild {
     pub replicated: bool,
     /// Whether the child existed before the request.
     pub found: bool,
-    /// A token that identifies the writes that started the child. A node that has received these
-    /// writes knows that the child runs.
+    /// Pass this token to `Command::CatchUp` on another node to wait until that node knows that the
+    /// child runs.
     pub token: CausalToken,
 }
 
-/// A change of the read view.
+/// A change of the local tables in which users look up names and members.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum ViewChange {
     /// A member was added, has changed, or was removed.
@@ -280,7 +278,7 @@ pub enum ViewChange {
     },
     /// A process has joined a group, changed its metadata there, or left the group.
     Group {
-        /// The scope of the group.
+        /// The namespace of the group.
         scope: Scope,
         /// The group.
         group: Name,
@@ -297,7 +295,7 @@ pub enum ViewChange {
         child: ChildId,
         /// The new state of the child; `None` if it has ended.
         view: Option<ChildView>,
-        /// The child into which this child was merged, if this child lost a conflict over a name.
+        /// If this child lost a conflict over a name: the winning child, which received its state.
         merged_into: Option<ChildId>,
     },
     /// Metadata of a registry was added, changed or deleted.
@@ -309,7 +307,7 @@ pub enum ViewChange {
         /// The new value; `None` if it was deleted.
         value: Option<Blob>,
     },
-    /// The list of members has changed.
+    /// The list of allowed members has changed.
     MemberList {
         /// The listed nodes; `None` if every node may be a member.
         listed: Option<BTreeSet<NodeId>>,
@@ -342,8 +340,7 @@ pub struct MemberView {
     /// ([`Config::weight`](crate::Config)).
     pub weight: Weight,
     /// The time at which the current incarnation joined, by the member's hybrid logical clock;
-    /// `None` until known. The join time is later than the clock readings of the peers that
-    /// admitted this member. The oldest member has the lowest join time
+    /// `None` until known. The oldest member has the lowest join time
     /// ([`Quorum::KeepOldest`](crate::Quorum::KeepOldest)).
     pub joined: Option<Stamp>,
 }
@@ -418,7 +415,7 @@ pub struct ChildView {
     pub name: Option<Name>,
     /// The process that runs the child; `None` while the child is not running.
     pub process: Option<ProcessId>,
-    /// The parent, if the child is nested.
+    /// The parent of the child, if any.
     pub parent: Option<ChildId>,
 }
 
@@ -429,7 +426,7 @@ impl ChildView {
     }
 }
 
-/// The result of a conflict, with the ranks that decided it.
+/// The result of a conflict between two processes that claim the same child or name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Conflict {
@@ -468,11 +465,11 @@ pub enum ExitReason {
         /// Which peer refused the node, why, and how to solve the problem.
         reason: String,
     },
-    /// Too many children failed on this node and then ran on other nodes
+    /// This node seems unhealthy: too many children failed here and then ran on other nodes
     /// ([`Config::unfit_after`](crate::Config::unfit_after)).
     #[error("{children} children failed on it and now run on other nodes")]
     Unfit {
-        /// Number of children that failed on this node and then ran on other nodes.
+        /// The number of such children.
         children: usize,
     },
     /// The node could not write to its store, for example because the disk is full. The store still
@@ -489,7 +486,7 @@ pub enum ExitReason {
          to at least {bytes} on all nodes"
     )]
     RestoreTooLarge {
-        /// The size that the journal needs. New names and children need further room.
+        /// The journal size, in bytes, that the restored entries alone need.
         bytes: usize,
         /// The value of [`Config::journal_bytes_max`](crate::Config::journal_bytes_max).
         max: usize,

@@ -11,8 +11,7 @@ use crate::types::{Blob, ChildId, Scope, Time};
 /// A process to start.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Start {
-    /// Local id of the process. An id is reused only when a process lost a conflict and starts
-    /// again because the winner has stopped.
+    /// Local id of the process. Only a start with the reason `Resumed` reuses an id.
     pub number: u64,
     /// The supervisor.
     pub scope: Scope,
@@ -26,8 +25,8 @@ pub struct Start {
     pub args: Blob,
     /// Why the process starts.
     pub reason: StartReason,
-    /// The final state of the child's previous process, if the child has moved or resumes after a
-    /// conflict. If the child keeps copies of its state, this field holds the newest copy.
+    /// The final state of the child's previous process, if `reason` is `Moved` or `Resumed`. If the
+    /// child keeps copies of its state, this field holds the newest copy.
     pub state: Option<Blob>,
     /// The age of `state`, if the state comes from a copy.
     pub copy_age: Option<Duration>,
@@ -67,7 +66,7 @@ pub enum StartReason {
     FailedOver,
     /// The child's previous node stopped the child on purpose, for example to move the child here.
     Moved,
-    /// The process lost a conflict, but the winner has stopped. The losing process therefore
+    /// The process was stopped in favour of a duplicate, which has since stopped too. The process
     /// resumes from its saved state.
     Resumed,
 }

@@ -38,10 +38,9 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Returns whether the caller runs on the machine of this runtime. Default: `true`.
     ///
-    /// A node handles requests in the tasks of its callers. Only a simulation of several machines
-    /// returns `false`, for callers on another machine. A request from such a caller is handled in
-    /// the node's own task instead. When the simulation pauses the node's machine, that task stops,
-    /// so a paused node does no work.
+    /// With `true`, the node handles a request in the caller's task. With `false`, the node uses
+    /// its own task, so that pausing the node's machine also pauses the request. Only a simulation
+    /// of several machines returns `false`.
     fn is_same_machine(&self) -> bool {
         true
     }
@@ -72,7 +71,7 @@ pub enum TransportEvent {
         address: Option<Address>,
         /// The IP address from which the peer connected to this node, if the transport knows one.
         from: Option<IpAddr>,
-        /// The kind of failure, for programs.
+        /// The machine-readable kind of failure.
         kind: RejectionKind,
         /// Why the handshake failed, and how to solve the problem.
         reason: String,

@@ -60,8 +60,8 @@ pub enum DecodeError {
     /// The content does not match its hash, so the file is damaged. Look for another copy.
     #[error("the file is damaged: its hash does not match")]
     Damaged,
-    /// The content matches its hash, but cannot be decoded. The file is therefore undamaged, but
-    /// comes from another program.
+    /// The content matches its hash but cannot be decoded, so another program probably wrote the
+    /// file.
     #[error("the content of the file is malformed")]
     Malformed,
 }

@@ -22,7 +22,7 @@ pub(crate) use crate::codec::file_header::FileHeader;
 /// longer.
 pub(crate) const INITIAL_CAPACITY: usize = 128;
 
-/// Encodes `value`. The caller must check the length of the result.
+/// Encodes `value`. Does not enforce any size limit.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     encode_onto(value, &mut bytes);
@@ -34,10 +34,8 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// Memory use is a small multiple of the length of `bytes`, plus at most 1 MiB for each string or
 /// list. This bound also holds if a length prefix in `bytes` is invalid.
 ///
-/// The decoded value must not exceed the maximum size of a frame either. This check uses the
-/// in-memory size of each integer, although a small integer is encoded in fewer bytes. The decoder
-/// can therefore reject a short frame with very many small integers. No correct node sends such a
-/// frame.
+/// The frame limit also applies to the decoded value. Small integers grow when they are decoded, so
+/// a short frame with very many of them can exceed the limit. No correct node sends such a frame.
 ///
 /// # Errors
 ///
@@ -137,8 +135,7 @@ pub fn decode_first_text(bytes: &[u8]) -> Result<(&str, usize), WireError> {
 /// # Errors
 ///
 /// Fails if `bytes` do not start with a `T`, or if the value has more than `CLAIMED_BYTES_MAX`
-/// bytes. This check uses the in-memory size of each integer, although a small integer is encoded
-/// in fewer bytes.
+/// bytes. Each integer counts with its decoded size.
 pub(crate) fn decode_with_limit<T: DeserializeOwned, const CLAIMED_BYTES_MAX: usize>(
     bytes: &[u8],
 ) -> Result<(T, usize), WireError> {

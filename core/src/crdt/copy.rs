@@ -16,9 +16,9 @@ use crate::types::{Blob, Map, Set};
 /// overwriting entry arrives only in a later delta. Between the two deltas, a copy can therefore be
 /// in a state that the original journal never had. To hide this state, a copy first *stages*
 /// received entries in a buffer that readers do not see. Each delta contains its sender's *head*:
-/// the latest version of the journal that the sender has. The copy *closes* when it has received
-/// all entries up to the highest of these heads. Closing makes the staged entries visible to
-/// readers. Until then, the node neither acknowledges nor relays them.
+/// the latest version of the journal that the sender has. Once the copy has all entries up to the
+/// highest of these heads, it *closes*: it shows the staged entries to readers. The node neither
+/// acknowledges nor relays staged entries.
 ///
 /// A sender may have dropped tombstones before the copy received them. The sender then sends the
 /// whole journal as a *replacement*. The replacement is staged too, and replaces the earlier
@@ -42,14 +42,14 @@ pub struct JournalCopy {
 /// Received entries that readers do not see yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Staged {
-    /// Whether the staged entries replace the visible content instead of extending it.
+    /// Whether `entries` replace the whole content of the copy instead of extending it.
     replaces: bool,
     /// The copy has received all entries up to this version.
     to: Version,
-    /// Each sender reports its latest journal version, and this field is the highest reported
-    /// version. The staged entries become visible when `to` reaches this version.
+    /// The highest `Delta::until` received so far. Readers see `entries` once `to` reaches this
+    /// version.
     until: Version,
-    /// The lowest [`Delta::until`] among the deltas that were staged.
+    /// The lowest [`Delta::until`] received so far.
     until_min: Version,
     floor: Version,
     /// The staged entries, sorted by version.
@@ -94,14 +94,14 @@ impl JournalCopy {
         self.closed.head()
     }
 
-    /// Returns the version that the copy must reach before readers see the staged (buffered)
-    /// entries. Returns `None` if no entries are staged.
+    /// Returns the version that the copy must reach before readers see its buffered entries, or
+    /// `None` if none are buffered.
     pub fn staged_until(&self) -> Option<Version> {
         self.staged.as_ref().map(|staged| staged.until)
     }
 
-    /// After [`refetch`](Self::refetch), returns the minimum version of the journal that must be
-    /// fetched. Returns `None` if the copy is not waiting for a refetch.
+    /// Returns the version that a pending [`refetch`](Self::refetch) must reach, or `None` if no
+    /// refetch is pending.
     pub const fn refetching(&self) -> Option<Version> {
         self.refetch
     }
@@ -120,20 +120,21 @@ impl JournalCopy {
     ///
     /// # Errors
     ///
-    /// Fails if the delta is invalid, or if the copy would exceed four times
-    /// [`JOURNAL_BYTES_MAX`]. An error does not change what readers see. A delta that exceeds the
-    /// size also discards the staged entries.
+    /// Fails if the delta is invalid, or if the copy would exceed four times [`JOURNAL_BYTES_MAX`].
+    /// An error does not change what readers see. Exceeding the size limit also discards the
+    /// entries buffered from earlier deltas.
     pub fn apply(&mut self, delta: Delta) -> Result<Applied, DeltaError> {
         self.apply_within(delta, JOURNAL_BYTES_MAX.saturating_mul(4))
     }
 
-    /// Returns the size of the visible and the staged entries, counted like [`Journal::size`].
+    /// Returns the size of all entries, including buffered ones, counted like [`Journal::size`].
     pub(crate) fn size(&self) -> usize {
         self.closed.size() + self.staged.as_ref().map_or(0, |staged| staged.size)
     }
 
-    /// Like [`apply`](Self::apply), with `size_max` as the limit of the visible entries. The same
-    /// limit applies to the staged entries, so that a full copy can still shrink or be replaced.
+    /// Like [`apply`](Self::apply), but limits the entries that readers see to `size_max` bytes.
+    /// Buffered entries may take another `size_max` bytes, so that a full copy can still receive
+    /// deletions or a replacement.
     pub(crate) fn apply_within(
         &mut self,
         delta: Delta,
@@ -152,9 +153,8 @@ impl JournalCopy {
         } else if fits {
             self.extend(delta, size_max)?
         } else if delta.from == 0 {
-            // The delta starts a replacement of the whole journal. The sender can be behind this
-            // copy, so require a minimum version. The minimum is `refetch` if that is set, or else
-            // the latest version of the copy.
+            // The delta starts a replacement of the whole journal. The sender may have an older
+            // version than this copy, so the replacement must reach a minimum version.
             self.staged = Some(Staged::new(true, self.refetch.unwrap_or(self.head())));
             self.extend(delta, size_max)?
         } else {
@@ -171,8 +171,8 @@ impl JournalCopy {
         self.closed.collect_tombstones(floor);
     }
 
-    /// Drops the staged entries, which are buffered until the remaining deltas arrive. Call this
-    /// method if no peer can send those deltas.
+    /// Drops the buffered entries of an unfinished transfer. Call this method if no peer can send
+    /// the remaining deltas.
     pub fn drop_staged(&mut self) {
         self.staged = None;
     }
@@ -193,8 +193,8 @@ impl JournalCopy {
     /// A delta omits the tombstones up to its `floor`. If `floor` is above the first version, the
     /// copy could miss a deletion and keep the deleted entry. There is one exception: while the
     /// copy receives a replacement of the whole journal, `floor` may be as high as `until_min`.
-    /// Every sender of the replacement had already applied the deletions up to `until_min`. The
-    /// deleted entries are therefore not in the replacement, and need no tombstones.
+    /// Entries deleted up to `until_min` need no tombstones, because every sender had removed them
+    /// before sending its part of the replacement.
     fn reach(&self) -> (Version, Version) {
         match &self.staged {
             Some(staged) if staged.replaces => (staged.to, staged.to.max(staged.until_min)),
@@ -204,8 +204,8 @@ impl JournalCopy {
         }
     }
 
-    /// Stages (buffers) the entries of `delta` that the copy lacks. Shows the staged entries to
-    /// readers once the copy has reached the latest version of every sender.
+    /// Buffers the entries of `delta` that the copy lacks. Shows the buffered entries to readers
+    /// once the copy has reached the latest version of every sender.
     fn extend(&mut self, delta: Delta, size_max: usize) -> Result<Applied, DeltaError> {
         let (reach, _) = self.reach();
         assert!(delta.from <= reach, "there is no gap before the delta");
@@ -226,8 +226,8 @@ impl JournalCopy {
         staged.floor = staged.floor.max(floor);
         let is_complete = staged.until <= to;
         if size_max < staged.size || is_complete && !self.has_room_for(&staged, size_max) {
-            // Discard the staged entries. The writer may delete them, and they would then take the
-            // room that their tombstones need.
+            // Discard `staged`. A full buffer would have no room for later deletions that shrink
+            // the journal.
             return Err(DeltaError::JournalFull);
         }
         if !is_complete {
@@ -237,13 +237,13 @@ impl JournalCopy {
         Ok(Applied::Closed(self.close(staged)))
     }
 
-    /// Returns whether the visible entries take at most `size_max` bytes after `staged` has closed.
+    /// Returns whether the journal takes at most `size_max` bytes after `staged` is applied.
     fn has_room_for(&self, staged: &Staged, size_max: usize) -> bool {
         if staged.replaces || self.closed.size().saturating_add(staged.size) <= size_max {
             return true;
         }
         let (mut keys, mut size) = (Set::new(), self.closed.size());
-        // Only the last write of a key remains, and it replaces the visible entry.
+        // Only the last write of a key remains, and it replaces the entry in `self.closed`.
         for (_, key, written) in staged.entries.iter().rev() {
             if keys.insert(key.clone()) {
                 let replaced = self.closed.last_write(key).map_or(0, |(_, old)| old.size(key));
@@ -253,7 +253,7 @@ impl JournalCopy {
         size <= size_max
     }
 
-    /// Makes the staged entries visible, and returns the changes that readers see.
+    /// Applies `staged` to the journal that readers see, and returns the changes.
     fn close(&mut self, staged: Staged) -> Vec<Change> {
         assert!(staged.until <= staged.to, "staged data is complete before it closes");
         let mut head_before = self.head();

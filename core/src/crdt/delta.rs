@@ -88,7 +88,7 @@ impl Delta {
         }
         let mut before = from;
         for entry in &self.entries {
-            // A relay must fit the entry into a frame with its own header, which can be longer.
+            // A node that forwards the entry may need a longer frame header, so leave room for it.
             if PAYLOAD_BYTES_MAX < DeltaEntry::cost(&entry.key, entry.written.value()) {
                 return Err(DeltaError::TooLarge);
             }
@@ -147,8 +147,7 @@ pub struct Change {
     pub key: Blob,
     /// The previous value, or `None` if the key did not exist.
     pub before: Option<Blob>,
-    /// The new value or tombstone. If the key vanished and its original tombstone is not available,
-    /// the reason byte is 0.
+    /// The new value or tombstone. If a key vanishes without a tombstone, the reason byte is 0.
     pub after: Written,
 }
 

@@ -23,7 +23,8 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most half of the
 /// slots are empty. `places` contains the positions of the non-empty slots, indexed by the hash of
 /// the key. `tombstones` contains the versions of the entries without a value. All these versions
-/// are above `floor`. The two fingerprints are the sums of `entry_hashes` over the live entries.
+/// are above `floor`. The two fingerprints are the sums of `entry_hashes` over the entries with a
+/// value.
 #[derive(Clone, Default)]
 pub struct Journal {
     head: Version,
@@ -62,8 +63,7 @@ impl Journal {
         self.head
     }
 
-    /// Returns the version up to which tombstones were dropped. The result is never above the
-    /// version of the last write.
+    /// Returns the version up to which tombstones were dropped. It never exceeds `head`.
     pub const fn floor(&self) -> Version {
         self.floor
     }
@@ -77,7 +77,7 @@ impl Journal {
         self.fingerprint
     }
 
-    /// Returns the checksum of protocol 1, which does not cover the values: the sum of
+    /// Returns the checksum that protocol version 1 uses. It omits the values, and is the sum of
     /// `hash64_seeded(key, version)`, modulo 2⁶⁴. Takes O(1) time.
     pub const fn key_fingerprint(&self) -> u64 {
         self.key_fingerprint
@@ -252,8 +252,8 @@ impl Journal {
     }
 
     /// Sets the latest version of a copy to `head`. The copy must have all entries up to that
-    /// version. `head` can exceed the version of the last entry: if the latest writes were
-    /// deletions and their tombstones were dropped, those writes leave no entries.
+    /// version. `head` exceeds the version of the last entry if the latest writes were deletions
+    /// and their tombstones were dropped.
     pub(crate) fn advance(&mut self, head: Version) {
         assert!(self.head <= head, "the head never decreases");
         self.head = head;
@@ -293,8 +293,7 @@ impl Journal {
             *place = moved[*place as usize];
         }
         self.slots.retain(|(_, entry)| entry.is_some());
-        // Keep enough capacity to avoid a reallocation before the next compaction, assuming that
-        // the number of entries stays the same.
+        // Keep spare capacity, so that overwrites cause no reallocation before the next compaction.
         self.slots.shrink_to(2 * (self.slots.len() + 1));
     }
 

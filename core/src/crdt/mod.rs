@@ -1,10 +1,11 @@
 //! Journals: replicated maps with a single writer each.
 //!
-//! The replicated state consists of one [`Journal`] per incarnation of a node. Only the incarnation
-//! that owns a journal writes it. All other members hold a [`JournalCopy`], which they update with
-//! [`Delta`]s. Readers of a copy see only past or current states of the original journal, never
-//! half of an update. Of two copies of a journal, the copy with the higher version is newer. A
-//! [`SharedEntry`] is a key that several incarnations can write, each in its own journal.
+//! The replicated state consists of one [`Journal`] per incarnation (run) of a node. Only the
+//! incarnation that owns a journal writes it. All other members hold a [`JournalCopy`], which they
+//! update with [`Delta`]s. Readers of a copy see only past or current states of the original
+//! journal, never half of an update. Of two copies of a journal, the copy with the higher version
+//! is newer. A [`SharedEntry`] is a key that several incarnations can write, each in its own
+//! journal.
 //!
 //! ```
 //! use ordu_core::crdt::{Applied, DeltaLimits, Journal, JournalCopy};
@@ -24,7 +25,7 @@
 //! Source: the delta-intervals of Almeida, Shoker, Baquero, "Delta State Replicated Data Types",
 //! JPDC 2018. A version number replaces the causal context, because each map has a single writer.
 //! [`JournalCopy`] hides received entries until the copy has reached the sender's latest version.
-//! This rule takes the place of the paper's causal delta-merging condition.
+//! This hiding replaces the paper's causal delta-merging condition.
 
 mod copy;
 mod delta;

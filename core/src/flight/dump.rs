@@ -39,9 +39,8 @@ pub struct Dump {
     pub count: u64,
     /// The hash of the state after the last input; `None` if the node panicked.
     ///
-    /// The hash can differ from [`Node::state_hash`](crate::Node::state_hash) of the live node,
-    /// because only the hash of the live node covers pending outputs and the original payloads (the
-    /// states that processes hand over).
+    /// The hash can differ from [`Node::state_hash`](crate::Node::state_hash) of the live node. A
+    /// dump omits pending outputs, and by default replaces the states that processes hand over.
     pub state_hash: Option<u64>,
 }
 
@@ -53,7 +52,7 @@ type RecordedInput = (Option<Token>, Time, Input);
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum DumpReason {
-    /// A process of the node and another process claimed the same child or name.
+    /// A local process competed with another process for a child or name.
     Conflict,
     /// The node's state machine panicked while it handled the last input.
     Panic,
@@ -72,8 +71,8 @@ impl fmt::Display for DumpReason {
 }
 
 impl Dump {
-    /// The file header of a dump. The `format` in the header does not identify the encoding of
-    /// states and inputs. `VERSION` identifies that encoding.
+    /// The file header of a dump. `format` covers only the file layout, not the encoding of states
+    /// and inputs.
     const FILE_HEADER: FileHeader =
         FileHeader { magic: *b"ordu\0fly", format: 1, kind: "dump of a flight recorder" };
 
@@ -108,9 +107,9 @@ impl Dump {
 
     /// Decodes a dump.
     ///
-    /// Never panics. An invalid length prefix makes the decoder allocate at most 16 MiB if `bytes`
-    /// are shorter than 1 MiB, and at most 2 GiB for longer input. The recorded state is not
-    /// verified, so the replay of a forged dump may panic.
+    /// Never panics. Even with a forged length prefix, the decoder allocates at most 16 MiB for
+    /// input below 1 MiB, and 2 GiB otherwise. The recorded state is not verified, so the replay of
+    /// a forged dump may panic.
     ///
     /// # Errors
     ///

@@ -20,18 +20,17 @@
 //! cannot hash this data, because a replay needs the original.
 //!
 //! A dump contains no messages to processes, because they do not enter the state machine. A payload
-//! is the state that a process hands over when it stops. By default, a dump contains no payloads.
-//! Only the length and the hash of a payload are recorded, unless [`Payloads::Kept`] is set. A
-//! replay replaces each payload by a placeholder of the same length. Equal payloads have equal
-//! placeholders. An attacker that guesses a payload can check the guess against the recorded hash.
+//! is the state that a process saves or hands over. Only its length and hash are recorded, unless
+//! [`Payloads::Kept`] is set. A replay replaces each payload by a placeholder of the same length.
+//! Equal payloads have equal placeholders. An attacker that guesses a payload can check the guess
+//! against the recorded hash.
 //!
 //! # Cost
 //!
 //! * Each input is encoded into the ring buffer. Encoding takes 30 to 150 ns, plus the time to hash
 //!   the payload.
-//! * The state of the node is encoded again at intervals. The inputs of one interval take three to
-//!   four times as many bytes as the last recorded state. Encoding a state takes about 3 ms per
-//!   MiB.
+//! * The state of the node is encoded again once the new inputs take three to four times as many
+//!   bytes as the last recorded state. Encoding a state takes about 3 ms per MiB.
 //! * In total, recording adds 7 to 40 % to the time that the state machine takes for an input. The
 //!   overhead is higher if the input has a payload of many KiB.
 //! * Messages to processes are not recorded, and cost nothing.

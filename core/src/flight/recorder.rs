@@ -18,9 +18,9 @@ pub struct RecorderSettings {
     /// Buffers may take up to 64 KiB more for each recorded state.
     ///
     /// One recorded state may take up to an eighth of this limit. A larger state is not recorded.
-    /// When the limit is then reached, the recorder drops the last recorded state. The recorder
-    /// also drops all inputs, because a replay of the inputs would need that state. Encoding a
-    /// state blocks the node for about 3 ms per MiB, so the limit also bounds this pause.
+    /// If the state stays too large, new inputs eventually push out the last recorded state. The
+    /// recorder then drops all inputs, because a replay needs that state. Encoding a state blocks
+    /// the node for about 3 ms per MiB, so the limit also bounds this pause.
     pub bytes_max: usize,
     /// How payloads are stored. Default: [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With
     /// [`Payloads::Kept`], payloads are copied, and count towards `bytes_max`.
@@ -97,8 +97,8 @@ impl Segment {
     /// therefore grow without copying its earlier inputs.
     const CHUNK: usize = 32 << 10;
 
-    /// Capacity of a chunk beyond `CHUNK` bytes. The input that crosses `CHUNK` therefore seldom
-    /// causes a reallocation.
+    /// Capacity of a chunk beyond `CHUNK` bytes. The last input of a chunk then usually fits
+    /// without a reallocation.
     const SPARE: usize = 1 << 10;
 
     /// Appends `input`, which arrived at `now`. Returns its encoded length.
@@ -131,8 +131,8 @@ impl Recorder {
     /// Minimum number of input bytes between two recorded states, if the memory limit allows it.
     const INTERVAL_MIN: usize = 256 << 10;
 
-    /// The number of input bytes to record before the next state, for each byte of the last
-    /// recorded state. The memory limit can shorten this interval.
+    /// The input bytes between two recorded states, as a multiple of the earlier state's size. The
+    /// memory limit can shorten this interval.
     const INPUTS_PER_STATE: usize = 4;
 
     /// A recorded state may take up to `1 / STATE_DIVISOR` of the memory limit.
@@ -142,9 +142,8 @@ impl Recorder {
     /// interval before it tries again.
     const RETRY_INTERVALS: usize = 8;
 
-    /// The assumed size of an input while the recorder is empty and does not encode inputs. The
-    /// recorder needs a size, because the interval until it tries to record a state again is
-    /// measured in input bytes.
+    /// The amount by which each input reduces `until_snapshot` while the recorder is empty. An
+    /// empty recorder encodes no inputs, so their real size is unknown.
     const UNRECORDED_INPUT_BYTES: usize = 64;
 
     /// Creates the recorder for the node that `Node::new(config, seed, created_at)` creates.

@@ -59,8 +59,8 @@ impl Dump {
         }
     }
 
-    /// Creates a node in the state before the first input, for a replay of [`Dump::inputs`] in
-    /// steps.
+    /// Creates a node in the state before the first input, to step through [`Dump::inputs`] by
+    /// hand.
     ///
     /// # Errors
     ///
@@ -83,7 +83,8 @@ impl Dump {
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, or if `state` does not encode a node that fits it.
+    /// Fails if the configuration is invalid, or if `state` is malformed or from another
+    /// configuration.
     pub fn restore_node(&self, state: &[u8]) -> Result<Node, ReplayError> {
         self.config.check().map_err(|source| ReplayError::Config { source })?;
         let decoded = decode_large::<Node>(state);

@@ -58,8 +58,8 @@ struct VoterReply {
     have: Version,
     /// The refused claims of this node.
     refused: Map<ChildKey, UngrantedClaim>,
-    /// Number of parts of the answer. The field `parts_received` has one bit set for each part that
-    /// has arrived.
+    /// Number of messages into which the answer is split. `parts_received` has one bit set for each
+    /// that has arrived.
     parts: u32,
     parts_received: u64,
 }
@@ -68,8 +68,8 @@ struct VoterReply {
 struct HolderClaim {
     key: ClaimKey,
     number: u64,
-    /// The journal version at which the claim was written. A later update of the journal entry
-    /// changes this field only if the update has a different ballot.
+    /// The journal version at which the claim was written. Rewriting the claim with the same ballot
+    /// does not change this field.
     version: Version,
     ballot: u64,
     made: Time,
@@ -169,8 +169,7 @@ impl LeaseHolder {
     /// Records that this node's journal contains a claim on `key` for process `number`. `version`
     /// is the journal version of the claim.
     ///
-    /// Does nothing if this node already has a claim on `key` with the same `ballot`. The journal
-    /// entry then only updates that claim.
+    /// Does nothing if this node already has a claim on `key` with the same `ballot`.
     pub(crate) fn handle_claimed(
         &mut self,
         now: Time,
@@ -314,14 +313,12 @@ impl LeaseHolder {
         }
     }
 
-    /// Postpones the deadline of each claim that the voter `from` cannot grant yet. At the
-    /// deadline, the holder abandons the claim. A voter cannot grant a claim shortly after
-    /// starting, or while it has promised (reserved) the key to another node. The postponement is
-    /// at most roughly the duration of one promise.
+    /// Postpones `give_up_at` for each claim that the voter `from` cannot grant yet, by at most
+    /// about one lease duration. A voter cannot grant a claim shortly after starting, or while it
+    /// has promised the lease to another node.
     ///
-    /// A later answer can show that the voter's wait has been extended. In that case, the voter has
-    /// renewed its promise to the other node. The other node is therefore alive, and waiting is
-    /// useless. The claim then gets its original deadline back.
+    /// If a later answer reports that the wait ends later, the other node has renewed its lease.
+    /// Waiting is then useless, so the claim gets its original deadline back.
     fn postpone_deadlines(&mut self, now: Time, from: &NodeId, reply: &LeaseReply) {
         let period = self.voters.period();
         let most = self.voters.promise().saturating_add(period.saturating_mul(2));
@@ -356,7 +353,8 @@ impl LeaseHolder {
     }
 
     /// Counts the replies to the lease request `number`, once a majority of the voters has
-    /// answered. Each claim then gets its lease, gets a longer lease, or is abandoned.
+    /// answered. Grants or renews the leases that have a majority. Abandons new claims that cannot
+    /// get one because of a low ballot.
     fn count(&mut self, number: u64) {
         let majority = self.voters.majority();
         let most_lost = self.voters.nodes.len() - majority;

@@ -64,8 +64,7 @@ impl ClaimKey {
         }
     }
 
-    /// Returns the fixed-size form of the key, in which a hash replaces a name. Voters use this
-    /// form in their answers.
+    /// Returns the key in the fixed-size form that voters' answers use: a name becomes its hash.
     pub(crate) fn wire_key(&self) -> ChildKey {
         match self {
             Self::Child(scope, child) => (*scope, *child),
@@ -79,8 +78,8 @@ impl ClaimKey {
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
     pub(crate) ballot: u64,
-    /// Whether the claim's process runs as the claimed child, or holds the claimed name. In both
-    /// cases, the lease was already granted.
+    /// Whether the process already runs the child or holds the name, which proves that the lease
+    /// was granted.
     pub(crate) has_run: bool,
 }
 

@@ -18,8 +18,8 @@ const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 /// Invariant: `timers` has one element for each entry of `keys` that has a `timer`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRetries<K: Ord> {
-    /// The interval at which leases are renewed. This is also the length of the first back-off. If
-    /// a low ballot was the only reason for the refusal, `BACK_OFF_MIN` applies instead.
+    /// The interval at which leases are renewed. Also the first back-off, except where
+    /// `BACK_OFF_MIN` applies.
     pub(crate) period: Duration,
     /// The longest back-off, before jitter.
     back_off_max: Duration,
@@ -52,8 +52,8 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Returns a ballot for a new claim on `key`. The ballot is at least `stamp`. The ballot is
-    /// also higher than `known`, and higher than all ballots that voters have reported for `key`.
+    /// Returns a ballot for a new claim on `key`: at least `stamp`, and above both `known` and all
+    /// ballots that voters have reported for `key`.
     pub(crate) fn next_ballot(&self, key: &K, stamp: Stamp, known: u64) -> u64 {
         let reported = self.keys.get(key).map_or(0, |retry| retry.ballot);
         stamp.as_u64().max(known.max(reported).saturating_add(1))

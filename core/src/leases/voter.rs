@@ -51,8 +51,8 @@ struct IncarnationClaims {
 /// The claims on one child or name, and the promise of the voter.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct KeyState {
-    /// The highest ballot for which the voter has promised the key. The field `promised` is the
-    /// incarnation that received the promise for this ballot.
+    /// The highest ballot for which the voter has promised the key. `promised` is the incarnation
+    /// that used this ballot.
     ballot: u64,
     promised: Option<MemberId>,
     /// The incarnation that holds the promise for the key. The promise expires at the time
@@ -101,8 +101,7 @@ impl Voter {
     }
 
     /// Ends the promise for `key`, because the incarnation `session` has deleted its claim on the
-    /// key. Promises to a stopped incarnation stay valid until they expire, even if this node
-    /// removes its copy of the journal.
+    /// key. Does nothing if `session` is marked as stopped: its promises must expire instead.
     pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ClaimKey) {
         let own = self.incarnations.get_mut(session).filter(|own| !own.has_stopped);
         let (Some(own), Some(key_state)) = (own, self.key_states.get_mut(key)) else { return };
@@ -148,7 +147,7 @@ impl Voter {
         request: LeaseRequest,
         have: Version,
     ) -> Vec<LeaseReply> {
-        // An answer grants no claims if its `have` field is 0.
+        // An answer covers the claims up to the journal version `have`, so 0 grants nothing.
         let nothing = LeaseReply {
             session: session.key(),
             epoch: request.epoch,
@@ -200,9 +199,9 @@ impl Voter {
         };
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
-        // Refuse a low ballot only if the claim's process is not running. A running process already
-        // holds the lease. Leases never overlap, so no majority has granted the competing claim
-        // with the higher ballot. The voter can therefore safely promise the key to `session`.
+        // Accept a low ballot if the claim's process is running, because that process already holds
+        // the lease. Leases never overlap, so no majority has granted the competing claim with the
+        // higher ballot.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }

@@ -173,8 +173,7 @@ impl Membership {
         (record.state, record.since) = (Liveness::Down, now);
         (record.link_reports, record.is_unreachable) = (None, false);
         let (member_id, silent) = (record.member_id.clone(), now.since(record.heard));
-        // A member in the state `Returning` was never marked as up again after its last failure, so
-        // its journal is still hidden.
+        // The journal of a `Returning` member is still hidden from its previous failure.
         if was_up {
             self.hide(member_id, silent);
         }
@@ -203,7 +202,7 @@ impl Membership {
         }
     }
 
-    /// Returns how long an incarnation must be unreachable for all members to be marked as down.
+    /// Returns the shorter failure timeout for an incarnation that no member can reach.
     fn unreachable_timeout(&self) -> Duration {
         let slowest = self.nodes.values().filter_map(|known| known.round_trip).max();
         let round_trips = slowest.unwrap_or(Duration::ZERO).saturating_mul(2);
@@ -232,11 +231,11 @@ impl Membership {
     /// a node that has a session with this node. Nodes that are not members are forgotten first,
     /// and then members that are down.
     ///
-    /// `is_connected` tells whether the new node has a session with this node. A connected node can
-    /// also replace a live member that is known only from reports of other members. A faulty peer
+    /// `is_connected` tells whether the new node has a session with this node. If so, this node may
+    /// also forget a live member that it knows only from reports of other members. A faulty peer
     /// therefore cannot keep real nodes out by reporting false members. `silence` is how long the
-    /// new node has been silent. If `is_connected` is false, the new node replaces only a node that
-    /// has been silent for longer.
+    /// new node has been silent. If `is_connected` is false, only a node with a longer silence is
+    /// forgotten.
     pub(super) fn free_node_slot(&mut self, silence: Duration, is_connected: bool) -> bool {
         if self.nodes.len() < MEMBERS_MAX {
             return true;
@@ -272,7 +271,7 @@ impl Membership {
         let record = known.current.and_then(|key| self.incarnations.remove(&key));
         let Some(IncarnationRecord { member_id, state, .. }) = record else { return };
         // A member that was down may return, and must then use a higher incarnation counter than
-        // the one in `forgotten`. A retired incarnation never returns, so it needs no entry.
+        // the one in `forgotten`. A `Retired` incarnation never returns, so it needs no entry.
         if state != Liveness::Retired {
             self.forgotten.insert(node.clone(), member_id.incarnation().counter);
             if self.forgotten.len() > MEMBERS_MAX {

@@ -44,8 +44,8 @@ impl Membership {
     /// Handles the sender's incarnation and heartbeat counter in an envelope from `peer`. Returns
     /// which of the sender's messages to accept.
     ///
-    /// The first envelope of a new incarnation makes that incarnation current, and retires the
-    /// previous incarnation of the same node.
+    /// The first envelope of a new incarnation permanently replaces the previous incarnation of the
+    /// same node.
     pub(crate) fn handle_sender(
         &mut self,
         peer: &NodeId,
@@ -90,8 +90,8 @@ impl Membership {
         self.raise_counter(key, heartbeat, Duration::ZERO);
         let record = self.incarnations.get_mut(&key).expect("it was found or admitted");
         record.session_since = Some(session_since);
-        // Several forged reports can add up to a gap that neither node would ever close. The
-        // member's own counter then replaces the known one.
+        // Forged reports can move the stored counter more than `JUMP_MAX` from the real one. No
+        // heartbeat could then correct it, so trust the sender's value.
         if JUMP_MAX < record.counter.abs_diff(heartbeat) {
             record.counter = heartbeat;
         }
@@ -116,7 +116,7 @@ impl Membership {
             let age = Duration::from_millis(row.age_ms);
             if self.own == Some(row.member_id) {
                 // The peer may have stored a counter for this node that is too high. The peer would
-                // then ignore this node's heartbeats, so raise the own counter to the peer's value.
+                // then ignore this node's heartbeats, so continue counting from the peer's value.
                 if row.counter.saturating_sub(self.heartbeat) <= JUMP_MAX {
                     self.heartbeat = self.heartbeat.max(row.counter);
                 }
@@ -161,8 +161,8 @@ impl Membership {
             Ordering::Greater if *node == self.settings.id => self.handle_rival(member_id, silence),
             Ordering::Greater => return is_fresh && self.admit(member_id, silence).is_ok(),
         };
-        // The journal of a stopped incarnation can contain entries that belong to the whole
-        // cluster. Keep the journal until other members have taken over these entries.
+        // A stopped incarnation's journal can contain entries that must outlive it, such as child
+        // specifications. Keep the journal until other members have copied them into their own.
         let is_kept = has_stopped && is_fresh;
         if is_kept {
             self.outputs.push_back(MembershipOutput::Retired { member_id: member_id.clone() });
@@ -175,7 +175,7 @@ impl Membership {
         member_id.incarnation() < self.latest(member_id.node())
     }
 
-    /// Handles the member entry in the journal of `member_id`, which may be this node.
+    /// Handles the description that `member_id` publishes of itself. `member_id` may be this node.
     ///
     /// `entry` is `None` if this node cannot decode the entry, for example because a later version
     /// of Ordu wrote it. The last decoded entry of a member stays valid until this node can decode
@@ -194,8 +194,7 @@ impl Membership {
                 self.learn_address(member_id.node(), &address);
                 self.outputs.push_back(MembershipOutput::Changed);
             }
-            // The entry is this node's own. The node is about to exit, and does not retire its own
-            // incarnation.
+            // This node has left and is about to exit. Its own record must stay `Alive`.
             Presence::Left if self.own == Some(member_id.key()) => (),
             Presence::Left => {
                 self.retire(member_id.key());
@@ -305,7 +304,7 @@ impl Membership {
         self.report(Event::MemberUp { member_id });
     }
 
-    /// Makes `member_id` the current incarnation of its node, and retires the previous one.
+    /// Makes `member_id` the current incarnation of its node, and removes the previous one.
     fn admit(&mut self, member_id: &MemberId, silence: Duration) -> Result<(), &'static str> {
         let (node, key) = (member_id.node(), member_id.key());
         let latest = self.latest(node);
@@ -354,7 +353,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Retires an incarnation that has stopped or must stop. The incarnation can never be up again.
+    /// Marks an incarnation as permanently gone, because it has stopped or must stop.
     pub(super) fn retire(&mut self, key: MemberKey) {
         let record = self.incarnations.get_mut(&key).expect("only a known incarnation is retired");
         if record.state == Liveness::Retired {

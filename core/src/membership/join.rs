@@ -17,7 +17,7 @@ use crate::wire::message::{Excluded, Message, Welcome};
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 impl Membership {
-    /// Answers a join request of the peer `from`. `stamp` is the hybrid clock of this node.
+    /// Answers a join request of the peer `from`. `stamp` is this node's hybrid logical clock.
     pub(crate) fn handle_join(&mut self, from: &NodeId, stamp: Stamp) {
         if !self.policy.permits(from) {
             return self.send(from, Message::Excluded(Excluded::NotListed));
@@ -36,8 +36,8 @@ impl Membership {
 
     /// Handles the answer of the peer `from` to [`Message::Join`].
     pub(crate) fn handle_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
-        // Clients cannot form a cluster, so a client ignores a welcome from a peer that is still
-        // joining.
+        // A node with the client role cannot start a cluster, so it waits for a peer that has
+        // already joined.
         let has_joined = welcome.members.iter().any(|(node, _)| node == from);
         if !self.settings.role.counts() && !has_joined {
             return;
@@ -81,10 +81,10 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a report that a peer has not heard from `member_id` for the duration `silence`.
-    /// `member_id` is a higher incarnation of this node than the current one. Returns whether to
-    /// treat `member_id` as stopped. The result is `true` only while this node is joining, because
-    /// the join replaces `member_id` with an even higher incarnation.
+    /// Handles a peer's report of `member_id`, a higher incarnation of this node. `silence` is the
+    /// time since its last heartbeat. Returns whether to treat `member_id` as stopped. The result
+    /// is `true` only while this node is joining, because the join replaces `member_id` with an
+    /// even higher incarnation.
     ///
     /// After this node has joined, a higher incarnation is a rival. If the rival is alive, this
     /// node stops. If the rival has stopped, this node takes an even higher incarnation.
@@ -150,8 +150,7 @@ impl Membership {
         }
     }
 
-    /// Handles a peer's refusal of this node's incarnation, while this node also refuses the peer's
-    /// incarnation.
+    /// Handles the case that this node and the peer `from` refuse each other's incarnations.
     ///
     /// After a partition that lasted longer than `forget_after`, two nodes have forgotten each
     /// other, and refuse each other's incarnations. Both nodes take new incarnations.
@@ -211,9 +210,9 @@ impl Membership {
 
     /// Joins a cluster, starts a cluster, or exits, once no more answers are expected.
     ///
-    /// * After the first welcome, the node joins as soon as all connected peers have answered. It
+    /// * After the first `Welcome`, the node joins as soon as all connected peers have answered. It
     ///   waits at most one heartbeat interval for these answers.
-    /// * If peers have refused the node and none has welcomed it, the node exits.
+    /// * If peers have refused the node and none has accepted it, the node exits.
     /// * A node without seeds may start a cluster at once. A node with seeds waits for the failure
     ///   timeout first, because its seeds may still be starting.
     pub(super) fn try_to_join(&mut self) {

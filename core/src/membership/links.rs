@@ -72,8 +72,8 @@ impl Membership {
     }
 
     /// Returns whether the last heartbeat of `member` has a row for `member_id`. Also returns
-    /// `true` if no heartbeat has arrived since `member` came up. After `member` has retired an
-    /// incarnation, its heartbeats have no row for that incarnation.
+    /// `true` if no heartbeat has arrived since `member` came up. Heartbeats omit the incarnations
+    /// that their sender considers permanently gone.
     pub(crate) fn may_mention(&self, member: &MemberId, member_id: &MemberId) -> bool {
         let link_reports = self.record(member).and_then(|record| record.link_reports.as_ref());
         link_reports.is_none_or(|link_reports| link_reports.heard.contains_key(&member_id.key()))

@@ -50,7 +50,7 @@ pub(crate) enum MembershipOutput {
     /// [`Membership::heartbeat`].
     Send { to: NodeId, message: Message },
     /// This node has joined, or has taken a higher incarnation. Stop all processes of the previous
-    /// incarnation, start a new journal, and advance the hybrid clock to `stamp_floor`.
+    /// incarnation, start a new journal, and advance the hybrid logical clock to `stamp_floor`.
     /// `stamp_floor` is the highest clock reading of the peers that accepted this node's join
     /// request.
     Joined { member_id: MemberId, stamp_floor: Stamp },
@@ -58,14 +58,15 @@ pub(crate) enum MembershipOutput {
     Leave(ExitReason),
     /// This node must not be a member. Stop all processes at once, and exit with this reason.
     Exit(ExitReason),
-    /// `member_id` is up. Include the entries of its journal in this node's view of the cluster.
+    /// `member_id` is up. Include the entries of its journal in lookups.
     Up { member_id: MemberId },
-    /// `member_id` is down. Hide the entries of its journal from this node's view of the cluster.
+    /// `member_id` is down. Hide the entries of its journal from lookups.
     Down { member_id: MemberId },
-    /// Hide the journal of `member_id` permanently. The incarnation is retired or forgotten.
+    /// `member_id` has left, or was replaced, removed or forgotten. Hide its journal from lookups
+    /// permanently.
     Retired { member_id: MemberId },
-    /// The result of [`Membership::member`] has changed for at least one node. Each output with a
-    /// `member_id` field also implies `Changed`.
+    /// The result of [`Membership::member`] has changed for at least one node. `Joined`, `Up`,
+    /// `Down` and `Retired` imply such a change too.
     Changed,
     /// Return this output to the caller of the node.
     Emit(Output),
@@ -78,8 +79,8 @@ pub(crate) enum SenderStatus {
     /// The peer has not answered this node's [`Message::Hello`] yet. Only [`Message::Hello`] is
     /// accepted.
     Unverified,
-    /// The sender's incarnation is retired or refused. This node accepts only [`Message::Hello`],
-    /// and messages that report on its own incarnations.
+    /// The sender's incarnation was replaced, evicted or refused. Only [`Message::Hello`] and
+    /// messages about this node's incarnations are accepted.
     Stale,
     /// The sender has left. Updates of its own journal are ignored, but its copies of other
     /// journals are accepted.
@@ -102,12 +103,12 @@ const JUMP_MAX: u64 = 1 << 32;
 /// Greetings measure the round-trip time.
 const GREETING_INTERVAL: u32 = 20;
 
-/// How many complaints about one peer a node reports in a burst. After a burst, the node reports
-/// one complaint every [`COMPLAINTS_EVERY`].
+/// How many events about one peer's faults a node reports in a burst. After a burst, the node
+/// reports one event every [`COMPLAINTS_EVERY`].
 const COMPLAINTS_MAX: u32 = 16;
 const COMPLAINTS_EVERY: Duration = Duration::from_secs(1);
 
-/// Maximum characters of the reason in a complaint. The reason can quote text of the peer.
+/// Maximum characters of the reason in `Event::Incompatible`, which can quote text from the peer.
 const REASON_CHARS_MAX: usize = 4_096;
 
 /// The state machine for joining, heartbeats and failure detection.
@@ -142,9 +143,8 @@ pub(crate) struct Membership {
     /// The latest known incarnation of each node.
     incarnations: Map<MemberKey, IncarnationRecord>,
     rival: Option<Rival>,
-    /// The minimum time for which this node keeps its own incarnation. Until then, a report of a
-    /// higher incarnation of this node (a rival) does not make the node take a new incarnation. The
-    /// time doubles with each rival, from the failure timeout up to `forget_after`.
+    /// How long this node keeps its incarnation before a reported `Rival` can force a new one. The
+    /// time doubles with each forced incarnation, from the failure timeout up to `forget_after`.
     rival_pause: Duration,
     /// The last incarnation counter of each forgotten node. A forgotten node must use a higher
     /// counter to connect as a member again.
@@ -156,7 +156,7 @@ pub(crate) struct Membership {
     /// The earliest time at which this node takes over children of failed members.
     takeover_after: Time,
     /// The earliest time at which this node assigns children to members. If this node replaces a
-    /// running node with the same id, the replaced node can stop its children before this time.
+    /// running node with the same id, the delay lets that node stop its children.
     pub(crate) place_after: Time,
     /// Whether this node started a cluster because no seed answered, and has had no session since.
     pub(crate) is_alone: bool,
@@ -168,7 +168,7 @@ pub(crate) struct Membership {
     pub(crate) outputs: VecDeque<MembershipOutput>,
 }
 
-/// The settings that the membership copies from [`Config`], and the conflict rule.
+/// Settings from [`Config`], and the name of the rule that resolves conflicts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct MembershipSettings {
     id: NodeId,
@@ -176,7 +176,7 @@ struct MembershipSettings {
     role: Role,
     /// Whether the node starts a cluster when no seed answers.
     may_create_cluster: bool,
-    /// Whether a node without seeds waits for seeds before it starts a cluster.
+    /// Whether a node with no configured seeds expects some later, and delays starting a cluster.
     awaits_seeds: bool,
     rule: String,
     shared_settings: SharedSettings,
@@ -201,7 +201,7 @@ struct Joining {
     since: Time,
     had_session: bool,
     first_welcome: Option<Time>,
-    /// The first reason for which a peer refused this node. If no peer welcomes the node, the node
+    /// The first reason for which a peer refused this node. If no peer accepts the node, the node
     /// exits with this reason.
     refusal: Option<ExitReason>,
     counter: u64,
@@ -292,11 +292,11 @@ struct IncarnationRecord {
     /// This node has copied the incarnation's journal without gaps up to this version.
     closed: Version,
     state: Liveness,
-    /// The published role of the incarnation, or the default role if it has not published one.
+    /// The role from `entry`, or the default role until an entry arrives.
     role: Role,
-    /// The last member entry of the incarnation that this node could decode.
+    /// The incarnation's description of itself, from its journal. An undecodable update is ignored.
     entry: Option<MemberEntry>,
-    /// Whether a member entry has arrived, even if this node could not decode the entry.
+    /// Whether a `MemberEntry` has arrived, even an undecodable one.
     has_published: bool,
     /// The direct links of the incarnation, from its last heartbeat. `None` if the incarnation is
     /// not up, or has sent no heartbeat yet.
@@ -324,8 +324,7 @@ enum Liveness {
 }
 
 impl Liveness {
-    /// Returns whether the incarnation is up. This node uses journal entries of an incarnation
-    /// while that incarnation is up.
+    /// Returns whether the incarnation is up. Lookups use its journal only while it is up.
     fn is_up(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
@@ -333,7 +332,7 @@ impl Liveness {
 
 impl Membership {
     /// Creates the state machine of a node, dials its seeds and starts to join. A node without
-    /// seeds can start a cluster at once, if `awaits_seeds` is false.
+    /// seeds can start a cluster at once, unless `awaits_seeds` is set.
     pub(crate) fn new(config: &Config, rule: &str, mut random: Random, now: Time) -> Self {
         let settings = MembershipSettings {
             id: config.id.clone(),

@@ -74,7 +74,7 @@ impl Membership {
         let reason = exit_reason(excluded);
         match excluded {
             Excluded::NotListed => self.handle_join_refusal(Some(from), reason),
-            // A correct peer names the incarnation from which it has received a message.
+            // A correct peer excludes only incarnations that it has heard from.
             Excluded::Evicted(last) | Excluded::Delisted(last) => {
                 if self.is_joined() && self.incarnation() == *last {
                     self.exit_with(reason);
@@ -98,7 +98,7 @@ impl Membership {
     /// tells `peer` the reason.
     ///
     /// Operators may have permitted `peer` again since the removal. `peer` must then take a new
-    /// incarnation, because this node has already retired `incarnation`.
+    /// incarnation, because a removed incarnation never returns.
     pub(super) fn refuse_excluded(&mut self, peer: &NodeId, incarnation: Incarnation) {
         match self.policy.exclusion(peer, incarnation) {
             Some(excluded) => self.send_refusal(peer, Message::Excluded(excluded)),

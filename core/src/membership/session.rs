@@ -236,8 +236,8 @@ impl Membership {
     /// Replaces the seeds with `addresses`. Dials each seed that is not the address of a connected
     /// peer, and stops dialling removed seeds.
     ///
-    /// If a seed is in both the old and the new list, this node keeps the flag that records a
-    /// refusal by that seed. Takes O(n log m) time for n addresses and m members.
+    /// This node still remembers which of the remaining seeds have refused it. Takes O(n log m)
+    /// time for n addresses and m members.
     pub(crate) fn handle_seeds(&mut self, addresses: &[Address]) {
         if matches!(self.phase, JoinPhase::Stopped) {
             return;
@@ -313,9 +313,9 @@ impl Membership {
     /// Returns an earlier and the latest incarnation of `node`, if the earlier incarnation was
     /// still up when it was replaced. A greeting with this pair makes the earlier incarnation stop.
     ///
-    /// Returns the pair only with proof that the latest incarnation was running after the earlier
-    /// incarnation had started. The proof is a new session with this node. Reports of other members
-    /// and delayed frames of an older session are no proof.
+    /// Returns `None` unless the latest incarnation has used a session with this node that began
+    /// after the earlier incarnation started. Reports of other members and delayed frames could
+    /// describe an incarnation that has already stopped.
     fn succession(&self, node: &NodeId) -> Option<(Incarnation, Incarnation)> {
         let known = self.nodes.get(node)?;
         let later = &self.incarnations[&known.current?];

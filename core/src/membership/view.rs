@@ -66,8 +66,7 @@ impl Membership {
                 node,
                 is_reachable: record.is_some_and(|record| record.state.is_up()),
                 is_suspect: record.is_some_and(|record| record.state == Liveness::Suspect),
-                // A member publishes its status in its member entry. Until that entry arrives,
-                // assume that the member is still joining.
+                // Assume that a member is still joining until its `MemberEntry` arrives.
                 is_ready: record
                     .is_some_and(|record| record.entry.is_some() && !record.is_bootstrapping()),
                 is_leaving: record.is_some_and(IncarnationRecord::is_leaving),
@@ -78,7 +77,7 @@ impl Membership {
         nodes.into_iter().filter_map(seen).collect()
     }
 
-    /// Returns the current incarnation of `node`, even if it is down or retired.
+    /// Returns the latest known incarnation of `node`, even if it is down or has left.
     pub(crate) fn current(&self, node: &NodeId) -> Option<&MemberId> {
         self.present(node).map(|record| &record.member_id)
     }
@@ -94,9 +93,8 @@ impl Membership {
         self.record(member_id).is_some_and(|record| record.state.is_up())
     }
 
-    /// Iterates over the members that can take over children and shared entries, this node
-    /// included, in the order of their ids. Omits clients, and members that are down, bootstrapping
-    /// or leaving.
+    /// Iterates over the members that can take over from a stopped member, this node included,
+    /// ordered by id. Omits clients, and members that are down, still joining or leaving.
     pub(crate) fn live(&self) -> impl Iterator<Item = (&NodeId, &MemberEntry)> {
         self.nodes.keys().filter_map(|node| {
             let record = self.present(node)?;
@@ -110,7 +108,7 @@ impl Membership {
     }
 
     /// Iterates over the other members that are up and not leaving, except clients. Includes
-    /// members that have not completed their bootstrap.
+    /// members that are still joining.
     pub(crate) fn staying(&self) -> impl Iterator<Item = &MemberId> {
         let stays = |record: &&IncarnationRecord| {
             let is_other = !self.is_own(record) && record.state.is_up();
@@ -119,22 +117,22 @@ impl Membership {
         self.incarnations.values().filter(stays).map(|record| &record.member_id)
     }
 
-    /// Iterates over all incarnations that are not retired, including this node and down members.
+    /// Iterates over the incarnations that are up or may return, including this node.
     pub(crate) fn not_forgotten(&self) -> impl Iterator<Item = &MemberId> {
         let lasts = |record: &&IncarnationRecord| record.state != Liveness::Retired;
         self.incarnations.values().filter(lasts).map(|record| &record.member_id)
     }
 
     /// Iterates over the incarnations from which a majority is computed, including this node and
-    /// down members. Omits retired incarnations and clients. Includes incarnations with an unknown
-    /// role.
+    /// down members. Omits clients, and incarnations that have left or were removed. Includes
+    /// incarnations with an unknown role.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &MemberId> {
         let counts =
             |record: &&IncarnationRecord| record.state != Liveness::Retired && record.role.counts();
         self.incarnations.values().filter(counts).map(|record| &record.member_id)
     }
 
-    /// Returns whether `member_id` counts toward a majority, which a client does not. Also returns
+    /// Returns whether `member_id` counts toward a majority. Clients do not count. Also returns
     /// `true` if `member_id` is not the current incarnation of its node.
     pub(crate) fn counts(&self, member_id: &MemberId) -> bool {
         self.record(member_id).is_none_or(|record| record.role.counts())
@@ -153,7 +151,7 @@ impl Membership {
     /// Placement therefore waits up to the failure timeout for each missing journal. A journal is
     /// missing in these cases:
     ///
-    /// * The member is up, but its member entry has not arrived.
+    /// * The member is up, but its `MemberEntry` has not arrived.
     /// * The member is returning after it was down.
     /// * Only the address of the member is known.
     pub(crate) fn is_informed(&self, now: Time) -> bool {
@@ -172,7 +170,7 @@ impl Membership {
             })
     }
 
-    /// Returns whether a peer that has not joined a cluster has answered this node's join request.
+    /// Returns whether a peer has answered this node's join request, but is still joining itself.
     pub(crate) fn awaits_founder(&self) -> bool {
         self.nodes.values().any(|known| {
             let session = known.session.as_ref().filter(|session| !session.ending);
@@ -181,8 +179,8 @@ impl Membership {
     }
 
     /// Returns `true` if no known member can be running on the other side of a network partition.
-    /// For that, each known incarnation must be up, retired, or down with an address that refuses
-    /// connections.
+    /// For that, each known incarnation must be up, permanently removed, or down with an address
+    /// that refuses connections.
     pub(crate) fn is_complete(&self) -> bool {
         self.incarnations.values().all(|record| match record.state {
             Liveness::Alive | Liveness::Suspect | Liveness::Retired => true,
@@ -199,7 +197,7 @@ impl Membership {
         self.is_joined() && self.takeover_after <= now
     }
 
-    /// Returns the record of the current incarnation of `node`, even if it is down or retired.
+    /// Returns the record of the latest incarnation of `node`, even if it is down or has left.
     pub(super) fn present(&self, node: &NodeId) -> Option<&IncarnationRecord> {
         Some(&self.incarnations[&self.nodes.get(node)?.current?])
     }
@@ -215,7 +213,7 @@ impl Membership {
 }
 
 impl IncarnationRecord {
-    /// Returns the status of the incarnation, or `None` if it is retired.
+    /// Returns the status of the incarnation, or `None` if it was permanently removed.
     fn status(&self) -> Option<MemberStatus> {
         match self.state {
             Liveness::Retired => None,

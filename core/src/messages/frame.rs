@@ -23,7 +23,7 @@ const HEADER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAYLOAD_BYTES_MAX;
 /// Maximum bytes of a string in a frame, such as the reason for a failure. The sender truncates
 /// longer strings.
 const TEXT_BYTES_MAX: usize = 1_024;
-/// Maximum length of a chain of waiting callers
+/// Maximum length of the chain of callers that is kept to detect deadlocks
 /// ([`CallInfo::path`](crate::messages::CallInfo::path)).
 pub(super) const PATH_MAX: usize = 16;
 
@@ -48,7 +48,7 @@ pub enum AnswerWhen {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum EndReason {
-    /// The process ended without a failure, and was not told to stop.
+    /// The process ended by itself, without a failure.
     Finished,
     /// The process returned an error or panicked. Contains the error text. The text is truncated to
     /// 1,024 bytes if it comes from another node or through a [`Router`](super::Router).
@@ -58,9 +58,8 @@ pub enum EndReason {
     /// The node of the process is down, has left, or runs as another incarnation. After a network
     /// partition, the process may still be running.
     NodeDown,
-    /// The process had ended before the monitor reached its node. This reason also means that a
-    /// peer has refused the monitor, because this node already has 65,536 calls and monitors open
-    /// on that peer.
+    /// The process had ended before the monitor reached its node. Also reported if a peer refuses
+    /// the monitor, because this node already has 65,536 calls and monitors open there.
     Unknown,
 }
 

@@ -12,7 +12,8 @@ pub enum RouterInput<T> {
     /// This node has joined the cluster as a new incarnation
     /// ([`Event::Joined`](crate::Event::Joined)).
     Joined(MemberId),
-    /// The read view has changed ([`Output::View`](crate::Output::View)).
+    /// The members, names, children or groups that this node knows have changed
+    /// ([`Output::View`](crate::Output::View)).
     View(ViewChange),
     /// A session with `peer` is open.
     Connected {

@@ -39,8 +39,8 @@ pub struct RemoteCall {
 
 /// The calls, messages and monitors between this node and one peer, in both directions.
 ///
-/// `T` is the type of the tag that identifies a call or monitor of this node. The methods return
-/// each tag exactly once, with the result of its call or monitor.
+/// `T` is the type of the tag that identifies a call or monitor of this node. Each tag is returned
+/// exactly once, with the result of its call or monitor.
 ///
 /// The methods return the frames to send. Send them in one [`Lane`](crate::wire::message::Lane), in
 /// the order in which they were created. The receiver drops a frame that arrives after a newer
@@ -49,9 +49,8 @@ pub struct RemoteCall {
 /// # Sessions
 ///
 /// Calls fail when the session with the peer ends. Monitors continue in the next session. The
-/// transport can already use a new session before [`Peer::handle_connected`] reports that session.
-/// A call that is sent before the report belongs to the old session. The call therefore fails,
-/// although the peer may receive and handle it.
+/// transport may switch to a new session before [`Peer::handle_connected`] is called. A call sent
+/// in between fails with the old session, although the peer may receive and handle it.
 #[derive(Debug)]
 pub struct Peer<T> {
     is_connected: bool,
@@ -188,7 +187,7 @@ impl<T> Peer<T> {
     /// Handles a change of the peer's incarnation. `up` is the current incarnation, or `None` if
     /// the peer is down or no longer a member.
     ///
-    /// Removes and returns the calls and monitors that do not target `up`, each with
+    /// Removes and returns the calls and monitors that target any other incarnation, each with
     /// [`EndReason::NodeDown`]. The calls fail with [`CallFailure::Ended`].
     pub fn handle_member(&mut self, up: Option<MemberKey>) -> Vec<(T, EndReason)> {
         let lost = self.open.extract(|open| Some(open.to) != up);
@@ -298,8 +297,8 @@ impl<T> Peer<T> {
                     Err(failure) => Arrival::Refuse(self.encode_reply(key, Err(failure))),
                 }
             }
-            // Ignore a duplicate. The peer can send a monitor in a new session before its transport
-            // reports the session. After the report, the peer resends all its open monitors.
+            // Ignore a duplicate. The peer resends all open monitors when it learns of a new
+            // session, even those that its transport already sent in that session.
             Header::Monitor { key, number, .. } if self.served.get(&key) == Some(&number) => {
                 Arrival::Nothing
             }

@@ -15,7 +15,7 @@ pub struct ReadView {
     pub members: BTreeMap<NodeId, MemberView>,
     /// The holders of names.
     pub names: BTreeMap<(Scope, Name), Holder>,
-    /// For each name that has lost a holder, the reason for the latest loss.
+    /// Why each name last lost its holder.
     pub losses: BTreeMap<(Scope, Name), DeletionReason>,
     /// The children that have not ended.
     pub children: BTreeMap<(Scope, ChildId), ChildView>,

@@ -300,8 +300,8 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Applies a change of the view. If a member is down or has a new incarnation, ends the calls
-    /// and monitors that target the member's old processes.
+    /// Applies a change to `self.view`. If a member is down or has a new incarnation, ends the
+    /// calls and monitors that target the member's old processes.
     fn handle_view(&mut self, change: ViewChange) {
         let ViewChange::Member { node, .. } = &change else {
             self.view.handle(change);
@@ -328,9 +328,9 @@ impl<T: Clone + Ord> Router<T> {
 
     /// Removes the state of a peer that is not a member and has no open session, call or monitor.
     ///
-    /// The router keeps the state of a member even without a session, because the member may still
-    /// be reading frames of the last session. A fresh state would reuse the sequence numbers and
-    /// call ids of those frames.
+    /// A member keeps its entry in `peers` even without a session, because it may still be reading
+    /// frames of the last session. A new entry would reuse the sequence numbers and call ids of
+    /// those frames.
     fn prune(&mut self, peer: &NodeId) {
         let is_member = self.view.members.contains_key(peer);
         if !is_member && self.peers.get(peer).is_some_and(Peer::is_idle) {
@@ -345,7 +345,7 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     fn handle_frame(&mut self, from: &NodeId, frame: &Blob) {
-        // Before this node has joined, it has no member key. A placeholder is enough, because no
+        // Before this node has joined, it has no `MemberKey`. A placeholder is enough, because no
         // peer can address a process on this node yet.
         let me = self.me.as_ref().map_or(MemberKey(0), MemberId::key);
         let Some(peer) = self.peers.get_mut(from) else { return };

@@ -1,13 +1,13 @@
-//! Adoption: live members copy the shared entries from the journal of a stopped member. A shared
-//! entry, such as a child's specification, must outlive the member that wrote it.
+//! Some journal entries, such as a child's specification, must outlive the member that wrote them.
+//! When that member stops, live members *adopt* these *shared entries* by copying them.
 //!
-//! The hash ring orders the live members for each entry. The first member writes an unchanged copy
-//! of the entry to its own journal. If no copy appears, the next member on the ring copies the
+//! For each entry, consistent hashing puts the live members in an order. The first member writes an
+//! unchanged copy of the entry to its own journal. If no copy appears, the next member copies the
 //! entry after a delay. Once every member has the copies, the members delete the journal of the
 //! stopped writer.
 //!
-//! A node also adopts shared entries of newer versions of Ordu. It cannot tell when such an entry
-//! is obsolete, so it keeps the entry until it stops.
+//! A node also adopts entries in newer formats that it cannot decode. The node cannot tell when
+//! such an entry is obsolete, and so never deletes its copy.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -24,17 +24,17 @@ use crate::node::limits::entry_bytes;
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::Key;
 
-/// How long a member has to copy an entry, before the next member on the ring copies the entry.
+/// How long a member has to copy a stopped member's entry before the next member tries.
 const ADOPTION_DELAY: Duration = Duration::from_secs(2);
 
-/// A node adopts no further entries that it cannot decode once their size reaches this limit. Users
+/// The maximum total size of undecodable entries that a node copies from stopped members. Users
 /// cannot delete such entries, so a faulty member could otherwise fill the journal for good.
 const UNKNOWN_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Adoption {
     writers: Map<MemberId, InactiveWriter>,
-    /// The keys and the size of the entries that this incarnation has adopted, but cannot decode.
+    /// The keys and total size of the undecodable entries that this node has copied.
     unknown_keys: Set<Blob>,
     unknown_bytes: usize,
     /// Effects that the node has not carried out yet, in order.
@@ -45,25 +45,24 @@ pub(super) struct Adoption {
 struct InactiveWriter {
     since: Time,
     has_stopped: bool,
-    /// Whether this node has ever seen a shared entry in the writer's journal.
+    /// Whether the writer's journal has ever had an entry to copy.
     had_entries: bool,
-    /// Whether this node has reported that it has no room for the entries.
+    /// Whether this node has reported that its journal is too full to copy the entries.
     is_reported: bool,
-    /// Keys of the writer's shared entries that no live member has copied to its own journal.
+    /// Keys of the writer's entries that a live member must still copy to its own journal.
     orphans: Set<Blob>,
-    /// The version that each live member's journal had when `orphans` became empty. These versions
-    /// include all adopted entries. The list is empty while `orphans` has entries.
+    /// The version that each live member's journal had when `orphans` became empty. Up to these
+    /// versions, the journals contain all the copies. Empty while `orphans` has entries.
     adopted_at: Vec<(MemberId, Version)>,
 }
 
 impl Adoption {
-    /// Returns how many entries wait for adoption.
+    /// Returns how many entries live members must still copy.
     pub(super) fn pending(&self) -> usize {
         self.writers.values().map(|writer| writer.orphans.len()).sum()
     }
 
-    /// Marks shared entries of a stopped or silent member for adoption. `keys` identifies the
-    /// entries.
+    /// Records that live members must copy the entries `keys` of a stopped or silent member.
     pub(super) fn handle_inactive(
         &mut self,
         now: Time,
@@ -82,7 +81,7 @@ impl Adoption {
     /// Copies an entry to this node's journal, unless [`UNKNOWN_BYTES_MAX`] forbids that.
     fn copy(&mut self, key: &Blob, value: &Blob) {
         if Key::is_unknown_shared(key, value) {
-            // Several writers can have the same entry.
+            // Count each key once, although several stopped members can have the same entry.
             if UNKNOWN_BYTES_MAX <= self.unknown_bytes || !self.unknown_keys.insert(key.clone()) {
                 return;
             }
@@ -96,7 +95,7 @@ impl Adoption {
         (self.unknown_keys, self.unknown_bytes) = (Set::new(), 0);
     }
 
-    /// Cancels the adoption of entries from `member_id`, which was silent and is up again.
+    /// Stops copying the entries of `member_id`, which was silent and is up again.
     pub(super) fn handle_recovered(&mut self, member_id: &MemberId) {
         if self.writers.get(member_id).is_some_and(|writer| !writer.has_stopped) {
             self.writers.remove(member_id);
@@ -112,16 +111,17 @@ impl Adoption {
         self.writers.remove(member_id);
     }
 
-    /// Returns whether entries of `member_id` wait for adoption. Returns `None` if `member_id` is
-    /// not marked as stopped or silent.
+    /// Returns whether live members must still copy entries of `member_id`. Returns `None` if
+    /// `member_id` is not marked as stopped or silent.
     pub(super) fn is_open(&self, member_id: &MemberId) -> Option<bool> {
         self.writers.get(member_id).map(|writer| !writer.orphans.is_empty())
     }
 }
 
 impl Node {
-    /// Copies the shared entries that this node must adopt. Deletes the journal of a stopped member
-    /// once the journal is no longer needed. Runs at every heartbeat.
+    /// Copies entries of stopped or silent members to this node's journal, so that they survive.
+    /// Deletes the journal of a stopped member once the journal is no longer needed. Runs at every
+    /// heartbeat.
     pub(super) fn adopt(&mut self) {
         let Some(me) = self.me.clone() else { return };
         self.adopt_from_silent();
@@ -156,9 +156,9 @@ impl Node {
                 && self.is_adopted_everywhere(writer)
                 // Keep the journal until the other members know that the writer has stopped.
                 && self.is_known_stopped(member_id);
-            // Delete a journal without shared entries at once, because a node that restarts often
-            // leaves many journals behind. Keep the latest journal of each node, because the other
-            // members learn from that journal that the node has left.
+            // If a journal has nothing to copy, delete it at once, because a node that restarts
+            // often leaves many journals behind. Keep the latest journal of each node, because the
+            // other members learn from that journal that the node has left.
             let is_unused = writer.has_stopped
                 && !writer.had_entries
                 && self.membership.is_superseded(member_id)
@@ -177,8 +177,8 @@ impl Node {
         self.retention.adoption.writers = writers;
     }
 
-    /// Gives up the orphans that this node cannot decode, once it has adopted
-    /// [`UNKNOWN_BYTES_MAX`] of such entries.
+    /// Removes undecodable entries from `writer.orphans` once this node has copied
+    /// [`UNKNOWN_BYTES_MAX`] bytes of such entries.
     fn abandon_unknown(&mut self, member_id: &MemberId, writer: &mut InactiveWriter) {
         if self.retention.adoption.unknown_bytes < UNKNOWN_BYTES_MAX {
             return;
@@ -198,7 +198,7 @@ impl Node {
         }
     }
 
-    /// Starts to adopt entries of members that have been silent for a quarter of `forget_after`.
+    /// Starts to copy the entries of members that have been silent for a quarter of `forget_after`.
     fn adopt_from_silent(&mut self) {
         let long = self.config.forget_after / 4;
         let silent = self.membership.not_forgotten().filter(|member_id| {
@@ -213,10 +213,10 @@ impl Node {
         }
     }
 
-    /// Returns whether the adopted copies of the entries of `writer` have reached all members.
+    /// Returns whether the copies of the entries of `writer` have reached all members.
     fn is_adopted_everywhere(&self, writer: &mut InactiveWriter) -> bool {
-        // If a member that adopted entries goes down, its journal may not reach all members. In
-        // that case, check the current journals of the live members instead.
+        // If a member in `adopted_at` goes down, its journal may never reach all members. Rebuild
+        // the list from the live members in that case.
         let is_up = |(journal, _): &(MemberId, Version)| {
             self.membership.is_visible(journal) && self.replication.journal(journal).is_some()
         };
@@ -228,8 +228,8 @@ impl Node {
         writer.adopted_at.iter().all(|(journal, head)| self.is_everywhere(journal, *head))
     }
 
-    /// Returns `true` if the shared entry `key` of `writer` is obsolete, or is in the journal of a
-    /// live member. Such an entry needs no adoption.
+    /// Returns whether the entry `key` of `writer` is obsolete, or already in the journal of a live
+    /// member.
     fn is_held(&self, writer: &MemberId, key: &Blob) -> bool {
         let is_up = |journal: &MemberId| self.membership.is_visible(journal);
         let value = self.replication.value(writer, key);

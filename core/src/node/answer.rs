@@ -24,8 +24,8 @@ impl Node {
         self.requests.open.insert(request_id, Pending { deadline, wait });
     }
 
-    /// Answers a request. The node outputs the reply after the updates of the read view, so that
-    /// the view already shows the request's changes when the reply arrives.
+    /// Answers a request. The node outputs the reply after all `Output::View` updates, so that a
+    /// user can read the request's changes as soon as the reply arrives.
     pub(super) fn reply(&mut self, request_id: u64, reply: Reply) {
         self.requests.open.remove(request_id);
         self.requests.replies.push_back(Output::Reply { request_id, reply });
@@ -78,7 +78,7 @@ impl Node {
         }
     }
 
-    /// Checks each request in `request_ids`, and answers the request if its result is ready.
+    /// Answers each request in `request_ids` that has a result.
     pub(super) fn check_requests(&mut self, request_ids: impl IntoIterator<Item = u64>) {
         for request_id in request_ids {
             self.end_child_that_failed_to_start(request_id);
@@ -88,19 +88,18 @@ impl Node {
         }
     }
 
-    /// Checks the requests that concern the child `key`, and answers those with a result.
+    /// Answers each request about the child `key` that has a result.
     pub(super) fn check_child_requests(&mut self, key: ChildKey) {
         self.check_requests(self.requests.open.of_child(key));
     }
 
-    /// Checks the requests that wait for an entry of `journal`, and answers those with a result.
+    /// Answers the requests that waited for an entry of `journal` and are now complete.
     pub(super) fn check_journal_requests(&mut self, journal: &MemberId) {
         let held = |of: &MemberId| if of == journal { Version::MAX } else { 0 };
         self.check_requests(self.requests.open.of_journals(held));
     }
 
-    /// Checks the requests that wait for an entry that the member `from` has acknowledged, and
-    /// answers those with a result.
+    /// Answers the requests that are complete now that `from` has acknowledged more entries.
     pub(super) fn check_replicated_requests(&mut self, from: &MemberId) {
         let held = |journal: &MemberId| self.replication.acked(journal, from);
         self.check_requests(self.requests.open.of_journals(held));
@@ -141,9 +140,8 @@ impl Node {
             Wait::Terminate { key, entry } => {
                 let is_over = self.is_permanently_ended(*key, entry.as_ref());
                 is_over.then(|| {
-                    // The causal token includes the write that deleted the child's claim. A node
-                    // that has received all writes in the token therefore sees the child's name as
-                    // free.
+                    // The causal token includes the write that freed the child's name. A node that
+                    // has caught up with the token therefore sees the name as free.
                     let journals = self.view.visible.iter();
                     Reply::Terminate(Ok(self.token_of(*key, Key::Ended, journals)))
                 })
@@ -180,13 +178,12 @@ impl Node {
         }
     }
 
-    /// Returns `true` in two cases. Either the child `key` has lost the name in `spec`, or the
-    /// child cannot start because another child of the same supervisor runs under that name.
-    /// `reply` is the reply to the start request for `key`, or `None` if that request is still
-    /// waiting.
+    /// Returns whether the child `key` has lost the name in `spec`, or cannot start because another
+    /// child of the same supervisor runs under that name. `reply` is the reply to the start request
+    /// for `key`, or `None` if that request is still waiting.
     ///
-    /// In the second case, it can take until the failure timeout for the child to end. Detecting
-    /// this case lets the request continue earlier.
+    /// A child that cannot start may end only after the failure timeout. Checking the name's holder
+    /// spares the request that wait.
     fn has_lost(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
         if let Some(result) = reply {
             return result.as_ref().is_err_and(is_name_conflict);
@@ -262,7 +259,8 @@ impl Node {
         })
     }
 
-    /// Returns an error if `child` is in quarantine, or if no member has code for its kind.
+    /// Returns an error if `child` has failed too often to restart, or if no member has code for
+    /// its kind.
     fn permanent_start_error(&self, key: ChildKey, child: &Child) -> Option<StartChildError> {
         let candidates = &self.view.candidates;
         if child.is_in_quarantine(key.1, candidates) {
@@ -300,8 +298,8 @@ impl Node {
         Some(Ok(StartedChild { child: key.1, process, replicated, found: true, token }))
     }
 
-    /// Returns whether the child `key` stays ended even if one node fails. This is the case if no
-    /// node claims the child, and a second member holds the record of the child's end. If no other
+    /// Returns whether the child `key` stays ended even if one node fails. This holds once no node
+    /// runs or is starting the child, and two members store the record of its end. If no other
     /// member is up, one copy of the record is sufficient.
     fn is_permanently_ended(&self, key: ChildKey, entry: Option<&(MemberId, Version)>) -> bool {
         let is_idle = self.supervisor.child(&key).is_none_or(|child| !child.is_claimed());
@@ -324,8 +322,8 @@ impl Node {
         self.token_of(key, Key::Spec, self.me.iter().chain(other))
     }
 
-    /// Returns a causal token that covers two entries of the child `key` in each of `journals`: the
-    /// child's claim, and a second entry. The function `other` builds the key of the second entry.
+    /// Returns a causal token for the last writes to two keys of the child `key` in each of
+    /// `journals`: `Key::Claim`, and the key that `other` builds.
     fn token_of<'a>(
         &self,
         key: ChildKey,
@@ -344,8 +342,8 @@ impl Node {
         token
     }
 
-    /// Carries out all effects. Returns the incarnation of this node and the latest version of its
-    /// journal.
+    /// Applies all queued writes, then returns this node's incarnation and the latest version of
+    /// its journal.
     pub(super) fn last_write(&mut self) -> (MemberId, Version) {
         self.carry_out_effects();
         let journal = self.me.clone().expect("only a node that has joined writes");
@@ -365,8 +363,8 @@ impl Node {
     }
 
     /// Finds a write in `token` that this node has not received yet, and returns its journal and
-    /// version. Skips stopped and forgotten members, because their missing entries may never
-    /// arrive.
+    /// version. Skips members that have stopped or were removed from the cluster, because their
+    /// missing entries may never arrive.
     pub(super) fn missing_version(&self, token: &CausalToken) -> Option<(MemberId, Version)> {
         let is_missing = |&(journal, version): &(&MemberId, Version)| {
             self.replication.closed_head(journal) < version
@@ -394,9 +392,8 @@ impl Node {
         }
         let holds = |by: &&MemberId| self.holds(by, journal, version);
         let holders = self.membership.counting().filter(holds).count();
-        // `holders` omits clients. For `Replicas::Two`, a client that wrote the entry also counts
-        // as a holder. One member is then enough, because that member keeps the entry if the client
-        // fails.
+        // `holders` omits nodes with the client role. If a client wrote the entry, one other holder
+        // satisfies `Replicas::Two`, because the entry then survives the client's failure.
         let client = replicas == Replicas::Two && !self.membership.counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
     }

@@ -41,7 +41,7 @@ impl Node {
         Ok(())
     }
 
-    /// Checks the claim index against the journals of the members that are up.
+    /// Checks `view.claims` against the journals of the members that are up.
     fn audit_claim_index(&self) -> Result<(), String> {
         let mut claim_index = ClaimIndex::new(TableSecret::NONE);
         for member_id in &self.view.visible {
@@ -60,7 +60,7 @@ impl Node {
         ))
     }
 
-    /// Checks the shared entries against all journals on this node.
+    /// Checks `view.shared_entries` against all journals on this node.
     fn audit_shared_entries(&self) -> Result<(), String> {
         let mut shared_entries: Map<SharedKey, SharedEntry> = Map::new();
         for member_id in self.replication.writers() {

@@ -1,4 +1,4 @@
-//! Applies journal changes to claims, children, members and shared entries.
+//! Updates the state that a node derives from journal entries.
 
 use alloc::vec::Vec;
 
@@ -15,7 +15,7 @@ use crate::wire::entry::{
 };
 use crate::wire::message::ClaimKey;
 
-/// Maximum bytes of the entry of a specification, including its format, stamp and flag.
+/// The maximum size of an encoded `SpecEntry`: a specification plus its header.
 const SPEC_ENTRY_BYTES_MAX: usize = SPEC_BYTES_MAX + 16;
 
 impl Node {
@@ -86,8 +86,8 @@ impl Node {
         }
     }
 
-    /// Applies a change to an entry that is valid only while its writer is up, for instance a
-    /// claim. `before` is the old value of the entry, and `after` is the new value. If only the
+    /// Applies a change to an entry that is valid only while its writer is up, such as a registered
+    /// name. `before` is the old value of the entry, and `after` is the new value. If only the
     /// writer's status (up or down) has changed, `before` equals `after`. Applying the same change
     /// twice has no further effect.
     ///
@@ -190,8 +190,8 @@ impl Node {
         }
     }
 
-    /// Adds the claims, names and groups of `member_id` to the view, or removes them. The member's
-    /// shared entries stay in the view in both cases.
+    /// Schedules adding the claims, names and groups of `member_id` to `self.view`, or removing
+    /// them. Cluster-wide entries, such as metadata, are unaffected.
     pub(super) fn set_visible(&mut self, member_id: &MemberId, is_visible: bool) {
         self.view.members_changed = true;
         let changes = if is_visible {
@@ -226,8 +226,8 @@ impl Node {
         true
     }
 
-    /// Removes the claims of the stopped incarnation `member_id`. The shared entries of a stopped
-    /// incarnation stay until another member has adopted them.
+    /// Frees the children and names of the stopped incarnation `member_id`. Its cluster-wide
+    /// entries, such as specifications, stay until another member has copied them.
     pub(super) fn retire(&mut self, member_id: &MemberId) {
         self.set_visible(member_id, false);
         self.requests.forwards_seen.forget(member_id);
@@ -246,7 +246,8 @@ impl Node {
         self.check_journal_requests(member_id);
     }
 
-    /// Returns the keys of the shared entries of `member_id`. Skips malformed keys.
+    /// Returns the keys of the entries that must outlive their writer `member_id`. Skips malformed
+    /// keys.
     pub(super) fn shared_keys(&self, member_id: &MemberId) -> Vec<Blob> {
         let shared = self.replication.entries(member_id).filter(|(key, _, value)| {
             Key::is_shared_key(key) && Key::decode(key).is_some()
@@ -263,7 +264,7 @@ impl Node {
 
     /// Updates the claim index after the claims in a journal entry of `member_id` have changed.
     /// `before` contains the old claims, and `after` contains the new claims. If a process loses a
-    /// name, the read view reports `loss` as the reason.
+    /// name, users see `loss` as the reason.
     fn update_claims(
         &mut self,
         member_id: &MemberId,
@@ -322,18 +323,18 @@ impl Node {
     }
 }
 
-/// Returns whether a node ignores the entry of a specification because of its size. A claim
-/// contains parts of the specification, and must fit into a frame.
+/// Returns whether a specification is too large to run. Running it would copy parts of it into a
+/// `ClaimEntry`, which must fit into a network frame.
 pub(super) fn is_oversized_spec(entry: &Blob) -> bool {
     SPEC_ENTRY_BYTES_MAX < entry.len()
 }
 
-/// Decodes an entry. Returns `None` if there is no entry, or if it cannot be decoded.
 pub(super) fn decode<E: Entry>(entry: Option<&Blob>) -> Option<E> {
     entry.and_then(|bytes| E::decode(bytes))
 }
 
-/// Returns the claims in an entry of `member_id`, each with its claimant.
+/// Returns the children and names that an entry of `member_id` claims, each with the claiming
+/// process.
 pub(super) fn claims(member_id: &MemberId, key: &Key, value: &Blob) -> Vec<(ClaimKey, Claimant)> {
     if let Key::Name(scope, name) = key {
         let claimant = NameEntry::decode(value).map(|entry| name_claimant(member_id, entry));
@@ -365,8 +366,7 @@ fn claims_of_child(
     core::iter::once(on_child).chain(on_name).collect()
 }
 
-/// Returns the claimant for a registered name. The claiming process either holds the name, or still
-/// waits for a lease on the name.
+/// Returns the process that holds a registered name, or waits for a lease on it.
 fn name_claimant(member_id: &MemberId, entry: NameEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
     let token = entry.granted.and(entry.rank_inputs.ballot).map(FencingToken::from_u64);

@@ -45,8 +45,8 @@ impl Node {
 
     /// Returns the reply to a restart request, or `None` until a new process runs the child `key`.
     /// The parameter `at` is the member that ran the child before the restart. A process on any
-    /// other member is new. A process on the same member is new if its claim has a higher journal
-    /// version than the parameter `after`.
+    /// other member is new. A process on the same member is new if its `Key::Claim` entry has a
+    /// journal version above `after`.
     pub(super) fn restart_reply(
         &self,
         key: ChildKey,
@@ -80,8 +80,8 @@ impl Node {
     /// Stops restarting a child on this node. `number` identifies the child's process. `reason`
     /// describes the last failure.
     ///
-    /// The node first records that it no longer restarts the child, and then deletes its claim on
-    /// the child. In the opposite order, the unclaimed child could be assigned to this node again.
+    /// The node first records that it no longer restarts the child, and then releases the child to
+    /// other nodes. In the opposite order, the child could be assigned to this node again.
     pub(super) fn give_up(&mut self, number: u64, failures: u32, mut reason: String) {
         let Some(key) = self.supervisor.child_of(number) else { return };
         let node = self.config.id.clone();
@@ -104,8 +104,7 @@ impl Node {
     /// Leaves the cluster if too many children have failed on this node and then recovered on other
     /// nodes. `Config::unfit_after` sets the limit. Runs at every heartbeat.
     pub(super) fn check_fitness(&mut self) {
-        // Count the children even if no limit is set, because `count_recovered_elsewhere` also
-        // stops tracking children that have ended.
+        // Call this even if no limit is set, because it also frees the records of ended children.
         let children = self.supervisor.count_recovered_elsewhere(self.now, &self.config);
         let Some(limit) = self.config.unfit_after else { return };
         if limit.max(1) <= children && self.own.presence == Presence::Active {
@@ -169,8 +168,8 @@ impl Node {
         key.map(|(_, child)| child)
     }
 
-    /// Returns the children that no member can run, for the supervisor `scope`, sorted by id.
-    /// Children in quarantine are not included.
+    /// Returns the children of the supervisor `scope` that no member can run, sorted by id. Omits
+    /// the children that `quarantined` returns.
     pub fn stranded(&self, scope: Scope) -> Vec<ChildId> {
         self.supervisor.stranded(scope, &self.view.candidates)
     }
@@ -185,7 +184,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Fails if this node is not ready, or does not know the child.
+    /// Fails if this node is still joining, or does not know the child.
     pub fn explain(&self, scope: Scope, child: ChildId) -> Result<Explanation, ChildError> {
         if !self.is_ready() {
             return Err(RequestError::NotReady.into());
@@ -224,7 +223,7 @@ impl Node {
         let checked_candidates = child.checked_candidates(key.1, candidates);
         let described =
             describe_candidates(key, child, candidates, loads, |_, exclusion| exclusion.is_none());
-        // Both iterators return the members in the order of the ring.
+        // Both iterators return the members in the same order.
         let candidates = checked_candidates.zip(described).map(|((node, exclusion), candidate)| {
             let (children, with_same_key) = (candidate.children, candidate.with_same_key);
             CandidateView { node: node.clone(), exclusion, children, with_same_key }

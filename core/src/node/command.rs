@@ -15,8 +15,8 @@ use crate::types::{Blob, ChildKey, MemberId, Name, NameHolder, ProcessId, Scope}
 use crate::wire::entry::{Key, Presence, RankInputs, SharedKey};
 use crate::wire::message::{ClaimKey, Forward, Forwarded, Message, Operation, Refusal};
 
-/// Converts an error in `wait` into a reply, and returns the reply as `Ok`. If `wait` contains a
-/// condition to wait for, returns the condition as `Err`. `Ok` thus means that a reply is ready.
+/// Converts `wait` to the result type of `begin_request`. An error becomes an immediate reply
+/// (`Ok`), and a condition to wait for becomes `Err`.
 fn begun<T, E>(wait: Result<Wait, E>, reply: fn(Result<T, E>) -> Reply) -> Result<Reply, Wait> {
     wait.map_or_else(|error| Ok(reply(Err(error))), Err)
 }
@@ -353,8 +353,8 @@ impl Node {
                 done(self.registry.unregister(scope, &name, number), Refusal::NotHolder)
             }
             Operation::Update { scope, name, number, expected, value } => {
-                // The update succeeds only if the read view shows that the process holds the name
-                // with the expected value.
+                // The update succeeds only if a lookup would return this process with the expected
+                // value.
                 let process = self.own_process(number);
                 let holder = self.view.claims.visible_holder(&ClaimKey::Name(scope, name.clone()));
                 let holder = holder.filter(|holder| holder.process == process);
@@ -396,13 +396,14 @@ impl Node {
         if !self.requests.forwards_seen.is_new(from, forward.id) {
             return;
         }
-        // If supervised processes may not hold names in a registry, that registry also refuses all
-        // registrations from other nodes.
+        // A registry that can revoke names, for instance after losing its quorum, accepts no
+        // forwarded registrations.
         let is_excluded = matches!(
             forward.operation,
             Operation::Register { scope, .. } if self.config.excludes_children(scope)
         );
-        // A correct peer stops forwarding additions long before the reserve is used up.
+        // Only a faulty peer still forwards additions when this journal is so far above its size
+        // limit.
         let is_too_much = self.reserve_bytes() == 0 && is_addition(&forward.operation);
         let result = if self.me.is_none() || is_excluded || is_too_much {
             Err(Refusal::NoProcess)
@@ -439,7 +440,8 @@ impl Node {
         self.check_requests([request_id]);
     }
 
-    /// Returns the process that holds or requests `name`, or the child that reserves `name`.
+    /// Returns the process that holds or requests `name`, or a child with `name` in its
+    /// specification.
     pub(super) fn occupant(&self, scope: Scope, name: &Name) -> Option<NameHolder> {
         let claim_key = ClaimKey::Name(scope, name.clone());
         let holder = self.view.claims.processes(&claim_key).next();

@@ -53,8 +53,7 @@ impl ConvergenceCheck {
 
 /// The state of this node, and the members to probe.
 struct ProbeState {
-    /// A hash that covers each member that is not down: its id, and the latest version and
-    /// fingerprint of its journal.
+    /// A hash over the id, journal version and journal checksum of each member that is not down.
     view: u64,
     /// The number of operations in progress on this node.
     pending: u64,

@@ -20,8 +20,8 @@ use crate::wire::entry::{DeletionReason, Key, Presence};
 const ROUNDS_MAX: u64 = 10_000_000;
 
 impl Node {
-    /// Carries out all effects of an input. Then handles membership changes. If the node is joining
-    /// or leaving the cluster, also advances that procedure.
+    /// Carries out all effects of an input, handles membership changes, and continues joining or
+    /// leaving the cluster.
     pub(super) fn complete_input(&mut self) {
         self.carry_out_effects();
         if self.supervisor.is_full() {
@@ -57,13 +57,13 @@ impl Node {
     pub(super) fn carry_out_effects(&mut self) {
         for _ in 0..ROUNDS_MAX {
             if self.carry_out_next() || self.handle_shared_change() {
-                // Apply shared entries before placing children. The entries record on which nodes a
-                // child has failed too often, and placement must skip those nodes.
+                // Run `handle_shared_change` before assigning children to nodes. It reveals on
+                // which nodes a child has failed too often, and placement must skip those nodes.
             } else if self.own.steps == STEPS_MAX {
                 return;
             } else if self.update_next_entry() {
-                // Update the view before placing children, because the view may still lack claims
-                // of other members.
+                // Update `self.view` before assigning children to nodes, or this node could miss
+                // that another member already runs a child.
                 self.own.steps += 1;
             } else if self.own.bootstrap.is_none()
                 // Do not place children while the list of eligible members is outdated.
@@ -80,8 +80,8 @@ impl Node {
         unreachable!("one input causes an endless loop of effects");
     }
 
-    /// Carries out the next effect. Returns `false` if no effect is pending. Does not apply shared
-    /// entries or place children.
+    /// Carries out the next effect. Returns `false` if no effect is pending. Never assigns children
+    /// to nodes.
     pub(super) fn carry_out_next(&mut self) -> bool {
         if let Some(output) = self.membership.outputs.pop_front() {
             self.carry_out_membership(output);
@@ -131,8 +131,8 @@ impl Node {
             }
             Effect::Running { number } => {
                 self.registry.handle_running(number);
-                // A nested child in quarantine can make its parent fail. The parent has just
-                // started, so end the quarantine of such children, or the parent would fail again.
+                // A nested child that has failed too often can make its parent fail. The parent has
+                // just started, so clear those failure records, or it would fail again.
                 for key in self.supervisor.escalating(number, &self.view.candidates) {
                     self.clear_given_up(key);
                 }
@@ -252,14 +252,13 @@ impl Node {
             MembershipOutput::Leave(reason) => self.leave_with_reason(reason),
             MembershipOutput::Exit(reason) => self.exit(reason),
             MembershipOutput::Up { member_id } => {
-                // Create an empty copy of the member's journal now, because the member can fail
-                // before its first entry arrives. Peers learn of members from the list of journals
-                // in this node's digests. Without the copy, the peers could miss the member, and
-                // would underestimate the size of the cluster.
+                // Create an empty copy of the member's journal now, because peers learn of members
+                // from the journals that this node lists. If the member failed before its first
+                // entry arrived, the peers could otherwise underestimate the size of the cluster.
                 self.replication.admit(self.now, &member_id, Duration::ZERO);
                 self.retention.adoption.handle_recovered(&member_id);
                 self.set_visible(&member_id, true);
-                // The read view must show the member before it shows the member's names.
+                // Users must see the member before they see its names.
                 self.show_member(member_id.node());
             }
             MembershipOutput::Down { member_id } => {

@@ -21,21 +21,19 @@ pub struct Tables {
     /// Processes on this node that have lost a conflict and wait for the winner to merge their
     /// state.
     pub unmerged_losers: usize,
-    /// Messages that tell this node that one of its processes has lost a conflict. Each message
-    /// waits until the winner's claim arrives.
+    /// Messages that a local process has lost a conflict. Each waits until this node has received
+    /// the winner's journal entry.
     pub notices: usize,
-    /// Processes that have lost a conflict to a process on this node. The winner has merged their
-    /// state, but their claims still exist.
+    /// Processes that have lost a conflict to a local process, and are merged but not yet removed.
     pub merged_losers: usize,
     /// Names and children with conflicting claims.
     pub contested: usize,
-    /// Shared entries of stopped or silent members. A live member must still copy each entry to its
-    /// own journal.
+    /// Entries of stopped or silent members that a live member must still copy to its own journal.
     pub orphans: usize,
     /// Processes of children that are starting, stopping or waiting for a restart.
     pub not_running: usize,
-    /// States of children that move between nodes. Includes the states that this node is fetching.
-    /// Also includes each state that this node still keeps although the child is running again.
+    /// Unfinished transfers of a child's state between nodes. Counts the states that this node is
+    /// fetching, and those that it still keeps for children that run again.
     pub handovers: usize,
     /// Journals for which this node has received only part of an update.
     pub staged: usize,
@@ -58,9 +56,8 @@ impl Node {
         replicas.filter_map(|member_id| Some((member_id, self.replication.journal(member_id)?)))
     }
 
-    /// Iterates over the children for which this node has deleted its claim. Includes only
-    /// deletions with a journal version above `version`. The deletion of a claim releases the lease
-    /// on the child.
+    /// Iterates over the children that this node has released since its journal was at `version`.
+    /// Releasing a child also releases the lease on it.
     pub fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)> {
         let own = self.me.as_ref().and_then(|me| self.replication.journal(me));
         let written = own.into_iter().flat_map(move |own| own.entries_after(version));
@@ -70,7 +67,7 @@ impl Node {
         })
     }
 
-    /// Iterates over the incarnations that are up. The read view ignores other incarnations.
+    /// Iterates over the incarnations that are up. Lookups ignore the processes of all others.
     pub fn visible(&self) -> impl Iterator<Item = &MemberId> {
         self.view.visible.iter()
     }
@@ -88,8 +85,8 @@ impl Node {
         self.clock.last()
     }
 
-    /// Iterates over the names and their holders, as the read view should show them. Takes O(n)
-    /// time for n names.
+    /// Iterates over the names and their holders, as users should see them. Takes O(n) time for n
+    /// names.
     ///
     /// To follow changes, read the [`ViewChange`](crate::ViewChange)s in the outputs instead.
     pub fn names(&self) -> impl Iterator<Item = (Scope, &Name, Holder)> {
@@ -105,8 +102,8 @@ impl Node {
         })
     }
 
-    /// Iterates over the members of all groups with their metadata, as the read view should show
-    /// them. Takes O(n) time for n visible entries.
+    /// Iterates over the members of all groups with their metadata, as users should see them. Takes
+    /// O(n) time for n journal entries of live members.
     pub fn groups(&self) -> impl Iterator<Item = ((Scope, Name, ProcessId), Blob)> {
         let mut members = Map::new();
         for member_id in &self.view.visible {
@@ -122,7 +119,7 @@ impl Node {
         members.into_iter()
     }
 
-    /// Iterates over the metadata of all registries, as the read view should show them.
+    /// Iterates over the metadata of all registries, as users should see it.
     pub fn metadata(&self) -> impl Iterator<Item = ((Scope, Name), Blob)> {
         self.view.shared_entries.values().filter_map(|(key, value)| {
             let SharedKey::Meta(scope, key) = key else { return None };
@@ -136,13 +133,13 @@ impl Node {
         self.view.shared_entries.writes()
     }
 
-    /// Iterates over the children that have not ended, as the read view should show them.
+    /// Iterates over the children that have not ended, as users should see them.
     pub fn children(&self) -> impl Iterator<Item = (Scope, ChildId, ChildView)> {
         self.supervisor.views(&self.config.rule)
     }
 
-    /// Iterates over the children that have stopped here to move to another node, and for which
-    /// this node still keeps the state.
+    /// Iterates over the children that have moved away, or are moving, while this node still keeps
+    /// their state.
     pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.kept_states().map(|(key, _)| key)
     }
@@ -169,7 +166,7 @@ impl Node {
         self.supervisor.child(&(scope, child))?.active_spec()
     }
 
-    /// Iterates over the members, as the read view should show them.
+    /// Iterates over the members, as users should see them.
     pub fn members(&self) -> impl Iterator<Item = (&NodeId, MemberView)> {
         self.membership.members()
     }

@@ -11,8 +11,8 @@ use crate::types::{Blob, MemberId, NodeId};
 use crate::wire::entry::{DeletionReason, Key};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message};
 
-/// Returns the leased claim in an entry of `member_id`; `None` if the claim has no ballot or cannot
-/// be decoded.
+/// Returns the lease that an entry of `member_id` requests or holds; `None` if the entry has no
+/// ballot number or cannot be decoded.
 fn leased_claim(member_id: &MemberId, key: &Key, value: &Blob) -> Option<ClaimSummary> {
     let (_, claimant) = claims(member_id, key, value).into_iter().next()?;
     let (number, ballot) = (claimant.rank.process.number, claimant.rank.ballot?);
@@ -64,8 +64,7 @@ impl Node {
         ClaimKey::of(key.clone()).filter(|key| is_leased(&self.config, key))
     }
 
-    /// Passes each claim that needs a lease to the new `voter`. Reads the claims from the journals
-    /// on this node.
+    /// Tells the new `voter` which leases the members request or hold, according to their journals.
     pub(super) fn add_claims_to_voter(&self, voter: &mut Voter) {
         let journals = self.replication.writers();
         for member_id in journals.filter(|of| !self.retention.adoption.has_stopped(of)) {
@@ -78,7 +77,8 @@ impl Node {
         }
     }
 
-    /// Updates the voter and the lease holder of this node after a leased claim has changed.
+    /// Updates the voter and the lease holder of this node after a change to an entry that requests
+    /// or holds a lease.
     pub(super) fn handle_lease_claim(&mut self, member_id: &MemberId, key: &Key, change: &Change) {
         let Some(lease_key) = self.lease_key(key) else { return };
         let version = self.version_of(member_id, key);
@@ -125,9 +125,8 @@ impl Node {
         }
     }
 
-    /// Expires leases and stops the processes that ran under them. This function runs before the
-    /// node handles the input, so the set of live members may be outdated. The function therefore
-    /// does not place any children on members.
+    /// Expires leases and stops the processes that ran under them. Assigns no children to nodes,
+    /// because the current input is still unhandled and may change which members are up.
     pub(super) fn expire_leases(&mut self) {
         self.leasing.holder.expire_leases(self.now);
         if !self.leasing.holder.outputs.is_empty() {
@@ -187,7 +186,7 @@ impl Node {
     pub(super) fn tidy_leases(&mut self) {
         let has_ended = |key: &ClaimKey| {
             // The journals record the end of a child, but have no such record for a name. The voter
-            // therefore forgets a name once the name has had no claim for a fixed time.
+            // therefore forgets a name that has been unused for a fixed time.
             let ClaimKey::Child(scope, child) = *key else { return None };
             self.supervisor.child(&(scope, child)).map(|child| child.end.is_some())
         };

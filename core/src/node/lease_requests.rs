@@ -19,7 +19,7 @@ impl Node {
     ) -> Result<Wait, WriteError> {
         if let Some(earlier) = self.leasing.name_requests.get(&claim_key) {
             // Check the pending requests here. `Self::obstacle` would miss a request that waits for
-            // a retry, because that request has no claim on the name in the journal.
+            // a retry, because such a request has no journal entry.
             let holder = NameHolder::Process(self.own_process(earlier.number));
             return Err(WriteError::NameTaken { name: claim_key.1, holder });
         }

@@ -41,8 +41,8 @@ impl Node {
         }
     }
 
-    /// Returns how many children this node still has to hand over. Adds up the children that this
-    /// node claims, and the states that it keeps for children that are moving to other nodes.
+    /// Returns how many children this node still has to hand over. Includes stopped children for
+    /// which this node still keeps the state.
     fn remaining_children(&self) -> usize {
         self.supervisor.instances().len() + self.supervisor.kept_states().len()
     }
@@ -50,8 +50,8 @@ impl Node {
     /// Returns the connected members that have not acknowledged this node's member entry. This
     /// journal entry announces that the node is leaving or has left.
     ///
-    /// Later entries need no acknowledgement, because a member stops acknowledging entries once it
-    /// knows that this node has left.
+    /// Later entries are not checked, because a member stops acknowledging entries once it knows
+    /// that this node has left.
     pub(super) fn unaware(&self) -> Vec<NodeId> {
         let me = self.me.as_ref().expect("only a node that has joined can leave");
         let version =
@@ -62,13 +62,11 @@ impl Node {
         unaware.map(|other| other.node().clone()).collect()
     }
 
-    /// Finds each journal that no remaining member has acknowledged in full, and yields the member
-    /// that wrote the journal. The unacknowledged entries could be lost if this node exited. The
-    /// iterator is empty if no other member remains.
+    /// Yields the writer of each journal that could lose entries if this node exited, because no
+    /// remaining member has acknowledged all of it. Yields nothing if no other member remains.
     ///
-    /// Skips writers that are up. Also skips a writer that has been silent for half of
-    /// `forget_after`. By then, other members have copied that writer's shared entries into their
-    /// own journals.
+    /// Skips writers that are up. Also skips a stopped or long-silent writer once live members have
+    /// copied the entries that must outlive it.
     fn unshared(&self) -> impl Iterator<Item = &MemberId> {
         let staying: Vec<&MemberId> = self.membership.staying().collect();
         let is_fresh = |member_id: &MemberId| {

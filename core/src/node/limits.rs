@@ -3,10 +3,10 @@
 //! | size, in multiples of `journal_bytes_max` | effect |
 //! |---|---|
 //! | 1 | Requests that add to the journal fail, on this node and on peers that see this size. |
-//! | 1.5 | The node claims no children, adopts no entries, and refuses forwarded additions. |
-//! | 4 | Peers refuse deltas that exceed this size, and report that. |
+//! | 1.5 | The node takes on no children, entries of stopped members, or forwarded additions. |
+//! | 4 | Peers refuse updates that grow their copy beyond this size, and report that. |
 //!
-//! The node never refuses a deletion, or a change of the state of a child.
+//! At any size, the node still writes deletions and status changes of its children.
 
 use crate::api::{ExitReason, RequestError};
 use crate::node::Node;
@@ -34,9 +34,10 @@ impl Node {
         self.me.as_ref().map_or(Ok(()), |me| self.check_room(me))
     }
 
-    /// Checks that the entries from the store and from the export fit into this node's journal.
+    /// Checks that the entries from the durable store and from `Config::restore` fit into this
+    /// node's journal.
     pub(super) fn check_room_to_restore(&self) -> Result<(), ExitReason> {
-        // The store and the export can contain the same child.
+        // Both sources can contain the same child, so count each key once.
         let mut sizes: Map<Blob, usize> = Map::new();
         for (key, value) in self.entries_to_restore().into_iter().chain(self.exported_entries()) {
             let size = entry_bytes(&key, &value);
@@ -51,8 +52,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns whether this node's journal is full, and end records take an eighth of it. Takes
-    /// O(n) time for a full journal of n entries.
+    /// Returns whether this node's journal is full, and records of ended children take at least an
+    /// eighth of its limit. Takes O(n) time for a full journal of n entries.
     pub(super) fn is_full_of_ends(&self) -> bool {
         let Some(me) = self.me.as_ref().filter(|me| self.check_room(me).is_err()) else {
             return false;
@@ -62,7 +63,7 @@ impl Node {
         self.config.journal_limit() / 8 <= bytes
     }
 
-    /// Returns how many bytes other members may still make this node write.
+    /// Returns how many bytes remain until this node's journal reaches 1.5 times its limit.
     pub(super) fn reserve_bytes(&self) -> usize {
         let max = self.config.journal_limit();
         (max + max / 2).saturating_sub(self.replication.own_size())

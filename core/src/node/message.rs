@@ -58,7 +58,7 @@ impl Node {
         }
     }
 
-    /// Handles a greeting. The greeting that opens a session determines its protocol version.
+    /// The `Hello` that opens a session determines the session's protocol version.
     fn handle_hello(&mut self, from: &NodeId, hello: Hello) {
         let was_open = self.membership.is_open(from);
         self.membership.handle_hello(from, &hello);
@@ -104,8 +104,8 @@ impl Node {
     /// Answers a heartbeat of the incarnation `sender`, which this node considers stopped.
     ///
     /// If this node knows a newer incarnation of the sender's node, the answer contains that
-    /// incarnation. The sender then starts a third incarnation, which is newer than both. If the
-    /// sender has left the cluster, the answer acknowledges the sender's whole journal.
+    /// incarnation. The sender can then rejoin with a still higher incarnation. If the sender has
+    /// left the cluster, the answer acknowledges the sender's whole journal.
     fn answer_stopped_incarnation(&mut self, sender: &MemberId, heartbeat: &Heartbeat) {
         let node = sender.node();
         let Some(highest) = self.membership.current(node).cloned() else { return };
@@ -127,9 +127,9 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Handles a digest from a sender that this node considers stopped. Reads only the latest
-    /// incarnation of this node that the digest lists. Without this step, two nodes that consider
-    /// each other stopped would ignore each other forever.
+    /// Learns from `digest` whether the sender knows a later incarnation of this node. This node
+    /// considers the sender stopped, and ignores most of its messages. Without this exception, two
+    /// nodes could ignore each other forever.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());

@@ -68,8 +68,8 @@ pub use crate::node::inspect::Tables;
 /// The maximum number of timer rounds during one input. Each round fires all expired timers.
 const TIMER_ROUNDS_MAX: usize = 8;
 
-/// The maximum number of steps for one input. A step applies one journal entry to the view of the
-/// cluster, or places one child. Any remaining steps are left for the following inputs.
+/// The maximum number of steps for one input. A step applies one journal entry to `Node::view`, or
+/// chooses a node for one child. Any remaining steps are left for the following inputs.
 const STEPS_MAX: usize = 512;
 
 /// The purpose of a timer of a [`Node`].
@@ -105,7 +105,7 @@ pub enum TimerKind {
 /// * call [`handle`](Self::handle) again at the time that [`poll_timeout`](Self::poll_timeout)
 ///   returns, or earlier.
 ///
-/// A node does not carry messages between processes. A [`Driver`](crate::Driver) adds this feature.
+/// To send messages between processes, wrap the node in a [`Driver`](crate::Driver).
 ///
 /// The same inputs at the same times give the same outputs and the same
 /// [`state_hash`](Self::state_hash) on every machine.
@@ -272,8 +272,8 @@ impl Node {
             }
             self.complete_input();
             let next = self.poll_timeout();
-            // Stop once no timer is due except `Backlog`, which stands for work that is left for
-            // the next input. `poll_timeout` returns any other due timer before `Backlog`.
+            // Stop once only `Backlog` is due, because its work belongs to the next input.
+            // `poll_timeout` returns any other due timer first.
             if next.is_none_or(|(at, kind)| now < at || kind == TimerKind::Backlog) {
                 break;
             }
@@ -320,8 +320,8 @@ impl Node {
     /// Returns whether the last input must be followed by [`Input::Flush`], for instance to send
     /// new entries to peers. The result can stay `true` after the flush.
     pub fn wants_flush(&self) -> bool {
-        // A joining or leaving node always requests a flush, because its next step may happen only
-        // during a further input.
+        // A joining or leaving node may need another input to make progress, so it always requests
+        // a flush.
         let is_member = self.own.presence == Presence::Active && self.own.bootstrap.is_none();
         !is_member
             || self.view.members_changed
@@ -367,8 +367,8 @@ impl Node {
         self.post(to, None, message);
     }
 
-    /// Sends `message` to one incarnation of a node. If the node has a later incarnation by then,
-    /// the node refuses the message.
+    /// Sends `message` to one incarnation of a node. If the recipient has restarted as a later
+    /// incarnation, it refuses the message.
     fn send_to_incarnation(&mut self, to: &MemberId, message: Message) {
         if self.me.as_ref() == Some(to) {
             return self.handle_message(to, message);
@@ -388,7 +388,6 @@ impl Node {
         self.outputs.push_back(Output::Send { to: to.clone(), envelope });
     }
 
-    /// Calls `act` with the supervisor if this node has joined.
     fn with_supervisor<R>(
         &mut self,
         act: impl FnOnce(&mut Supervisor, &mut Context<'_>) -> R,
@@ -411,7 +410,6 @@ impl Node {
         Some(act(&mut self.supervisor, &mut context))
     }
 
-    /// Calls `act` with the state machine for conflicts if this node has joined.
     fn with_conflicts(&mut self, act: impl FnOnce(&mut Conflicts, &LocalState<'_>)) {
         let Some(me) = &self.me else { return };
         let own = LocalState {

@@ -37,9 +37,9 @@ impl Node {
         }
     }
 
-    /// Returns how many members are up and ready, and how many members there are. Both numbers
-    /// exclude clients. If the cluster has a list of allowed members, both numbers include only the
-    /// listed nodes.
+    /// Returns how many members are up and neither joining nor leaving, and how many members there
+    /// are. Both numbers exclude client nodes. If the cluster has a list of allowed members, both
+    /// numbers include only the listed nodes.
     pub(super) fn quorum(&self) -> (usize, usize) {
         let live = self.membership.live().map(|(node, _)| node);
         match self.membership.listed() {

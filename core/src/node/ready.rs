@@ -31,11 +31,10 @@ impl Node {
 
     /// Completes the current phase of an ongoing bootstrap if no data is missing.
     ///
-    /// In the first phase, the node copies the state of the other members and announces that it is
-    /// ready. In the second phase, the node copies the state again before it places children. The
-    /// second copy shows which children the other members claimed before the announcement reached
-    /// them. Placement may now assign such a child to this node, and this node must not start a
-    /// duplicate.
+    /// In the first phase, the node copies the state of the other members and announces that it can
+    /// run children. Until the announcement reaches them, the others may start children that now
+    /// belong on this node. In the second phase, the node therefore copies the state again, so that
+    /// it starts no duplicates.
     pub(super) fn check_bootstrap(&mut self) {
         if !self.is_bootstrapped() {
             return;
@@ -84,8 +83,8 @@ impl Node {
         }
     }
 
-    /// Requests a digest from `member` for the second phase of the bootstrap, if `member` knows
-    /// that this node is ready.
+    /// Asks `member` again for its journal versions, once it has acknowledged this node's
+    /// announcement (see `check_bootstrap`).
     pub(super) fn request_second_digest(&mut self, member: &MemberId) {
         if self.own.reported_ready
             && self.own.bootstrap.as_ref().is_some_and(|own| !own.has_reported(member))
@@ -130,7 +129,8 @@ impl Node {
         bootstrap.handle_digest(self.now, from, ahead, names);
     }
 
-    /// Requests the digests that the bootstrap still needs. Runs at every heartbeat.
+    /// While this node joins, asks each peer that it has not caught up with for its journal
+    /// versions. Runs at every heartbeat.
     pub(super) fn request_missing_digests(&mut self) {
         let Some(bootstrap) = &self.own.bootstrap else { return };
         let wanted = self.connected_peers().filter(|member| !bootstrap.has_all_from(member));
@@ -140,9 +140,8 @@ impl Node {
         }
     }
 
-    /// Returns whether this node has received a digest from every live member, and has copied all
-    /// journals that these digests list. Also returns `true` if the bootstrap has made no progress
-    /// for the failure timeout.
+    /// Returns whether this node has copied all journals that the live members list. Also returns
+    /// `true` if the bootstrap has made no progress for the failure timeout.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let Some(bootstrap) = &self.own.bootstrap else { return true };
         if self.awaits_workers() {

@@ -14,7 +14,7 @@ impl Node {
     }
 
     /// Copies the conflict rule and the placement strategies from `config` into a deserialized
-    /// node. Serialization omits their code. Returns `false` if the rule or the strategies in
+    /// node, because code cannot be serialized. Returns `false` if the rule or the strategies in
     /// `config` differ from the node's.
     pub(crate) fn supply_code(&mut self, config: &Config) -> bool {
         let (rule, strategies) = (&config.rule, &config.strategies);
@@ -26,8 +26,7 @@ impl Node {
         true
     }
 
-    /// Discards the pending outputs, and calls `visit` for every payload of user data that the node
-    /// keeps in its state.
+    /// Discards the pending outputs, and calls `visit` for every process state that the node keeps.
     ///
     /// The outputs are discarded because the recorded state must not depend on how many outputs the
     /// caller has taken.

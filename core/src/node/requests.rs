@@ -48,12 +48,11 @@ pub(crate) enum Wait {
     Forwarded { name: Name, process: ProcessId, replicas: Replicas },
     /// Waits until this node and `replicas` members hold `journal` up to `version`.
     Written { journal: MemberId, version: Version, replicas: Replicas },
-    /// Waits until this node has received all entries that a causal token covers. `behind`
-    /// identifies a journal of which this node still lacks entries, and the version that this node
-    /// needs.
+    /// Waits until this node has received all entries that a causal token covers. `behind` is the
+    /// journal and version of one entry that is still missing.
     CatchUp { token: CausalToken, behind: (MemberId, Version) },
-    /// The process `number` has saved its state, and `sequence` numbers that save. Waits until the
-    /// members that keep copies of the state have confirmed this save or a later save.
+    /// The process `number` has saved its state under the sequence number `sequence`. Waits until
+    /// the members that keep copies have confirmed this or a later state.
     Copied { key: ChildKey, number: u64, sequence: u64 },
     /// Waits until this node has left.
     Leave,
@@ -161,8 +160,7 @@ impl Requests {
         ids.map(|(_, request_id)| *request_id).collect()
     }
 
-    /// Returns the requests that wait for a journal entry. `held` gives a version for each journal.
-    /// Omits the requests that wait for a later version.
+    /// Returns the requests that wait for an entry with a version of at most `held(journal)`.
     pub(crate) fn of_journals(&self, held: impl Fn(&MemberId) -> Version) -> Vec<u64> {
         let journals = self.by_journal.iter();
         let waiting = journals.flat_map(|(of, waiting)| waiting.range(..=(held(of), u64::MAX)));

@@ -1,4 +1,4 @@
-//! Writes shared entries, for instance metadata, the member list and evictions. Exports and
+//! Writes cluster-wide entries, for instance metadata, the member list and evictions. Exports and
 //! restores the state of a cluster.
 
 use alloc::collections::BTreeSet;
@@ -90,8 +90,8 @@ impl Node {
         Ok(Wait::Evict { member_id })
     }
 
-    /// Deletes obsolete entries from this node's journal: evictions of forgotten incarnations, and
-    /// [`SharedKey::GivenUp`] entries of ended children. Runs at every heartbeat.
+    /// Deletes obsolete entries from this node's journal: evictions of incarnations that are no
+    /// longer known, and [`SharedKey::GivenUp`] entries of ended children. Runs at every heartbeat.
     pub(super) fn collect_decisions(&mut self) {
         let Some(me) = self.me.clone() else { return };
         let is_obsolete = |(key, value): &(&SharedKey, &Blob)| match key {
@@ -124,7 +124,8 @@ impl Node {
         self.view.shared_entries.write(me, self.clock.stamp(), key, value);
     }
 
-    /// Handles the next change of a shared entry. Returns `false` if no change is pending.
+    /// Applies the next change of a cluster-wide value, such as metadata. Returns `false` if no
+    /// change is pending.
     pub(super) fn handle_shared_change(&mut self) -> bool {
         let Some((key, value)) = self.view.shared_entries.poll_change() else { return false };
         match key {
@@ -176,8 +177,8 @@ impl Node {
             }
         }
         for (key, value) in self.view.shared_entries.values() {
-            // Omit evictions, records of exceeded restart budgets, and pauses of rebalancing. These
-            // entries have no meaning in another cluster.
+            // Export only metadata and the member list. Other entries, such as evictions, have no
+            // meaning in another cluster.
             if let SharedKey::Meta(scope, name) = key {
                 export.metadata.push((*scope, name.clone(), value.clone()));
             } else if *key == SharedKey::Members {
@@ -187,8 +188,8 @@ impl Node {
         export
     }
 
-    /// Returns the entries for the children and metadata of `Config::restore` that the cluster
-    /// lacks.
+    /// Returns a journal entry for each child and metadata key that `Config::restore` has and the
+    /// cluster lacks.
     pub(super) fn exported_entries(&self) -> Vec<(Blob, Blob)> {
         let Export { children, metadata, .. } = &self.config.restore;
         let children = children.iter().filter(|(key, _)| {

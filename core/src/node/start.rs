@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Returns the child of the supervisor `scope` that holds the name in `spec`. If the name has
-    /// no holder, returns a child that reserves the name through its specification.
+    /// no holder, returns a child with that name in its specification.
     pub(super) fn child_named(&self, scope: Scope, spec: &ChildSpec) -> Option<ChildId> {
         let reserved = spec.name.as_ref()?;
         let (registry, name) = reserved;

@@ -26,7 +26,7 @@ use crate::wire::entry::Presence;
 pub(super) struct OwnStatus {
     /// The last process number that this node has assigned.
     pub(super) last_process: u64,
-    /// Counts the children that this node has accepted, to give each child a unique id.
+    /// Counts the children created on this node, to give each a unique id.
     pub(super) last_start: u64,
     /// Until this time, the node starts no children if fewer than `Config::min_members` members are
     /// up. `None` once that many members have been up, or the time has passed.
@@ -34,19 +34,19 @@ pub(super) struct OwnStatus {
     pub(super) presence: Presence,
     /// The time when the current incarnation of this node joined.
     pub(super) joined: Stamp,
-    /// The current phase of the bootstrap; `None` if no bootstrap is in progress.
+    /// The progress of copying the cluster's state after joining; `None` if no copying is in
+    /// progress.
     pub(super) bootstrap: Option<Bootstrap>,
     /// Whether the node has reported [`Event::Ready`](crate::Event::Ready).
     pub(super) reported_ready: bool,
-    /// Whether the node can get leases, as announced in its member entry.
+    /// Whether the node can get leases, as last announced to its peers.
     pub(super) can_lease: bool,
     /// Whether the node has reached its maximum number of children.
     pub(super) is_full: bool,
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     pub(super) exit_reason: Option<ExitReason>,
     pub(super) has_stopped: bool,
-    /// How many journal entries the node has applied to the view, plus how many children it has
-    /// tried to place, during the current input. At most `STEPS_MAX`.
+    /// The units of work done during the current input, see `STEPS_MAX`.
     pub(super) steps: usize,
 }
 
@@ -56,17 +56,16 @@ pub(super) struct ClusterView {
     /// The incarnations that are up. `claims` contains the claims of these incarnations only. For
     /// an incarnation in `outdated`, `claims` may not reflect this set yet.
     pub(super) visible: Set<MemberId>,
-    /// When an incarnation comes up, the node adds its journal entries to this view in batches.
-    /// When it goes down or stops, the node removes the entries in batches. This map contains the
-    /// incarnations for which batches remain. Each incarnation maps to the version of the last
-    /// entry that the node has already added or removed.
+    /// The incarnations that have come up, gone down or stopped, and that this struct does not
+    /// fully reflect yet. The node adds or removes their journal entries in batches. Each value is
+    /// the version of the last entry processed.
     pub(super) outdated: Map<MemberId, Version>,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
     pub(super) shared_entries: SharedEntries,
-    /// The members in the read view, which is the copy of the cluster state that users read.
+    /// The members as last reported to users through `Output::View`.
     pub(super) shown_members: Map<NodeId, MemberView>,
-    /// Whether members have changed since the last update of the read view.
+    /// Whether members have changed since `Node::handle_members` last ran.
     pub(super) members_changed: bool,
 }
 

@@ -1,10 +1,10 @@
-//! Writes shared journal entries, and copies of the states of children, to the node's durable
-//! store. Restores both when the whole cluster restarts.
+//! Writes cluster-wide entries (such as specifications and metadata) and saved states of children
+//! to the node's durable store. Restores them when the whole cluster restarts.
 //!
 //! The state of a running cluster takes precedence over a store, because a stored child may have
 //! ended while the node was down. A *run* of the cluster lasts until all members have stopped. Each
-//! run has an id, which is kept in a shared entry and in each store. A node restores its stored
-//! entries only if the cluster does not have the stored id.
+//! run has an id, which the members replicate and store. A node restores its stored entries only if
+//! the stored id is from another run.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
@@ -26,30 +26,33 @@ use crate::wire::message::Message;
 /// A node stops if its store confirms no change for this long.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The store keys for the id of the cluster's run, and for the list of the other workers. All other
-/// records use journal keys. The copy of a child's state uses the child's `Key::Claim`.
+/// The store keys for `SharedKey::ClusterRun`, and for the list of the other nodes that run
+/// children. All other records use journal keys. A child's saved state uses the child's
+/// `Key::Claim`.
 const RUN_KEY: &[u8] = b"\xff run";
 const WORKERS_KEY: &[u8] = b"\xff workers";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Store {
-    /// The records that the node has loaded from its store at startup, except for copies of states.
-    /// `None` once the node has restored or discarded them.
+    /// The records that the node has loaded from its store at startup, except children's saved
+    /// states. `None` once the node has restored or discarded them.
     loaded: Option<Map<Blob, Blob>>,
-    /// At startup, the node waits until this time for the workers in the stored list to come up.
+    /// At startup, the node waits until this time for the nodes listed under `WORKERS_KEY` to come
+    /// up.
     awaits_until: Time,
-    /// The hash of each stored value, except for copies of states.
+    /// The hash of each value that `store_entry` manages, to skip unchanged writes.
     hashes: Map<Blob, u64>,
-    /// The keys of shared entries that may differ between the journals and the store.
+    /// The keys of entries that may differ between the journals and the store.
     changed: Set<Blob>,
-    /// The keys of the state copies to delete from the store at the end of the current input.
+    /// The keys of children's saved states to delete from the store at the end of the current
+    /// input.
     deleted_copies: Set<Blob>,
     /// The version of this node's journal right after a restore; `None` once the peers have the
-    /// restored entries. Until then, the store keeps the id of the earlier run, so that the node
+    /// restored entries. Until then, the store keeps its old `RUN_KEY` value, so that the node
     /// restores the entries again after a crash.
     restored_head: Option<Version>,
     /// Changes of the store have sequence numbers. `written` is the last change, `shared_written`
-    /// is the last change of a shared entry, and `durable` is the last change that the store
+    /// is the last change by `store_entry`, and `durable` is the last change that the store
     /// confirmed.
     written: u64,
     shared_written: u64,
@@ -74,8 +77,8 @@ impl Store {
     }
 }
 
-/// Returns whether the entry `key` belongs in a store. Evictions and exceeded restart budgets are
-/// not stored, because they lose their meaning when the whole cluster restarts.
+/// Returns whether the entry `key` belongs in a store. Evictions and records of repeated failures
+/// are not stored, because they lose their meaning when the whole cluster restarts.
 fn outlives_run(key: &Key) -> bool {
     if let Key::SharedEntry(key, _) = key {
         return !matches!(
@@ -93,7 +96,7 @@ fn is_temporary_child(key: &Blob, value: &Blob) -> bool {
 }
 
 /// Returns the error to send instead of `reply` if the node cannot store the change that `reply`
-/// confirms. Returns `None` if `reply` cannot confirm a change of a shared entry.
+/// confirms. Returns `None` if `reply` confirms no change to a stored journal entry.
 fn error_if_unstored(reply: &Reply) -> Option<Reply> {
     let error = RequestError::NotReady;
     match reply {
@@ -114,7 +117,7 @@ fn error_if_unstored(reply: &Reply) -> Option<Reply> {
     }
 }
 
-/// Loads and restores the records of an earlier run.
+/// Loads and restores stored records.
 impl Node {
     pub(super) fn load(&mut self, key: Blob, value: StoredValue) {
         let Some(loaded) = self.store.loaded.as_mut().filter(|_| self.me.is_none()) else { return };
@@ -134,9 +137,9 @@ impl Node {
         loaded.get(RUN_KEY).is_some_and(|run| Some(run) == self.cluster_run())
     }
 
-    /// Returns whether this node must wait for other workers before it becomes ready. After a
-    /// restart of the whole cluster, the newest copy of a child's state can be in the store of any
-    /// worker.
+    /// Returns whether this node must wait for other workers (nodes that run children) before it
+    /// finishes joining. After a restart of the whole cluster, the newest copy of a child's state
+    /// can be in the store of any worker.
     pub(super) fn awaits_workers(&self) -> bool {
         let Some(loaded) = &self.store.loaded else { return false };
         let is_other = |node: &NodeId| *node != self.config.id;
@@ -191,12 +194,12 @@ impl Node {
         restored.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
-    /// Returns whether a stored entry is in no journal, and belongs in the new run.
+    /// Returns whether a stored entry needs restoring. Temporary children are never restored.
     fn is_missing(&self, key: &Blob, value: &Blob) -> bool {
         self.shared_value(key).is_none() && !is_temporary_child(key, value)
     }
 
-    /// Returns the value of the shared entry `key` from the first journal that contains the entry.
+    /// Returns the value of `key` from the first journal that contains it.
     fn shared_value(&self, key: &Blob) -> Option<&Blob> {
         self.replication.writers().find_map(|writer| self.replication.value(writer, key))
     }
@@ -232,8 +235,8 @@ impl Node {
         }
     }
 
-    /// Writes any record other than the copy of a state. Does nothing if the store already has the
-    /// same value.
+    /// Writes any record other than a child's saved state. Does nothing if the store already has
+    /// the same value.
     fn store_entry(&mut self, key: Blob, entry: Option<Blob>) {
         if !self.config.has_store || self.store.loaded.is_some() {
             return;
@@ -270,8 +273,8 @@ impl Node {
         self.outputs.push_back(Output::Store { number: self.store.written, key, value });
     }
 
-    /// Writes the changed shared entries, and holds back the replies that depend on them. Runs at
-    /// the end of each input.
+    /// Writes the changed entries to the store, and holds back the replies that depend on them.
+    /// Runs at the end of each input.
     pub(super) fn store_changes(&mut self) {
         if self.store.loaded.is_some() {
             return;
@@ -347,8 +350,8 @@ impl Node {
         let (now, config) = (self.now, &self.config);
         let is_late = |own: &Bootstrap| own.is_stuck(now, config.failure_timeout / 2);
         if self.own.bootstrap.as_ref().is_some_and(is_late) && self.awaits_workers() {
-            // Restart the bootstrap before it times out. After a timeout, the node would become
-            // ready as soon as the last worker is up, without copying its journals.
+            // Restart the bootstrap before it times out. Otherwise, the node would finish joining
+            // as soon as the last awaited node is up, without copying that node's journals.
             self.own.bootstrap = Some(Bootstrap::new(now));
         }
         if let (Some(head), Some(me)) = (self.store.restored_head, &self.me)

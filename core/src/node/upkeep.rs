@@ -14,16 +14,15 @@ use crate::types::limits::ENDED_CHILDREN_MAX;
 use crate::types::{MemberId, Time};
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// The version of this node's journal up to which the node can delete end records. An end record
-/// states that a child has ended.
+/// The version of this node's journal up to which the node can delete its records of ended
+/// children.
 ///
-/// All members have the end records up to this version. A member may have written entries about a
-/// child before it received the child's end record, and all members have those entries too. No
-/// entry that arrives late can therefore start an ended child again.
+/// All members have the records up to this version. They also have every entry that any member
+/// wrote before receiving those records. No late entry can therefore start an ended child again.
 ///
 /// The watermark advances in rounds. In each round, every member must acknowledge this node's
 /// journal, then send a heartbeat, and then acknowledge all journals. A silent member blocks the
-/// watermark until this node forgets the member.
+/// watermark until it is removed from the membership table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Watermark {
     round: Round,
@@ -92,7 +91,7 @@ impl Node {
     /// Updates this node's member entry, which states whether the node has free capacity and can
     /// get leases.
     ///
-    /// The node announces that it has free capacity again only at heartbeats. With immediate
+    /// A full node waits for the next heartbeat to announce free capacity. With immediate
     /// announcements, a nearly full node would often switch between full and free, and children
     /// would move back and forth. A leaving node skips the update. Before it exits, the node waits
     /// for peers to acknowledge its latest member entry, and each update would restart this wait.
@@ -118,8 +117,8 @@ impl Node {
         let is_stuck = self.retention.watermark.advanced_at + STUCK_AFTER <= self.now;
         let has_too_many = 2 * ENDED_CHILDREN_MAX < self.supervisor.children.ended().len();
         if is_stuck && (has_too_many || self.is_full_of_ends()) {
-            // A member that is down blocks the watermark, and thus the deletion of ended children.
-            // There are too many ended children, so forget the down member that has been silent for
+            // Too many records of ended children have piled up, because deleting them needs an
+            // acknowledgement from every member. Remove the down member that has been silent for
             // longest.
             self.membership.forget_down();
             self.retention.watermark = Watermark::new(self.now);
@@ -129,9 +128,10 @@ impl Node {
     }
 
     /// Deletes merge records that are no longer needed. A merge record states that the winner of a
-    /// conflict has merged the loser's state. The record is needed until the loser has no claim.
+    /// conflict has merged the loser's state. The record is needed while the loser still claims the
+    /// contested child or name.
     ///
-    /// If the winner exits before the loser knows of the merge, the loser resumes and keeps its
+    /// If the winner exits before the loser knows of the merge, the loser restarts and keeps its
     /// claim. In that case, the record is needed only until the loser's node has acknowledged it.
     fn collect_merged_losers(&mut self) {
         let Some(me) = &self.me else { return };
@@ -158,9 +158,9 @@ impl Node {
 
     /// Returns whether this node has every journal that the other members have.
     ///
-    /// Once no journal is missing any more, the result stays `false` for one failure timeout. After
-    /// that, every member must also send a new digest. The wait is necessary because a journal can
-    /// still be in transit to one member after all other members have deleted it.
+    /// After a journal was missing, the result stays `false` for one failure timeout, and then
+    /// until every member has listed its journals again. The wait is necessary because a journal
+    /// can still be in transit to one member after all other members have deleted it.
     fn is_all_shared(&mut self) -> bool {
         let others = self.others();
         let heard: Option<Vec<Time>> =
@@ -174,12 +174,12 @@ impl Node {
     }
 
     /// Deletes the record of a child's end from this node's journal, if no other entry mentions the
-    /// child. Keeps records with a version above the watermark `seen`. Without such a record, a
-    /// delayed entry could start the child again.
+    /// child. Keeps records with a version above `seen` (see `Watermark`), because a delayed entry
+    /// could otherwise start the child again.
     ///
     /// If a child was started with an idempotency key, a repeated start request needs the record.
-    /// The node therefore also keeps such a record while its version is above `old`. The node
-    /// ignores `old` if there are more than `ENDED_CHILDREN_MAX` ended children.
+    /// Such a record therefore stays while it is recent (its version is above `old`), unless there
+    /// are more than `ENDED_CHILDREN_MAX` ended children.
     fn collect_child_ends(&mut self, seen: Version, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let ended = self.supervisor.children.ended();
@@ -206,8 +206,8 @@ impl Node {
     }
 
     /// Deletes outdated values of metadata and other cluster-wide entries from this node's journal.
-    /// Also removes tombstones, and the list of superseded writes that is stored with a value.
-    /// Keeps tombstones and lists that have a version above `old`.
+    /// Up to the version `old`, also removes tombstones, and each value's list of the writes that
+    /// it replaced.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);

@@ -1,6 +1,4 @@
-//! Handles membership changes, and updates the members in the read view. The read view is the copy
-//! of the cluster state that users read. The node updates the read view through [`ViewChange`]
-//! outputs.
+//! Handles membership changes, and reports them to users through [`ViewChange`] outputs.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -12,7 +10,8 @@ use crate::placement::candidates::ClusterHealth;
 use crate::types::{MemberId, NodeId, Set};
 
 impl Node {
-    /// Updates placement, quorums, replication and the read view after a membership change.
+    /// Updates placement, quorums, replication and the users' list of members after a membership
+    /// change.
     pub(super) fn handle_members(&mut self) {
         self.view.members_changed = false;
         if self.has_enough_members() {
@@ -82,9 +81,9 @@ impl Node {
         }
     }
 
-    /// Updates the member `node` in the read view. In a large cluster, the other members follow at
-    /// the end of the input. One digest can add a thousand members, and an update of all members
-    /// for each of them would delay this node's heartbeats.
+    /// Reports the status of the member `node` to users. In a large cluster, changes of other
+    /// members wait until the end of the input. One message can add a thousand members, and a full
+    /// scan for each would delay this node's heartbeats.
     pub(super) fn show_member(&mut self, node: &NodeId) {
         const FEW_MEMBERS: usize = 32;
         if self.view.shown_members.len() <= FEW_MEMBERS {
@@ -103,7 +102,8 @@ impl Node {
         peers.filter(|member_id| self.membership.is_visible(member_id))
     }
 
-    /// Updates how long each member has been silent, because the next digest contains these times.
+    /// Updates how long each member has been silent, because replication sends these times to
+    /// peers.
     pub(super) fn update_silence(&mut self) {
         for member_id in self.membership.not_forgotten() {
             if let Some(silence) = self.membership.silence(member_id, self.now) {

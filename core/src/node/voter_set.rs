@@ -1,4 +1,4 @@
-//! Handles changes of the voter set: proposals, votes, and the adoption of decided voter sets.
+//! Handles changes of the voter set: proposals, votes, and the switch to the decided set.
 
 use alloc::vec::Vec;
 
@@ -112,8 +112,8 @@ impl Node {
         }
     }
 
-    /// Adopts a peer's voter set if it is newer than this node's voter set. If the peer's voter set
-    /// is older, sends this node's voter set to the peer.
+    /// Switches to a peer's voter set if that set is newer. If it is older, sends this node's set
+    /// to the peer.
     pub(super) fn handle_voter_set(&mut self, from: &NodeId, theirs: VoterSet) {
         let Some(ours) = self.leasing.acceptor.as_ref().map(|own| own.voter_set().clone()) else {
             return;
@@ -121,7 +121,7 @@ impl Node {
         if !theirs.is_sound() || !theirs.is_related(&ours) {
             // Ignore a voter set that is invalid or unrelated to this node's set. Two sets are
             // related if they are equal, or one results from changes to the other. The next
-            // handshake detects a mismatch and ends the session.
+            // handshake rejects a peer with an unrelated set.
             return;
         }
         // Prefer the higher epoch. If the epochs are equal, prefer the voter set that lists more of
@@ -140,7 +140,7 @@ impl Node {
         }
     }
 
-    /// Adopts a decided voter set, which must not be older than the current voter set.
+    /// Switches to a decided voter set, which must be at least as new as the current set.
     fn adopt_voter_set(&mut self, voter_set: VoterSet) {
         let (Some(acceptor), Some(voters)) = (&mut self.leasing.acceptor, &mut self.config.voters)
         else {

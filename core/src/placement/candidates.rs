@@ -34,7 +34,7 @@ pub(crate) struct Restrictions {
 }
 
 impl Restrictions {
-    /// Returns whether children may have to move away from `node`, even without rebalancing.
+    /// Returns whether a drain or a rollout of new code may force children off `node`.
     pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
         !self.rollouts.is_empty() || self.cordons.get(node) == Some(&Cordon::Drained)
     }
@@ -48,8 +48,8 @@ pub(crate) struct ClusterHealth {
     pub(crate) is_informed: bool,
     /// Whether this node may take over the children of members that are down.
     pub(crate) may_take_over: bool,
-    /// Whether this node can rule out running members behind a network partition. If so, this node
-    /// sees a claim for every running child.
+    /// Whether this node is sure that no member runs behind a network partition. If so, this node
+    /// knows of every running child.
     pub(crate) is_complete: bool,
     /// Whether a majority of the voters is up.
     pub(crate) has_majority: bool,
@@ -85,9 +85,9 @@ impl CandidateSet {
         self.members.values().any(|able| able.kinds.iter().any(|known| known == kind))
     }
 
-    /// Returns why no member can run a child with the specification `spec`. Each member can be
-    /// excluded for a different reason. The result is the reason of the member that passes the most
-    /// checks in `exclusion`. Returns `None` if some member can run the child.
+    /// Returns why no member can run a child with the specification `spec`. If members are excluded
+    /// for different reasons, returns the reason that `exclusion` checks last. Returns `None` if
+    /// some member can run the child.
     pub(crate) fn obstacle(&self, spec: &ChildSpec) -> Option<Exclusion> {
         let exclusions = self.members.keys().map(|node| self.exclusion(node, spec));
         exclusions.collect::<Option<Vec<Exclusion>>>()?.into_iter().max()
@@ -147,9 +147,8 @@ impl CandidateSet {
         !self.members.get(node).is_some_and(is_right) && self.members.iter().any(is_alternative)
     }
 
-    /// Returns the rollout that applies to the children of `kind`. A child keeps its original kind
-    /// even when a member runs it with the code of a newer kind. A rollout for that newer kind
-    /// takes precedence over a rollout for `kind`.
+    /// Returns the rollout that applies to the children of `kind`. A member may already run these
+    /// children with the code of a newer kind. A rollout for that newer kind then takes precedence.
     fn rollout_for<'a>(&'a self, kind: &'a str) -> Option<(&'a str, u8)> {
         let rollouts = &self.restrictions.rollouts;
         if rollouts.is_empty() {

@@ -72,7 +72,7 @@ pub enum Cordon {
     Drained,
 }
 
-/// A node that an operator has cordoned.
+/// A node that an operator has barred from receiving children.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CordonView {
@@ -80,6 +80,7 @@ pub struct CordonView {
     pub node: NodeId,
     /// The restriction.
     pub cordon: Cordon,
-    /// The number of children that run on the node, or have left their state on the node.
+    /// The number of children that run on the node, or are moving away and still have their state
+    /// there.
     pub children: usize,
 }

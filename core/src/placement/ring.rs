@@ -1,6 +1,6 @@
 //! Multi-probe consistent hashing: each member has points on a ring, and each key is hashed to
-//! [`PROBES`] positions. A lookup finds the next point after each position. Of these points, the
-//! point closest to its position owns the key.
+//! [`PROBES`] positions. A lookup finds the next point after each position. The point at the
+//! shortest distance wins, and its member owns the key.
 //!
 //! If each key had only one position, a point would own all keys between the previous point and
 //! itself. A member with wide gaps before its points would then own too many keys. For example,
@@ -54,7 +54,7 @@ impl Ring {
     /// Returns the member that owns `key`, or `None` on an empty ring.
     ///
     /// The key is hashed to several positions on the ring. Each member has many points on the ring,
-    /// and the lookup finds the next point after each position. The point closest to its position
+    /// and the lookup finds the next point after each position. The point at the shortest distance
     /// determines the owner. If two points are equally close, the smaller member id wins. Takes
     /// O(1) time, without allocation.
     ///
@@ -109,8 +109,8 @@ impl Ring {
     fn next_at(&self, place: u64) -> usize {
         let place = place & !RANK_MASK;
         let mut next = self.starts[(place >> self.shift) as usize] as usize;
-        // `starts` divides the ring into sections, and a section contains on average at most 0.5
-        // points. Two branch-free steps therefore usually find the point, and the loop seldom runs.
+        // `starts` divides the ring into at least twice as many sections as there are points. Two
+        // branch-free steps therefore usually find the point, and the loop seldom runs.
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         while self.points.get(next).is_some_and(|&point| point < place) {

@@ -1,8 +1,8 @@
 //! The processes of this node, with their names and groups.
 //!
-//! A process registers its names in the journal of its own node. The claim index contains the names
-//! from all nodes, whereas this module tracks only local names. Registration is atomic, because the
-//! node checks the claim index and writes the entry within the same input.
+//! A process registers its names in the journal of its own node. `ClaimIndex` contains the names
+//! from all nodes, whereas this module tracks only local names. Registration is atomic on this
+//! node, because one input both checks `ClaimIndex` and writes the entry.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -29,8 +29,8 @@ pub(crate) struct Registry {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LocalProcess {
-    /// The values that determine the rank of the process, which decides conflicts over a name.
-    /// `rank_inputs.origin` is set only for a supervised process.
+    /// The values that decide whether the process wins a conflict over a name. `rank_inputs.origin`
+    /// is set only for a supervised process.
     rank_inputs: RankInputs,
     /// Whether the process has started. `false` while its start function runs.
     has_started: bool,
@@ -54,8 +54,8 @@ impl LocalProcess {
     fn name_entry(&self, name: &Name, lease: Option<NameLease>, value: Blob) -> NameEntry {
         let mut rank_inputs = self.rank_inputs.clone();
         if let Some(lease) = lease {
-            // Ballots are compared only between claims with the same `origin`. Derive `origin` from
-            // the name, so that the ballots decide between all claims on this name.
+            // The highest ballot must win the name, but ballots are compared only if `origin` is
+            // equal. So derive `origin` from the name.
             rank_inputs.origin = Some(Origin { stamp: Stamp::default(), id: id_of_name(name) });
             rank_inputs.ballot = Some(lease.ballot);
         }

@@ -26,14 +26,14 @@ pub enum Mode {
     ///
     /// A child can still run twice, and a name can still have two holders. If the network splits
     /// into two disconnected sides, duplicates last until the side without a quorum has detected
-    /// the split and has stopped its processes. With broken links, or loss in one direction,
+    /// the split and has stopped its processes. If only some links fail, or only in one direction,
     /// duplicates can last as long as the fault.
     Stopping(Quorum),
     /// A child runs only under a lease, which more than half of the [voters](crate::Voters) must
     /// grant. Two leases on the same child never overlap, provided that no clock drifts by more
-    /// than [`rate_error_ppm`](crate::Voters::rate_error_ppm). Without a majority of the voters, no
-    /// child runs once the existing leases have expired. In a registry, a process holds a name only
-    /// under a lease.
+    /// than [`rate_error_ppm`](crate::Voters::rate_error_ppm). Without a majority of the voters,
+    /// all children stop when their leases expire. In a registry, a process holds a name only under
+    /// a lease.
     Exclusive,
 }
 

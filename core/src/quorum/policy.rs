@@ -25,12 +25,12 @@ use crate::types::{NodeId, Stamp};
 
 /// The rule by which a node decides whether it has a quorum.
 ///
-/// A member is up if it sends heartbeats, is ready and is not leaving. Silent and joining members
-/// are not up, but count towards the total number of members. The total excludes members that have
-/// left, were evicted, or were forgotten by this node
+/// A member is up if it sends heartbeats, has finished joining and is not leaving. Silent and
+/// joining members are not up, but count towards the total number of members. The total excludes
+/// members that have left, were evicted, or were forgotten by this node
 /// ([`Config::forget_after`](crate::Config::forget_after)). The total also excludes
-/// [clients](crate::Role::Client). If the cluster has a list of allowed members, the total includes
-/// only listed nodes, even those that never joined.
+/// [clients](crate::Role::Client). A list of allowed members limits the total to the listed nodes.
+/// Listed nodes count even if they never joined.
 ///
 /// The guarantees of the rules hold if the network splits cleanly into two sides, and all members
 /// know each other. No rule guarantees that a child never runs twice
@@ -46,8 +46,8 @@ pub enum Quorum {
     /// same. No side has a quorum if each side has half of the voters, or if half of the voters are
     /// down.
     Voters,
-    /// More than half of the members must be up. The rule ignores leaving members. If the number of
-    /// remaining members is even, the rule also ignores the member with the lowest name.
+    /// More than half of the members must be up. The rule ignores leaving members. To prevent ties
+    /// among an even number of members, it also ignores the member with the lowest name.
     ///
     /// After a split, exactly one side has a quorum. In a cluster of two members, the member with
     /// the higher name has a quorum on its own. If this member fails, no children run. `Uniform`
@@ -83,13 +83,12 @@ pub enum Quorum {
     /// the only member that is down.
     ///
     /// Each member reports its own join time, [`MemberView::joined`](crate::MemberView::joined). A
-    /// new member gets a later join time than the members that admitted it to the cluster. This
-    /// order can be wrong if the new member's clock is more than a day behind their clocks. If two
-    /// clusters merge, the clocks of their members decide which member is the oldest. `KeepOldest`
-    /// corresponds to Pekko's `keep-oldest`.
+    /// new member gets a later join time than the members that admitted it, unless its clock is
+    /// more than a day behind theirs. If two clusters merge, the clocks of their members decide
+    /// which member is the oldest. `KeepOldest` corresponds to Pekko's `keep-oldest`.
     KeepOldest {
         /// If `true`, an oldest member that is cut off from all other members loses the quorum to
-        /// them. The quorum passes only if there are at least two other members.
+        /// them. This requires at least two other members.
         down_if_alone: bool,
     },
 }
@@ -102,7 +101,7 @@ pub(crate) struct ObservedMember<'a> {
     pub(crate) is_reachable: bool,
     /// Whether the member has been silent for so long that it may soon be marked down.
     pub(crate) is_suspect: bool,
-    /// Whether the member has completed its bootstrap.
+    /// Whether the member has copied the cluster's state after joining.
     pub(crate) is_ready: bool,
     pub(crate) is_leaving: bool,
     /// Whether the member is included in the total number of members. `false` for clients, and for
@@ -118,9 +117,9 @@ pub(crate) struct Tally {
     /// Whether this node has a quorum.
     pub(crate) is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
-    /// only if this field is `true`. If most members go silent at once, this node marks them down
-    /// one by one. `is_met` stays `true` while only the first few are marked down. During that
-    /// time, this field prevents the node from taking over their children.
+    /// only if this field is `true`. A node that is cut off marks its peers down one by one, so
+    /// `is_met` stays `true` at first. Without this field, the node would take over the children of
+    /// the first few peers.
     pub(crate) is_met_without_suspects: bool,
     /// How many of the members that the rule considers are up.
     pub(crate) up: usize,

@@ -84,9 +84,9 @@ impl Quorums {
 
     /// Applies all quorum rules to the members in `seen`, which must be sorted by name.
     ///
-    /// Returns each supervisor or registry with a changed [`Tally`], and the new tally. The
-    /// flag is `true` if the quorum was gained or lost. Omits supervisors and registries in the
-    /// exclusive mode, which use leases instead.
+    /// Returns each [`Tally`] that has changed, with its supervisor or registry. The `bool` is
+    /// `true` if the quorum was gained or lost. Omits supervisors and registries in the exclusive
+    /// mode, which use leases instead.
     pub(crate) fn update(
         &mut self,
         now: Time,

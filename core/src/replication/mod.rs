@@ -11,8 +11,8 @@
 //! * A copy of a journal is *closed* at a version if it has all entries up to that version. Readers
 //!   see only the closed content of a copy. Newer entries are *staged*: they stay hidden until the
 //!   rest of their transfer has arrived.
-//! * At each flush, a node *pushes* its new writes to its peers. A peer must first report its
-//!   *head* for the node's journal: the version at which the peer's copy is closed. During a
+//! * At each flush, a node *pushes* its new writes to its peers. Pushes start once the peer has
+//!   reported its *head*: the latest version of the journal that the peer's readers see. During a
 //!   session, a node sends an entry again only if the peer requests it.
 //! * In clusters with more than `push_to_all_max` live members, a node pushes its writes to O(log
 //!   n) peers, which relay them to the other members ([`relay`]).
@@ -49,8 +49,7 @@ use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
 use crate::wire::message::Message;
 
-/// While a journal has at most this many tombstones, it drops a tombstone only after all members
-/// have acknowledged the deletion. This includes the members that are down.
+/// A journal that is not full can keep at least this many tombstones for members that are down.
 const TOMBSTONES_MIN: usize = 1_024;
 
 /// Configuration of a [`Replication`].
@@ -59,9 +58,9 @@ pub struct ReplicationSettings {
     /// Interval at which a node sends a digest to a random peer. A shorter interval repairs lost
     /// messages sooner, but uses more bandwidth.
     pub digest_interval: Duration,
-    /// How long a node remembers a member that sends no heartbeats. A node copies the journal of an
-    /// unknown member only if that member has been silent for less than half this time. Otherwise,
-    /// the copy could bring back a member that other nodes have forgotten.
+    /// How long a node remembers a member that sends no heartbeats. After half this time, nodes
+    /// that do not know the member refuse to copy its journal. A new copy could bring back a member
+    /// that other nodes have forgotten.
     pub forget_after: Duration,
     /// Maximum size of one delta.
     pub budget: DeltaLimits,
@@ -70,7 +69,7 @@ pub struct ReplicationSettings {
     pub push_to_all_max: usize,
     /// The size at which a journal is full, in bytes.
     pub journal_bytes_max: usize,
-    /// The size of all copies together, beyond which they no longer grow.
+    /// The size limit for all journal copies together, in bytes.
     pub all_journals_bytes_max: usize,
 }
 
@@ -143,14 +142,15 @@ struct CopyState {
     request: Option<PendingRequest>,
     /// The time at which the copy was created or last extended by a delta.
     last_progress: Time,
-    /// The head at which this copy was last known to equal the owner's journal. Set when a digest
-    /// from the owner matches the head and fingerprint of the copy. Also set after this node has
-    /// fetched the whole journal again from the owner.
+    /// The version at which this copy was last known to equal the owner's journal. Set when a
+    /// digest from the owner matches the head and fingerprint of the copy. Also set after this node
+    /// has fetched the whole journal again from the owner.
     confirmed: Option<Version>,
-    /// Set while the journal's owner reports a head below the head of this copy. Contains the time
-    /// of the first such report, and the head of the copy at that time.
+    /// Set while the journal's owner reports a lower version than this copy has. Contains the time
+    /// of the first such report, and the copy's version at that time.
     ahead_of_owner: Option<(Time, Version)>,
-    /// Whether the journal's owner has had a session with this node, which proves that it exists.
+    /// Whether the journal's owner has had a session with this node, which proves that the owner is
+    /// real.
     is_direct: bool,
 }
 
@@ -270,8 +270,8 @@ impl Replication {
     /// Sets the members that this node remembers, whether they are up or down.
     ///
     /// This node's journal drops a tombstone when all remembered members have acknowledged it. The
-    /// journal stops waiting for members that are down if it has more than 1,024 tombstones, and
-    /// more tombstones than live entries. It also stops waiting for them if it is full.
+    /// journal does not wait for down members if it is full, or if its tombstones outnumber both
+    /// 1,024 and its live entries.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
     }
@@ -288,8 +288,8 @@ impl Replication {
         }
     }
 
-    /// Drops the staged entries of `member_id`'s journal, which wait for the rest of a transfer.
-    /// Call this when the member is down, because the rest may never arrive.
+    /// Drops the entries of an unfinished transfer of `member_id`'s journal. Call this when the
+    /// member is down, because the rest may never arrive.
     pub fn drop_staged(&mut self, member_id: &MemberId) {
         if let Some(held) = self.held.get_mut(member_id) {
             held.copy.drop_staged();
@@ -347,7 +347,7 @@ impl Replication {
         self.held.get(member_id).map(|held| held.last_progress)
     }
 
-    /// Returns the head of this node's journal.
+    /// Returns the latest version of this node's journal.
     pub fn head(&self) -> Version {
         self.own.head()
     }
@@ -402,8 +402,8 @@ impl Replication {
         }
     }
 
-    /// Returns the version up to which the member `by` has acknowledged a journal. The parameter
-    /// `journal` names the owner of that journal.
+    /// Returns the version up to which the member `by` has acknowledged a journal. `journal` is the
+    /// journal's owner.
     pub fn acked(&self, journal: &MemberId, by: &MemberId) -> Version {
         if self.me.as_ref() == Some(by) {
             return self.closed_head(journal);
@@ -471,9 +471,9 @@ impl Replication {
     /// Drops the tombstones of this node's journal that all members have acknowledged.
     ///
     /// If the journal has too many tombstones (`is_long`), this node does not wait for members that
-    /// are down. If such a member misses a tombstone, the member later receives the whole journal.
-    /// With so many tombstones, the whole journal is smaller than the missed deltas. A full journal
-    /// does not wait either, because it needs the room.
+    /// are down. A member that misses tombstones later receives the whole journal. That is cheap,
+    /// because the tombstones outnumber the live entries. A full journal also drops tombstones
+    /// without waiting for down members, to free space.
     fn collect_tombstones(&mut self) {
         let Some(me) = &self.me else { return };
         if self.members.is_empty() && !(self.held.is_empty() && self.peers.is_empty()) {

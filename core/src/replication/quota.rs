@@ -1,7 +1,8 @@
 //! Limits the size of each copy of a journal, the size of all copies, and their number.
 //!
-//! A node cannot tell an invented member from one that is down, or an invented incarnation from one
-//! that has crashed. So all copies share one limit, which a correct cluster must not reach.
+//! A faulty peer can send journals of members that never existed. They look like the journals of
+//! crashed members, so one size limit covers all copies together. Set the limit above what the
+//! cluster needs.
 
 use core::time::Duration;
 
@@ -9,14 +10,15 @@ use crate::replication::Replication;
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{MemberId, Time};
 
-/// A copy can always grow to this size, so that a member can still join.
+/// A copy may reach this size despite `all_journals_bytes_max`, so that new members can still join.
 const COPY_BYTES_MIN: usize = 64 << 10;
 
 impl Replication {
     /// Returns the maximum size of the copy of `owner`'s journal. Takes O(j) time for j journals.
     ///
-    /// A correct journal can exceed `journal_bytes_max`, because its writer must still claim, adopt
-    /// and end children. If the other copies leave no room, the copy can still change or shrink.
+    /// The result can exceed `journal_bytes_max`, because a node with a full journal still writes
+    /// to take over and end children. If other copies exhaust `all_journals_bytes_max`, this copy
+    /// may keep its current size.
     pub(super) fn copy_bytes_max(&self, owner: &MemberId) -> usize {
         let Some(copy) = self.held.get(owner).map(|held| &held.copy) else { return 0 };
         let all = self.held.values().map(|held| held.copy.size()).fold(0, usize::saturating_add);
@@ -26,10 +28,10 @@ impl Replication {
         room.min(self.settings.journal_bytes_max.saturating_mul(4))
     }
 
-    /// Creates a copy of the journal of a peer with a session, if this node has none.
+    /// Creates a copy of a connected peer's journal, unless the copy exists.
     ///
-    /// If this node has the maximum number of journals, it first drops the smallest copy of an
-    /// owner that may be invented. Invented journals therefore cannot keep a real member out.
+    /// If this node has the maximum number of journals, it first drops the smallest copy among
+    /// owners that never connected to it. Forged journals therefore cannot keep a real member out.
     pub(super) fn admit_peer(&mut self, now: Time, peer: &MemberId) {
         if let Some(held) = self.held.get_mut(peer) {
             held.is_direct = true;

@@ -16,8 +16,8 @@ use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 /// deltas may still be in flight.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Replaces [`RETRY_AFTER`] as the wait after a delta if a copy has received only part of a
-/// transfer. The wait is longer because a peer is probably still sending the rest.
+/// How long an unfinished transfer may stall before a heartbeat triggers a request. Longer than
+/// [`RETRY_AFTER`], because a peer is probably still sending the rest.
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
 /// How many digests a peer can request in a burst. After a burst, the peer must wait between
@@ -30,7 +30,7 @@ const ANSWERS_MAX: u32 = 8;
 const REPEATS_MAX: u32 = 32;
 const REPEATS_EVERY: Duration = Duration::from_millis(50);
 
-/// For how many digest intervals a copy may have a higher head than the journal's owner reports.
+/// For how many digest intervals a copy may have a higher version than the journal's owner reports.
 /// After this time, the node fetches the whole journal again.
 const AHEAD_INTERVALS_MAX: u32 = 10;
 
@@ -68,7 +68,7 @@ impl Replication {
         }
     }
 
-    /// Handles a digest, which contains the head of each journal on the peer `from`.
+    /// Handles a digest, which lists the latest version (head) of each journal on the peer `from`.
     ///
     /// If the peer lacks entries of this node's own journal, this node pushes the entries. If the
     /// peer has a newer copy of another journal, this node requests the missing entries. If the
@@ -98,17 +98,16 @@ impl Replication {
             self.send_digest(&peer, false);
         }
         let journals: Set<MemberKey> = digest.rows.iter().map(|row| row.member_id.key()).collect();
-        // A digest lists all journals on the sender only if it includes the sender's own journal.
+        // Treat the digest as complete only if it includes the sender's own journal.
         if journals.contains(&from.key()) {
             for (_, held) in self.held.iter_mut().filter(|(of, _)| !journals.contains(&of.key())) {
-                // Drop the pending request for this journal, because the peer does not have the
-                // journal.
+                // The peer lacks this journal, so it cannot answer a pending request.
                 held.request.take_if(|request| request.of == peer);
             }
             self.listed.insert(from.clone(), (now, journals));
         }
         // Handle the rows in reverse order, so that the latest incarnation of each node comes
-        // first. When an earlier incarnation follows, this node already knows that it has stopped.
+        // first. This node then recognizes the earlier incarnations as stopped.
         for row in digest.rows.iter().rev() {
             if Some(&row.member_id) != me.as_ref() {
                 self.handle_row(now, from, &peer, row);
@@ -198,7 +197,7 @@ impl Replication {
         self.check();
     }
 
-    /// Handles an acknowledgement, which contains the new heads of copies on the peer `from`.
+    /// Handles an acknowledgement, which lists the versions that the copies on `from` have reached.
     pub fn handle_ack(&mut self, now: Time, from: &MemberId, ack: &Ack) {
         let Some(peer) = self.peer_of(from) else { return };
         for &(key, head) in ack.heads.iter().take(INCARNATIONS_MAX) {
@@ -209,7 +208,7 @@ impl Replication {
         self.send_waiting(now, &peer);
     }
 
-    /// Handles a heartbeat, which contains the head of each journal on the peer `from`.
+    /// Handles a heartbeat, which lists the latest version of each journal on the peer `from`.
     pub fn handle_heartbeat(&mut self, now: Time, from: &MemberId, heartbeat: &Heartbeat) {
         for row in heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX) {
             if let Some(of) = self.keys.get(&row.member_id).cloned() {
@@ -308,11 +307,11 @@ impl Replication {
     /// Returns whether this node accepts a peer's report that the journal of `owner` has reached
     /// version `head`.
     ///
-    /// While this node is connected to the owner, it rejects heads above the highest head that the
-    /// owner has reported. With a forged head, the copy would skip the owner's next writes as
-    /// already known. Deltas from a relay bypass this check ([`is_relay`](Self::is_relay)). If a
-    /// relay has forged a delta, the owner's heartbeats report a lower head than the copy has. This
-    /// node then fetches the whole journal again.
+    /// While this node is connected to the owner, it rejects versions above the highest that the
+    /// owner has reported. A forged higher version would make the copy ignore the owner's next
+    /// writes as duplicates. Deltas from a relay bypass this check ([`is_relay`](Self::is_relay)).
+    /// If a relay has forged a delta, the owner's heartbeats report a lower version than the copy
+    /// has. This node then fetches the whole journal again.
     fn is_credible(&self, from: &MemberId, owner: &MemberId, head: Version) -> bool {
         from == owner || self.peer_of(owner).is_none() || head <= self.acked(owner, owner)
     }
@@ -364,10 +363,10 @@ impl Replication {
     /// Fetches a whole journal again if the peer `from` reports the same head as this node's copy,
     /// but a different fingerprint.
     ///
-    /// Once the journal's owner has confirmed this node's copy at this head, only the owner's
-    /// fingerprint can cause a fetch. This node fetches from the owner if the two have a session.
-    /// Without that session, this node fetches the peer's copy with a probability of one half. If
-    /// this node and the peer both always fetched, they would only swap their copies.
+    /// If the copy matched the owner's journal at this version, this node ignores the fingerprints
+    /// of other peers. This node fetches from the owner if the two have a session. Without that
+    /// session, this node fetches the peer's copy with a probability of one half. If this node and
+    /// the peer both always fetched, they would only swap their copies.
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
@@ -421,9 +420,9 @@ impl Replication {
         }
     }
 
-    /// Requests the entries of `member_id`'s journal above version `need`. While an earlier request
-    /// is pending and younger than [`RETRY_AFTER`], the new request is sent only if it asks the
-    /// same peer for a different version.
+    /// Requests the entries of `member_id`'s journal above version `need`. A pending request
+    /// suppresses new ones for [`RETRY_AFTER`], except those that ask the same peer for a different
+    /// version.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.held.get_mut(member_id) else { return };
         if let Some(request) = &held.request
@@ -437,8 +436,8 @@ impl Replication {
         self.outputs.push_back(ReplicationOutput::Send { to: peer.clone(), message });
     }
 
-    /// Reports the changes of a journal copy that now has all entries up to a new head. The next
-    /// flush acknowledges the copy to the owner of the journal and to `sender`.
+    /// Reports the changes from a completed transfer of `member_id`'s journal. The next flush
+    /// acknowledges the new version to the journal's owner and to `sender`.
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
         let head = self.closed_head(&member_id);
         self.changed(member_id.clone(), changes);

@@ -41,9 +41,9 @@ const TREES: usize = 2;
 /// Both trees are binomial. The position of a member in a tree is its *place*. The writer has place
 /// 0. The other members follow from place 1 on, in the cyclic order of their ids. The writer relays
 /// to the places 1, 2, 4, and so on. The member at place `p` relays to the places `p + 1`, `p + 2`,
-/// `p + 4`, and so on. The offsets stay below the value of the lowest set bit of `p`: place 4
-/// relays only to places 5 and 6. No member is more than ⌈log₂ n⌉ hops from the writer. No member
-/// relays to more than ⌈log₂ n⌉ others.
+/// `p + 4`, and so on. The offsets are smaller than the largest power of two that divides `p`:
+/// place 4 relays only to places 5 and 6. No member is more than ⌈log₂ n⌉ hops from the writer. No
+/// member relays to more than ⌈log₂ n⌉ others.
 ///
 /// In the second tree, all members except the writer are shifted by one place. With at most one
 /// exception, a member that relays in one tree is a leaf in the other tree.
@@ -74,8 +74,8 @@ impl<'a> RelayTrees<'a> {
         Self { live, writer, first, others }
     }
 
-    /// Returns the members to which `node` relays. Each unreachable member is replaced by its own
-    /// children in the tree.
+    /// Returns the members to which `node` relays. `node` bypasses an unreachable member, and
+    /// relays to that member's children in the tree.
     pub(super) fn next(
         self,
         node: &NodeId,
@@ -182,7 +182,7 @@ impl Replication {
     /// Relays the journals that were scheduled for relay since the last flush.
     ///
     /// Each peer reports the latest version that it has of a journal, and gets only later entries.
-    /// Until its first report, a peer gets no entries of that journal.
+    /// Nothing is relayed to a peer before its first report.
     pub(super) fn relay(&mut self, now: Time) {
         for member_id in core::mem::take(&mut self.unrelayed) {
             let head = self.closed_head(&member_id);

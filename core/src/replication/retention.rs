@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::types::Time;
 
-/// How long a journal keeps the tombstone of a shared entry (an entry that any member can write).
-/// If a child was started with an idempotency key, the record of how the child ended is kept for
-/// the same time. Within this time, a start request with the same key returns that record.
+/// How long a journal remembers the deletion of an entry that any member can write. A journal also
+/// remembers the end of a child with an idempotency key for this long. A repeated start request
+/// then learns how the child ended.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 
-/// Minimum time between two samples of the journal's head version.
+/// Minimum time between two samples of the journal's latest version.
 const NOTE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// Timestamped samples of the head version of this node's journal.
+/// Timestamped samples of the latest version (head) of this node's journal.
 ///
 /// Invariants: times and heads never decrease. Only the first sample may be older than
 /// [`DELETE_RETENTION`].

@@ -26,9 +26,8 @@ const STAGED_INTERVALS: u32 = 10;
 /// own send window, and does not count towards the limit.
 const CATCH_UP_BYTES_MAX: usize = 4 * DELTA_BYTES_MAX;
 
-/// The unacknowledged deltas of a journal stop counting as in flight this long after the last of
-/// them was sent. Without this timeout, a lost delta that is never acknowledged could block the
-/// transfer of other journals.
+/// A stream that has sent nothing for this long no longer counts towards `CATCH_UP_BYTES_MAX`.
+/// Without this timeout, a lost delta could block the transfer of other journals.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The transfer of one journal to one peer.

@@ -159,8 +159,8 @@ impl World {
         self.drain(index);
     }
 
-    /// Reports the journal heads of a node to all its peers. The report overtakes the messages in
-    /// flight.
+    /// Reports a node's latest journal versions to all its peers. The report overtakes the messages
+    /// in flight.
     fn heartbeat(&mut self, index: usize) {
         let heads: Vec<(MemberId, Version)> = self.nodes[index]
             .writers()

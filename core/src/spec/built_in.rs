@@ -32,9 +32,9 @@ impl PlacementStrategy for Placement {
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
             Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
-            // A member accepts new children until it exceeds its fair share by a margin of `percent
-            // - 100` percent. A running child moves only at twice this margin. With a stricter
-            // limit, children would move back and forth whenever a child starts or ends.
+            // Hysteresis: a member accepts new children up to `percent - 100` percent above its
+            // fair share, but keeps running children up to twice that margin. Otherwise, children
+            // would move back and forth whenever a child starts or ends.
             Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }

@@ -42,7 +42,7 @@ pub struct ChildSpec {
     /// limit.
     pub budget: Option<Budget>,
     /// The parent of this child, which is another child of the same supervisor. This child ends
-    /// when its parent ends permanently, or is merged with a child of the same name. Restarts and
+    /// when its parent ends permanently, for example by losing a conflict over a name. Restarts and
     /// moves of the parent do not end the child.
     pub parent: Option<ChildId>,
     /// Whether the parent fails when this child is quarantined (kept stopped after too many
@@ -138,9 +138,9 @@ pub enum Outcome {
         /// Why the start failed.
         reason: String,
     },
-    /// The start function reported that there is nothing to run.
+    /// The start function declined to start a process.
     Ignored,
-    /// The child was merged into another child with the same name.
+    /// The child lost a conflict over its name to another child, which received its state.
     MergedInto {
         /// The id of the child that continues.
         winner: ChildId,

@@ -41,8 +41,8 @@ impl Copies {
     }
 }
 
-/// When a process saves its state with [`Command::SaveCopy`](crate::Command::SaveCopy). This crate
-/// only passes the setting to the runtime, which must trigger the saves.
+/// When a process saves its state with [`Command::SaveCopy`](crate::Command::SaveCopy). The caller
+/// of this crate must trigger the saves.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub enum CopyTrigger {
     /// The process saves its state explicitly.

@@ -7,12 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::spec::rule::{Contender, Precedence};
 use crate::types::{ChildId, ProcessId, Stamp};
 
-/// The origin of a process: the id of the child that the process runs, and the time when a member
-/// accepted that child. For an unsupervised process, the origin contains the time of the spawn and
-/// an id derived from the process id.
+/// The creation time and the id of the child that a process runs.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Origin {
-    /// The time at which the child was accepted, or the unsupervised process was spawned.
+    /// The time at which the child was created, or the unsupervised process was spawned.
     pub stamp: Stamp,
     /// The id of the child. For an unsupervised process, an id derived from its incarnation and
     /// local id.
@@ -38,16 +36,17 @@ pub struct Origin {
 pub struct Rank {
     /// The origin of the process.
     pub origin: Origin,
-    /// How often the child was taken over from a node that was considered down.
+    /// How often the child has failed over from a node that was considered down.
     pub takeovers: u32,
     /// The ballot number of the lease under which the process runs
     /// ([`Mode::Exclusive`](crate::Mode::Exclusive)). Later leases have higher ballots. `None` if
     /// the process needs no lease.
     pub ballot: Option<u64>,
-    /// The number of planned moves of the child since the last takeover. Always 0 if the process
+    /// The number of planned moves of the child since its last failover. Always 0 if the process
     /// needs a lease.
     pub moves: u64,
-    /// The time at which the node claimed the child, or the unsupervised process was spawned.
+    /// The time at which this process's node took on the child, or spawned the unsupervised
+    /// process.
     pub stamp: Stamp,
     /// The id of the process, which makes every rank unique.
     pub process: ProcessId,

@@ -60,7 +60,8 @@ pub enum Exclusion {
     /// The member has stopped restarting the child after too many failures.
     #[error("gave up the child after repeated failures")]
     GaveUp,
-    /// A [rollout](crate::Command::SetRollout) assigns the child to another version of its code.
+    /// A [rollout](crate::Command::SetRollout) assigns the child a code version that the member
+    /// does not run.
     #[error("has another version of the code than the rollout assigns to the child")]
     Version,
     /// An operator is draining the member: all its children must move to other members.

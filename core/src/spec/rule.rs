@@ -26,7 +26,7 @@ impl Precedence {
     /// # Errors
     ///
     /// Fails if there are more than 64 bytes. The limit is low because the bytes are replicated
-    /// with every claim that a process makes on a child or name.
+    /// with each child or name that a process holds.
     pub fn new(bytes: impl Into<Blob>) -> Result<Self, IdError> {
         let blob = bytes.into();
         let (bytes, max) = (blob.len(), PRECEDENCE_BYTES_MAX);
@@ -59,9 +59,9 @@ impl<'de> Deserialize<'de> for Precedence {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Contender<'a> {
-    /// The id of the child that the process runs, and the time when a member accepted that child.
+    /// The creation time and the id of the child that the process runs.
     pub origin: Origin,
-    /// How often the child was taken over from a node that was considered down.
+    /// How often the child has failed over from a node that was considered down.
     pub takeovers: u32,
     /// The [`Precedence`] of the process.
     pub precedence: &'a [u8],
@@ -89,9 +89,8 @@ impl<'a> Contender<'a> {
 /// treated as equal.
 ///
 /// If a rule is cyclic (`a` beats `b`, `b` beats `c`, and `c` beats `a`), nodes with the same
-/// replicated data still choose the same winner for each child or name. However, if processes
-/// compete for several names, every process can lose one of the names. In that case, none of these
-/// processes is stopped.
+/// replicated data still choose the same winner for each child or name. However, processes that
+/// compete for several names can each lose one name. The nodes then stop none of these processes.
 ///
 /// If the result depends on more than the arguments, nodes can choose different winners, and the
 /// conflict can stay unresolved.
@@ -151,7 +150,7 @@ impl Rule {
     const NEWEST: &'static str = "newest/1";
 
     /// Returns the rule `oldest/1`: the process with the earlier [`Origin`] continues. The origin
-    /// is the time at which a child was accepted, or an unsupervised process was spawned.
+    /// is the time at which a child was created, or an unsupervised process was spawned.
     pub const fn oldest() -> Self {
         Self(Kind::Oldest)
     }

@@ -14,14 +14,12 @@ use crate::types::{ChildId, Labels, Map, NodeId, check_text};
 
 /// The strategy that chooses one of the members that can run a child.
 ///
-/// With `Ring`, each member computes the placement locally. Any other strategy is called only by
-/// the child's *ring owner*. This is the first member on the consistent-hash ring that can run the
-/// child. The ring owner writes the choice into its journal, and the chosen member runs the child.
-/// Each start with a strategy other than `Ring` therefore takes one more network delay.
+/// With `Ring`, each member computes the placement locally. Any other strategy is normally called
+/// only by the *ring owner*: the member that `Ring` would choose. The ring owner replicates its
+/// choice, and the chosen member runs the child. Each start with a strategy other than `Ring`
+/// therefore takes one more network delay.
 ///
-/// If the chosen member can no longer run the child, the ring owner calls the strategy again. If
-/// the child needs a lease and the chosen member fails to get it, each other member calls the
-/// strategy with itself as the only candidate.
+/// If the chosen member can no longer run the child, the ring owner calls the strategy again.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Placement {
@@ -126,12 +124,11 @@ pub trait PlacementStrategy: Send + Sync {
     /// Returns the member that should run the child. The member must come from [`Choice::able`].
     ///
     /// If the strategy returns `None`, the child waits. The strategy is called again at the next
-    /// heartbeat, and whenever members change. The cluster is not considered converged while a
-    /// child waits.
+    /// heartbeat, and whenever members change. `Command::Converged` does not succeed while a child
+    /// waits.
     ///
-    /// If the child needs a lease, the chosen member may fail to get the lease in time. Each of the
-    /// other members then calls the strategy with a choice in which only that member can run the
-    /// child.
+    /// If the child needs a lease, the chosen member may fail to get the lease in time. Every other
+    /// member then calls the strategy, with only itself in `Choice::able`.
     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>>;
 
     /// Returns whether a child that runs on `candidate` may stay there after a membership change.

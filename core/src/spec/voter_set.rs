@@ -42,10 +42,9 @@ impl VoterSet {
         self.lineage.first().copied().unwrap_or_else(|| self.fingerprint())
     }
 
-    /// Returns whether this voter set equals `other` or descends from `other`. The voters agree on
-    /// only one set for each epoch, so the history of a voter set never branches. So if two
-    /// histories begin with the same voter set, the set with the higher epoch descends from the
-    /// other set.
+    /// Returns whether this voter set equals `other` or is a later version of `other`. The voters
+    /// agree on one set per epoch, so histories never branch. For two sets with the same `origin`,
+    /// comparing the epochs is therefore enough.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         let fingerprint = other.fingerprint();
         let is_later = other.epoch < self.epoch;
@@ -122,8 +121,7 @@ pub struct Accepted {
 pub struct VoterRecord {
     /// The latest voter set that the node knows.
     pub voter_set: VoterSet,
-    /// The highest ballot for which the node has made a promise. The node rejects proposals with
-    /// lower ballots.
+    /// The node's Paxos promise: the node rejects proposals with lower ballots.
     pub promised: Option<Ballot>,
     /// The last proposal that the node has accepted.
     pub accepted: Option<Accepted>,
@@ -156,7 +154,7 @@ impl VoterRecord {
 )]
 pub struct VoterRecordError;
 
-/// The state of a node's store for its voter record, at the time when the node starts.
+/// What a node's store for its `VoterRecord` contains at startup.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub enum VoterStore {
     /// The node has no store, so it has no vote in changes of the voter set.

@@ -31,10 +31,9 @@ const MILLION: u32 = 1_000_000;
 ///   the machine sleeps ([`Runtime`](crate::api::transport::Runtime)).
 /// * No two running nodes have the same voter id.
 /// * A voter restarts as a new [`Node`](crate::Node). If the voter has a store, it restarts with
-///   the last stored record ([`VoterStore`](crate::VoterStore)). Once the voters have changed, an
-///   extra rule applies to each former or current voter that loses its store. That node must
-///   restart either under a new id, or with the current voters and their epoch in its
-///   configuration.
+///   the last stored record ([`VoterStore`](crate::VoterStore)). If the voter set has ever changed,
+///   a former or current voter that loses its store must restart with a new configuration: either a
+///   new id, or the current voters and their epoch.
 ///
 /// Leases are safe even if clocks show different times or nodes pause. They are also safe if
 /// messages are delayed, lost, duplicated or reordered.
@@ -67,9 +66,9 @@ impl Voters {
         self.nodes.len() / 2 + 1
     }
 
-    /// Returns the duration of a promise, measured on the voter's clock. After a voter grants a
-    /// lease, it refuses the same lease to other holders for this duration. The promise outlasts
-    /// the lease, even if the voter's clock runs fast and the holder's clock slow.
+    /// Returns how long a voter refuses a lease to other nodes after granting it, on the voter's
+    /// clock. This promise outlasts the lease, even if the voter's clock runs fast and the holder's
+    /// clock slow.
     ///
     /// A voter that has just started grants no leases for the duration of a promise, because it has
     /// forgotten its earlier promises.
@@ -192,7 +191,7 @@ pub enum VotersError {
 /// In two cases, a later token is higher only if the wall clocks are accurate enough:
 /// * A voter was restarted or replaced after it granted the earlier lease. The later token is still
 ///   higher if wall clocks differ by less than the duration of a lease.
-/// * No process claimed a name for ten minutes, so the voters have forgotten its earlier tokens.
+/// * The leased name was unused for ten minutes, so the voters have forgotten its earlier tokens.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct FencingToken(u64);
 

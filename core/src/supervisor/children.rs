@@ -19,8 +19,8 @@ use crate::wire::entry::{
     SpecEntry,
 };
 
-/// The maximum number of merges that a lookup follows, each from the loser to the winner. The
-/// merges can form a cycle, because the two sides of a network split can merge two children in
+/// The maximum length of a chain "child A was merged into B, B into C" that `merged_into` follows.
+/// The chain can be a cycle, because the two sides of a network split can merge two children in
 /// opposite directions.
 const MERGES_MAX: usize = 16;
 
@@ -29,7 +29,7 @@ pub(crate) struct JournalEntry<E> {
     /// The incarnation that wrote the entry.
     pub(crate) member_id: MemberId,
     pub(crate) entry: E,
-    /// Whether the entry is visible. Entries of an incarnation that is down are hidden.
+    /// Whether that incarnation is up.
     pub(crate) visible: bool,
 }
 
@@ -43,7 +43,7 @@ impl ChildClaim {
         self.entry.rank_inputs.rank(&self.member_id)
     }
 
-    /// Returns the record that remains after this claim is deleted for the reason `released`.
+    /// Returns what this node remembers of the claim after its deletion for the reason `released`.
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
         let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
@@ -98,8 +98,8 @@ pub(crate) struct Child {
     pub(crate) history: Vec<ChildMove>,
     /// The nodes on which the child has exceeded its restart budget, sorted by id.
     pub(crate) given_up: Vec<GivenUp>,
-    /// The process of the child in the read view. The outer `None` means that the read view does
-    /// not contain the child. The inner `None` means that no process runs the child.
+    /// The process that lookups return for the child. The outer `None` means that lookups do not
+    /// find the child. The inner `None` means that no process runs the child.
     pub(crate) shown: Option<Option<ProcessId>>,
 }
 
@@ -108,14 +108,13 @@ impl Child {
         self.claims.iter().filter(|claim| claim.visible)
     }
 
-    /// Returns the claim of `member_id` on the child, even if the claim is hidden.
+    /// Returns the claim of `member_id` on the child, even if that member is down.
     pub(crate) fn claim_of(&self, member_id: &MemberId) -> Option<&ClaimEntry> {
         let claim = self.claims.iter().find(|claim| claim.member_id == *member_id);
         claim.map(|claim| &claim.entry)
     }
 
-    /// Returns whether `node` is up and holds either a claim on the child, or the child's state
-    /// during a move.
+    /// Returns whether `node` is up, and claims the child or keeps its state during a move.
     pub(crate) fn is_on(&self, node: &NodeId) -> bool {
         self.visible_claims().any(|claim| claim.member_id.node() == node)
             || self.open_handovers().any(|handover| handover.member_id.node() == node)
@@ -142,7 +141,7 @@ impl Child {
         })
     }
 
-    /// Returns whether the last deleted claim came from `node`, and the child has since started.
+    /// Returns whether the child is running, and its previous run was on `node`.
     pub(super) fn has_just_moved_from(&self, node: &NodeId) -> bool {
         let last = self.deleted_claim.as_ref().filter(|last| last.node == *node);
         let epoch = last.and_then(|last| last.epoch.checked_add(1));
@@ -156,8 +155,8 @@ impl Child {
             && self.open_handovers().next().is_none()
     }
 
-    /// Returns whether the handover `id` exists or may still arrive. The handover may still arrive
-    /// while the process that `id` names has a claim on the child.
+    /// Returns whether the handover `id` exists or may still arrive. `id` names a process, which
+    /// can still hand over its state while it claims the child.
     pub(super) fn may_hand_over(&self, id: HandoverId) -> bool {
         let is_source = |of: &ChildClaim| (of.member_id.key(), of.entry.rank_inputs.number) == id;
         self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
@@ -174,16 +173,16 @@ impl Child {
         claims.chain(self.deleted_claim.as_ref().map(|deleted| deleted.epoch)).max().unwrap_or(0)
     }
 
-    /// Returns the member that the placement strategy chose most recently. Ignores members for
-    /// which `is_able` returns `false`. Ignores choices in the journals of members that are down.
+    /// Returns the placement strategy's latest choice among the members that pass `is_able`.
+    /// Ignores choices written by members that are down.
     fn latest_choice(&self, is_able: impl Fn(&NodeId) -> bool) -> Option<&NodeId> {
         let visible = self.assigned.iter().filter(|assigned| assigned.visible);
         let choices = visible.map(|assigned| &assigned.entry).filter(|choice| is_able(&choice.to));
         choices.max_by_key(|&choice| (choice.stamp, &choice.to)).map(|choice| &choice.to)
     }
 
-    /// Returns the member that the placement strategy chose most recently. Ignores a member if it
-    /// cannot run the child, or if `can_claim` returns `false` for it.
+    /// Returns the placement strategy's latest choice among the members that can run the child and
+    /// pass `can_claim`.
     pub(super) fn chosen(
         &self,
         candidate_set: &CandidateSet,
@@ -202,8 +201,8 @@ impl Child {
         Some(ChildLocation { node, group: self.group(scope) })
     }
 
-    /// Returns the placement group of the child. Returns `None` if the ring places the child, or if
-    /// the child has no placement key.
+    /// Returns the child's supervisor and placement key. Returns `None` if the child has no such
+    /// key, or uses the default placement by hash ring.
     pub(crate) fn group(&self, scope: Scope) -> Option<PlacementGroup> {
         let spec = &self.spec.as_ref().filter(|entry| !entry.spec.placement.is_ring())?.spec;
         Some((scope, spec.placement_key.clone()?))
@@ -211,10 +210,9 @@ impl Child {
 
     /// Returns whether an unclaimed child may still run on a member that this node does not see.
     ///
-    /// A member that is considered down may still run the child if that member has a claim on it.
-    /// An unreachable member may also have started the child without this node's knowledge. This
-    /// node assumes so in two cases: the child had a claim earlier, or only members that are down
-    /// have its specification.
+    /// A member that seems down may still run a child that it claims. During a network partition, a
+    /// claim may also be unknown to this node. This node suspects an unknown claim if the child was
+    /// claimed before, or if only members that are down have its specification.
     pub(crate) fn may_run_unseen(&self, context: &Context<'_>) -> bool {
         let is_of_others = || {
             self.deleted_claim.is_some()
@@ -234,8 +232,8 @@ impl Child {
             .or_else(|| self.deleted_claim.clone())
     }
 
-    /// Returns the start reason, the takeover count and the move count for the child's next
-    /// process. The counts include the next start. A takeover resets the move count.
+    /// Returns why the child's next process starts, the number of failovers, and the number of
+    /// moves since the last failover. Both numbers include the next start.
     pub(super) fn succession(&self) -> (StartReason, u32, u64) {
         let Some(last) = self.last_claim() else { return (StartReason::Fresh, 0, 0) };
         let is_lost =
@@ -308,8 +306,8 @@ impl Child {
         }
     }
 
-    /// Returns the member that must start the child or call its placement strategy. Returns `None`
-    /// if no member can run the child, or if the child has failed on too many nodes.
+    /// Returns the member that must start the child, or must choose another member to start it.
+    /// Returns `None` if no member can run the child, or if the child has failed on too many nodes.
     pub(crate) fn owner<'a>(
         &'a self,
         id: ChildId,
@@ -326,9 +324,9 @@ impl Child {
             .or_else(|| candidate_set.ring.candidates(&place).find(is_able))
     }
 
-    /// Returns whether the child is in quarantine. A node gives up on a child that fails too often
-    /// there. The quarantine begins once `budget.nodes` nodes have given up, or once no other node
-    /// could run the child.
+    /// Returns whether the child is in quarantine, so that no node starts it. A node gives up on a
+    /// child that fails too often there. The quarantine begins once `budget.nodes` nodes have given
+    /// up, or once no other node could run the child.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
@@ -376,7 +374,7 @@ impl Child {
         running.map(|claim| claim.rank().process)
     }
 
-    /// Returns the child's entry for the read view, with `process` as its current process.
+    /// Describes the child for lookups, with `process` as its current process.
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
         let spec = &self.spec.as_ref()?.spec;
         let name = spec.name.as_ref().map(|(_, name)| name.clone());
@@ -412,8 +410,8 @@ impl Child {
 /// * `reserved` contains the names of the children that have a specification and have not ended.
 /// * `ended` contains the children that have ended.
 /// * `given_up` contains the children that have exceeded their restart budget on at least one node.
-/// * `nested` pairs each nested child with its parent, until the nested child has both ended and
-///   stopped.
+/// * `nested` pairs each child with its parent, if any, until the child has ended and its process
+///   has stopped.
 /// * `loads` counts each child at its [`Child::location`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Children {
@@ -464,8 +462,8 @@ impl Children {
         (again == *self).then_some(()).ok_or("an index of the children is wrong")
     }
 
-    /// Follows the known chain of merges from the child `key`, and returns the final winner.
-    /// Returns `None` if the child `key` was not merged.
+    /// Returns the child into which the child `key` was merged after a name conflict, if any. If
+    /// that child was merged too, follows the chain to its end.
     pub(crate) fn merged_into(&self, (scope, child): ChildKey) -> Option<ChildId> {
         let winner = |loser: &ChildId| {
             let end = self.child(&(scope, *loser))?.end.as_ref()?;
@@ -496,20 +494,20 @@ impl Children {
         index.iter().map(entry)
     }
 
-    /// Iterates over the nested children of `parent`. Skips those that have both ended and stopped.
+    /// Iterates over the children of `parent`. Skips ended children that no longer have a process.
     pub(crate) fn nested(&self, parent: &ChildKey) -> impl Iterator<Item = ChildKey> {
         let id = |byte| (parent.0, ChildId::from_bytes([byte; 16]));
         let nested = self.nested.range((*parent, id(0))..=(*parent, id(u8::MAX)));
         nested.map(|(_, key)| *key)
     }
 
-    /// Iterates over the children that reserve `name`, in all supervisors. A child reserves its
-    /// name until it ends, even between two runs.
+    /// Iterates over the children that specify `name` and have not ended, in all supervisors.
+    /// Includes children that are not running.
     pub(crate) fn reservers(&self, name: &(Scope, Name)) -> impl Iterator<Item = &ChildKey> {
         self.reserved.get(name).into_iter().flatten()
     }
 
-    /// Records which process the read view shows for the child `key`.
+    /// Records which process lookups return for the child `key`.
     pub(super) fn set_shown(&mut self, key: ChildKey, shown: Option<Option<ProcessId>>) {
         if shown.is_some() {
             // Skip `Self::change`, because no index depends on `shown`.
@@ -578,8 +576,8 @@ impl Indexed {
     }
 }
 
-/// Updates an index entry if it has changed. Calls `set` to remove the old entry (`before`), and
-/// again to insert the new entry (`after`).
+/// Replaces the index entry `before` with `after`, if they differ. `set` inserts or removes an
+/// entry.
 fn update<T: PartialEq>(before: Option<T>, after: Option<T>, mut set: impl FnMut(T, bool)) {
     if before != after {
         before.into_iter().for_each(|entry| set(entry, false));

@@ -16,11 +16,9 @@
 //! withdraws its request. A member that gets no majority of the voters withdraws its request, and
 //! retries after a back-off.
 //!
-//! If the child has a placement strategy, the member that the strategy chooses has the first turn.
-//! Until that choice is made, the first member on the ring has the first turn, because that member
-//! calls the strategy. All other members wait for an extra fifth of the lease duration, so that the
-//! chosen member has time to learn of the choice. The other members claim the child only if it
-//! stays unclaimed for this time.
+//! If the child has a placement strategy, the first member on the ring calls the strategy. The
+//! chosen member then has the first turn. All other members wait for an extra fifth of the lease
+//! duration, so that the chosen member has time to learn of the choice.
 
 use core::time::Duration;
 
@@ -40,9 +38,9 @@ const STEP: Duration = Duration::from_millis(100);
 /// Whether this node should claim a child now.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ClaimTurn {
-    /// This node has the first turn to claim the child, and decides where the child runs.
+    /// This node is the preferred member for the child, and decides where the child runs.
     Owns,
-    /// This node should claim the child, because no member with an earlier turn has claimed it.
+    /// This node should claim the child, because no member ahead of it has done so in time.
     StandsIn,
     /// Another member should claim the child, or this node must wait for its turn.
     Waits,
@@ -89,8 +87,8 @@ impl Supervisor {
     }
 
     /// Returns whether `node` can claim children of the supervisor `scope`. If these children need
-    /// leases, `node` must have announced that it can get a lease. The local node always qualifies,
-    /// because its own announcement may be outdated.
+    /// leases, `node` must have announced that it can get a lease. For the local node, the result
+    /// is always `true`, because its announcement may be outdated.
     pub(super) fn can_claim(&self, context: &Context<'_>, scope: Scope, node: &NodeId) -> bool {
         !context.config.is_exclusive(scope)
             || context.candidate_set.can_lease(node)
@@ -142,10 +140,9 @@ impl Supervisor {
         self.set_phase(number, RunPhase::Starting);
         self.start_or_fetch(context, number, Some(until));
         let child = self.children.child(&key).expect("claimed children are known");
-        // If this node was not the first choice for the child, schedule rebalancing. Do so only if
-        // the ring places the child. With another placement strategy, the entry that names the
-        // chosen member may already be deleted. Without that entry, `place_of` cannot tell which
-        // member was the first choice.
+        // Schedule rebalancing if the hash ring prefers another node for the child. Skip children
+        // with other placement strategies, because the journal entry that names their preferred
+        // node may already be deleted.
         let is_ours = !self.is_placed_by_ring(&key)
             || place_of(child, key.1, context.candidate_set, context.me.node()) == Some(0);
         if is_first && !is_ours {
@@ -187,8 +184,8 @@ impl Supervisor {
     }
 
     /// Withdraws this node's pending lease request for the child `key` if another member takes
-    /// precedence. A member takes precedence if it already runs the child, or if it has claimed the
-    /// child and has an earlier turn than this node.
+    /// precedence. That member either runs the child already, or claims it and precedes this node
+    /// in the order of `place_of`.
     pub(super) fn withdraw_if_outranked(&mut self, context: &Context<'_>, key: ChildKey) {
         if !context.config.is_exclusive(key.0) {
             return;

@@ -14,7 +14,8 @@
 //!
 //! A holder deletes a copy when the child has ended, or when the owner reports that the copy is no
 //! longer needed. The owner sends this report to a former holder only after the current holders
-//! have their copies. While a child has no owner, its holders replace lost copies themselves.
+//! have their copies. While no node runs the child, the holders send their copies to the next
+//! workers, to replace lost copies.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -47,11 +48,10 @@ const INLINE_BYTES_MAX: usize = 8 << 10;
 /// child can arrive later than the copy.
 const UNKNOWN_CHILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// The bytes that a copy counts towards [`UNKNOWN_COPIES_BYTES_MAX`], besides its state.
+/// The bytes added to the size of each state when checking [`UNKNOWN_COPIES_BYTES_MAX`].
 const COPY_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// A chunk request names either a copy or a process by number. This bit marks the numbers of
-/// copies.
+/// Set in the id of each copy. Chunk requests use one field for the ids of copies and of processes.
 const COPY_NUMBER_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -79,11 +79,11 @@ pub(super) struct HeldCopies {
     /// The offered copies that this node is fetching in chunks.
     offered: Map<ChildKey, CopyHeader>,
     transfers: Transfers,
-    /// The size of each copy that was offered while its child was unknown. `unknown_bytes` is the
-    /// sum of these sizes.
+    /// The size of each copy that arrived before its child's specification. `unknown_bytes` is the
+    /// sum.
     unknown: Map<ChildKey, usize>,
     unknown_bytes: usize,
-    /// The key at which the next check for deletion continues.
+    /// The key at which the periodic scan for obsolete copies continues.
     cursor: Option<ChildKey>,
     last_number: u64,
 }
@@ -152,7 +152,7 @@ impl Child {
     }
 }
 
-/// Returns whether this node has neither the specification nor the end of a child.
+/// Returns whether this node has neither the child's specification nor a record that it has ended.
 fn is_unknown(child: Option<&Child>) -> bool {
     child.is_none_or(|child| child.spec.is_none() && child.end.is_none())
 }
@@ -219,7 +219,8 @@ impl Supervisor {
         };
         let known = self.usable_copy(&key).filter(|known| header.version <= known.header.version);
         let known = known.cloned();
-        // The owner repeats an ignored offer, and the specification has usually arrived by then.
+        // Limit the memory for copies of unknown children. The sender repeats an ignored offer, and
+        // the child's specification has usually arrived by then.
         if known.is_none() && is_unknown(self.child(&key)) && !self.copies.reserve(key, bytes) {
             return;
         }
@@ -340,8 +341,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns the member that runs the child `key`, if this node's copy is surplus. A copy is
-    /// surplus if the ring selects only other nodes to keep the child's copies.
+    /// Returns the member that runs the child `key`, if the ring selects only other nodes to keep
+    /// the child's copies.
     fn surplus_for(&self, context: &Context<'_>, key: ChildKey) -> Option<MemberId> {
         let child = self.child(&key)?;
         let owner = child.running(&context.config.rule).map(|process| process.member_id);

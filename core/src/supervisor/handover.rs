@@ -23,9 +23,8 @@
 //!   If the source cannot run the child, the target picks a member that is connected to the source.
 //! * If no chunk arrives for the failure timeout, the target assigns the child back to the source.
 //!   If the source cannot run the child, the target starts the child without the state.
-//! * If the child already runs without the state, its process fetches and merges the state. If the
-//!   child needs a lease, the source discards the state instead, because the process with the later
-//!   lease takes precedence.
+//! * If the child has already started without the state, its process fetches and merges the state.
+//!   But if that process holds a newer lease, the source discards the state as outdated.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -42,13 +41,13 @@ use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Time};
 use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, HandoverId, Key};
 use crate::wire::message::{ChunkId, ClaimKey, Message, StateChunk};
 
-/// The states that this node keeps for the next processes of their children.
+/// The states of children that have stopped here for a move and wait to be fetched.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeptStates {
     /// Each map key has two parts: the child, and the local id of the process that left the state.
     pub(super) states: Map<(ChildKey, u64), KeptState>,
-    /// The last time that a move from this node made progress. A move makes progress when this node
-    /// keeps its state, sends a new chunk, or sees the child start elsewhere.
+    /// The last time that a move from this node made progress. Progress means that a process left a
+    /// state, a new chunk was sent, or a child started elsewhere.
     progress_at: Time,
     /// The number of states that this node has discarded while it was leaving.
     pub(super) lost_on_leave: usize,
@@ -84,9 +83,9 @@ fn send_chunk(to: &MemberId, id: ChunkId, state: &[u8]) -> Option<Effect> {
 
 /// Methods for the source of a move, which is the node that the child leaves.
 impl Supervisor {
-    /// Keeps and announces the state of the process `number`, which has stopped for a move. Call
-    /// this before deleting the claim, so that every member always sees the claim, the
-    /// announcement, or both.
+    /// Keeps the state of the process `number`, which has stopped for a move, and announces the
+    /// state in the journal. Call this before deleting the claim, or another member could start the
+    /// child without the state.
     pub(super) fn keep_state(&mut self, context: &mut Context<'_>, number: u64, bytes: Blob) {
         self.include_initial_state(number);
         let instance = &self.instances[&number];
@@ -125,9 +124,8 @@ impl Supervisor {
         let state = self.kept.states.get_mut(&(key, id.number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
-            // The state is reserved for the last requester while that member claims the child. A
-            // request can arrive before the claim of its sender, so a recent request also reserves
-            // the state.
+            // Serve only the last requester while that member claims the child. The claim can
+            // arrive later than the request, so a recent request has the same effect.
             let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != from && (is_recent || has_claim())
@@ -142,8 +140,8 @@ impl Supervisor {
         self.effects.push_back(send);
     }
 
-    /// Deletes the kept state of the process `number` if the state is no longer needed. That is the
-    /// case once another process has received the state, or if no process ever will.
+    /// Deletes the state that the process `number` left, once another process has received it or no
+    /// process ever will.
     fn check_kept_state(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
         let (Some(state), Some(child)) = (self.kept.states.get(&(key, number)), self.child(&key))
         else {
@@ -156,8 +154,7 @@ impl Supervisor {
             self.effects.push_back(Effect::event(event));
             self.kept.progress_at = context.now;
         } else if let Some(reason) = self.loss_of(context, key, child, state) {
-            // A state that this node has saved as a copy in its store is not lost. The child can
-            // start from that copy later.
+            // If the state is also on this node's disk, the child can start from it later.
             let is_stored = state.epoch.is_some() && context.config.has_store;
             if !is_stored || reason != StateLoss::NoEligibleMember {
                 self.report_loss(key, number, reason);
@@ -209,8 +206,7 @@ impl Supervisor {
         }));
     }
 
-    /// Iterates over the kept states. Each item names the child and the process that left the
-    /// state.
+    /// Iterates over the states that wait to be fetched, as pairs of child and stopped process.
     pub(crate) fn kept_states(&self) -> impl ExactSizeIterator<Item = (ChildKey, u64)> {
         self.kept.states.iter().map(|(key, _)| *key)
     }
@@ -219,7 +215,7 @@ impl Supervisor {
         self.kept.lost_on_leave
     }
 
-    /// Counts the kept states that are younger than the timeout of a move.
+    /// Counts the states that have waited less than `move_timeout` to be fetched.
     pub(super) fn recent_handovers(&self, context: &Context<'_>) -> usize {
         let timeout = move_timeout(context.config);
         self.kept.states.values().filter(|state| context.now.since(state.since) < timeout).count()
@@ -246,7 +242,7 @@ impl Supervisor {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if instance.spec.copies.is_some() {
             // A process that resumes after a conflict already has its state. Every other process
-            // must first find the newest copy.
+            // must first find the newest saved copy of the state.
             let Some(state) = instance.state.clone() else {
                 return self.recover(context.now, number);
             };
@@ -267,7 +263,7 @@ impl Supervisor {
         let instance = &self.instances[&number];
         let Some(child) = self.children.child(&instance.key) else { return false };
         let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
-        // If the child's state has copies, ignore states from runs before the current run.
+        // Only replicated states have a version. Ignore those from earlier runs of the child.
         let open =
             open.filter(|of| of.entry.version.is_none_or(|of| instance.claim.epoch <= of.epoch));
         let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
@@ -313,17 +309,16 @@ impl Supervisor {
         self.emit_start(context, number, until);
     }
 
-    /// Adds the initial state of the process `number` to the list of received states in its claim.
-    /// Returns `false` if the process did not start from a handed-over state, or if the claim
-    /// already records the state.
+    /// Records in the claim which handed-over state the process `number` started from. Returns
+    /// `false` if there is no such state, or if the claim already records it.
     pub(super) fn include_initial_state(&mut self, number: u64) -> bool {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         instance.initial_state.take().map(|id| self.include(number, id)).is_some()
     }
 
-    /// Adds the state `id` to the list of received states in the claim of the process `number`.
-    /// Also adds the earlier states that the state `id` was derived from. Removes from the list all
-    /// states that their source nodes have deleted.
+    /// Records in the claim that the process `number` has received the state `id`, so that the
+    /// source node can delete that state. Also records the earlier states that `id` was derived
+    /// from. Drops the records of deleted states.
     fn include(&mut self, number: u64, id: HandoverId) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let Some(child) = self.children.child(&instance.key) else { return };
@@ -335,8 +330,8 @@ impl Supervisor {
         includes.dedup();
     }
 
-    /// Records that the process `number` has merged the state of a conflict's loser. The process
-    /// now has all states that the loser had received.
+    /// Marks the states that a conflict's loser had received as received by the winner `number`,
+    /// which has merged the loser's state.
     pub(super) fn include_rivals(&mut self, number: u64) {
         let Some(child) = self.child(&self.instances[&number].key) else { return };
         let ids = child.visible_claims().flat_map(|claim| &claim.entry.includes);
@@ -424,9 +419,8 @@ impl Supervisor {
     pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
         if self.is_leaving && child.has_just_moved_from(context.me.node()) {
-            // Count any finished move as progress, even a move without a state. A target starts
-            // only a few children at once, so a kept state may have to wait while the target starts
-            // stateless children.
+            // Even the move of a stateless child restarts the timeout. A target starts only a few
+            // children at once, so stateless children can delay the fetch of a state.
             self.kept.progress_at = context.now;
         }
         if child.handovers.is_empty()

@@ -39,8 +39,8 @@ impl Supervisor {
             let is_disputed = known.is_some_and(|known| *known != entry);
             if known.is_none_or(|known| is_before(&entry, known)) {
                 if known.is_some_and(|known| known.spec != entry.spec) {
-                    // Force an update of the read view, which still contains the previous
-                    // specification.
+                    // Make `reconcile` publish the child again, because lookups still return the
+                    // previous specification.
                     child.shown = None;
                 }
                 child.spec = Some(entry);
@@ -49,9 +49,9 @@ impl Supervisor {
             if is_disputed && is_ours { child.spec.clone() } else { None }
         });
         if let Some(entry) = correction {
-            // Two journals have different specifications for the child. Write the winning
-            // specification into this node's journal, so that it survives its author. Other members
-            // copy a stopped member's specification only if no live member has one for that child.
+            // Two journals have different specifications for the child. Replace this node's entry
+            // with the winning specification. Otherwise, only the losing one would remain after the
+            // winner's author stops.
             self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1), &entry));
         }
         self.stop_outdated_process(key);
@@ -83,8 +83,8 @@ impl Supervisor {
         waiting
     }
 
-    /// Updates the read view and this node's journal after a change of the child `key`, and starts
-    /// or stops the child if necessary.
+    /// Handles a change of the child `key`: updates the data for lookups and this node's journal,
+    /// and starts or stops the child if necessary.
     pub(crate) fn reconcile(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let is_unclaimed = self.children.unclaimed.contains(&key);
         if !is_unclaimed {
@@ -102,8 +102,8 @@ impl Supervisor {
         let is_specified_here = child.spec_journals.contains(context.me);
 
         if !is_unclaimed && child.assigned.iter().any(|choice| choice.member_id == *context.me) {
-            // Delete the placement choice that this node wrote, because the child is claimed or has
-            // ended.
+            // This node had assigned the child to a member. That entry is obsolete, because the
+            // child is claimed or has ended.
             let choice = Key::Assigned(key.0, key.1);
             self.effects.push_back(Effect::delete(&choice, DeletionReason::Ended));
         }
@@ -199,8 +199,8 @@ impl Child {
         }
     }
 
-    /// Handles a change of the placement strategy's choice. The argument `by` is the member that
-    /// wrote the choice. `entry` is `None` if the choice was deleted.
+    /// Records the member to which `by` has assigned the child. `entry` is `None` if the assignment
+    /// was deleted.
     pub(crate) fn assign(&mut self, by: &MemberId, entry: Option<AssignedEntry>, visible: bool) {
         self.assigned.retain(|assigned| assigned.member_id != *by);
         self.assigned.extend(entry.map(|entry| Assigned { member_id: by.clone(), entry, visible }));

@@ -8,7 +8,7 @@ use crate::types::{Blob, Map, NodeId, Scope};
 /// spread such a group over the members.
 pub(crate) type PlacementGroup = (Scope, Blob);
 
-/// A child's node and placement group. [`Loads`] adds the child to the counts of both.
+/// The node and the group under which [`Loads`] counts a child.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ChildLocation {
     /// The node that runs the child, or that the child's placement strategy has chosen.

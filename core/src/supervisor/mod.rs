@@ -9,8 +9,8 @@
 //!
 //! The member that receives a start request writes the child's specification into its journal. A
 //! hash ring orders the members for each child. The first member in that order that can run the
-//! child is the *ring owner*. The ring owner claims the child if the child has a specification, has
-//! not ended, and has no visible claim. A claim is visible only while its member is up. So when a
+//! child is the *ring owner*. The ring owner writes a *claim* into its own journal, and starts the
+//! child. A child is *unclaimed* if it has not ended and no member that is up claims it. So when a
 //! member goes down, other members claim the children that ran there.
 
 mod children;
@@ -100,8 +100,7 @@ pub(crate) struct Supervisor {
     children_max: usize,
     /// Whether the journal of this node has no room for more claims.
     pub(crate) is_journal_full: bool,
-    /// The failure timeout. An unclaimed child ends if another process holds its name for this
-    /// long.
+    /// A copy of `Config::failure_timeout`.
     detection_time: Duration,
     random: Random,
     pub(crate) children: Children,
@@ -110,14 +109,12 @@ pub(crate) struct Supervisor {
     /// The next child to check in a scan of all unclaimed children, in key order. `None` if no scan
     /// is in progress.
     next_recheck: Option<ChildKey>,
-    /// Unclaimed children that this node checks again at the next heartbeat. A child is in this set
-    /// if its placement strategy chose no member, or if another child needs the same name and is
-    /// already assigned to a member.
+    /// Unclaimed children that this node checks again at the next heartbeat. Either the placement
+    /// strategy chose no member, or another child is about to take the same name.
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
-    /// The instances are boxed to save memory: up to about half of the map's allocated slots are
-    /// empty, and an empty slot then takes only the space of a pointer.
+    /// Boxed to save memory, because up to about half of the map's allocated slots are empty.
     instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
     kept: KeptStates,
@@ -130,9 +127,8 @@ pub(crate) struct Supervisor {
     /// Unclaimed children that cannot start, because another process holds their name. The value is
     /// a deadline: the child ends if its name is still taken at that time.
     blocked_by_name: Map<ChildKey, Time>,
-    /// The children that have exceeded their restart budget on this incarnation. Each entry holds
-    /// the process that now runs the child on another node, and the time when this node first saw
-    /// that process.
+    /// The children that have exceeded their restart budget on this incarnation. The value is the
+    /// child's new process on another node, and the time when this node first saw that process.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
     /// The time of the last change that may require children to move from this node, such as the
     /// arrival of a new member. `None` if all children on this node belong here.
@@ -197,8 +193,7 @@ impl Supervisor {
         self.children.child(key)
     }
 
-    /// Returns the keys that the process `number` claims: one for the child that it runs, and one
-    /// for the child's name, if any.
+    /// Returns what the process `number` claims: its child, and the child's name, if any.
     pub(crate) fn claim_keys(&self, number: u64) -> impl Iterator<Item = ClaimKey> {
         let instance = self.instances.get(&number);
         instance.into_iter().flat_map(|instance| {
@@ -247,8 +242,8 @@ impl Supervisor {
         instances.into_keys().collect()
     }
 
-    /// Schedules new placement checks, both for the unclaimed children and for the children on this
-    /// node. Called after a membership change, and when a pause of rebalancing ends.
+    /// Schedules a new check of where the unclaimed children and this node's children belong.
+    /// Called after a membership change, and when rebalancing resumes.
     pub(crate) fn recheck_placement(&mut self, now: Time) {
         self.misplaced_since = Some(now);
         self.next_recheck = self.children.unclaimed.first().copied();
@@ -262,13 +257,13 @@ impl Supervisor {
             && candidate_set.cluster_health().is_informed
     }
 
-    /// Returns whether this node must send offers or queries for copies of child states.
+    /// Returns whether `send_copies` has messages to send.
     pub(crate) fn has_due_copies(&self) -> bool {
         self.saves.is_due() || self.recoveries.is_due()
     }
 
-    /// Sends the pending queries and offers for copies of child states. The node calls this method
-    /// at the end of an input, so that one query covers many children.
+    /// Offers saved child states to other members, and asks members for the states of starting
+    /// children. Runs at the end of an input, so that one query covers many children.
     pub(crate) fn send_copies(&mut self, context: &mut Context<'_>) {
         if self.recoveries.is_due() {
             self.send_queries(context);
@@ -276,7 +271,7 @@ impl Supervisor {
         self.send_due_copies(context);
     }
 
-    /// Schedules new checks of all saved states and all searches for copies, because members or
+    /// Schedules `send_copies` for all children that save or recover a state, because members or
     /// sessions have changed.
     pub(crate) fn recheck_copies(&mut self) {
         self.saves.recheck();
@@ -310,7 +305,8 @@ impl Supervisor {
         }
     }
 
-    /// Stops the process `number`, which has lost a conflict, and keeps its state for the winner.
+    /// Stops the process `number`, because another process has won the same child or name. Keeps
+    /// the state for the winner to merge.
     pub(crate) fn freeze(&mut self, number: u64, conflict: NameConflict) {
         self.stop(number, StopReason::Conflict(conflict), AfterStop::Frozen);
     }
@@ -329,8 +325,8 @@ impl Supervisor {
         self.start_or_request_lease(context, number, instance);
     }
 
-    /// Replaces the value stored with the name of the running process `number`. Returns `false` if
-    /// the process runs no child on this node.
+    /// Replaces the user's value that is registered under the name of the process `number`. Returns
+    /// `false` if the process runs no child on this node.
     pub(crate) fn update_value(&mut self, number: u64, value: Blob) -> bool {
         let Some(instance) = self.instances.get_mut(&number) else { return false };
         instance.claim.value = value;
@@ -372,7 +368,7 @@ impl Supervisor {
         }
     }
 
-    /// Iterates over the read view's entries for the children that have not ended.
+    /// Iterates over the children that have not ended, in the form that lookups return.
     pub(crate) fn views(&self, rule: &Rule) -> impl Iterator<Item = (Scope, ChildId, ChildView)> {
         self.children.iter().filter_map(move |(key, child)| {
             let view = child.view(key.1, child.shown_process(rule)?)?;
@@ -390,16 +386,14 @@ impl Supervisor {
         self.instance_index.not_running.len()
     }
 
-    /// Returns how many starts, stops and moves of children are not finished yet. The count
-    /// includes each unclaimed child that at least one member can run.
+    /// Returns how many starts, stops and moves of children are not finished yet. An unclaimed
+    /// child counts as an unfinished start, except in these cases:
     ///
-    /// An unclaimed child is not counted while its supervisor has no quorum. An unclaimed child
-    /// that needs a lease is not counted while no majority of the voters is up.
-    ///
-    /// A child is also not counted if two conditions both hold: another process holds the child's
-    /// name, and the child may still run on an unreachable member. Such a child waits until one of
-    /// the two processes has stopped. The result is approximate, because this node may have missed
-    /// a run of the child that the ring owner has seen.
+    /// * No member can run the child.
+    /// * The child's supervisor has no quorum.
+    /// * The child needs a lease, and no majority of the voters is up.
+    /// * Another process holds the child's name, and the child may still run on an unreachable
+    ///   member. Members can judge this case differently, so the result is approximate.
     pub(crate) fn pending(
         &self,
         config: &Config,
@@ -495,8 +489,8 @@ impl Supervisor {
         Some(*instance)
     }
 
-    /// Schedules checks of the postponed children, if fewer than `starts_at_once` lease requests of
-    /// this node are pending.
+    /// Retries the children in `postponed` once fewer than `starts_at_once` lease requests are
+    /// pending.
     fn place_postponed(&mut self) {
         if self.instance_index.awaiting_lease.len() < self.starts_at_once {
             self.due.append(&mut self.postponed);
@@ -547,9 +541,8 @@ impl Supervisor {
                 RunPhase::AwaitingLease | RunPhase::Fetching | RunPhase::Waiting { .. },
                 AfterStop::Frozen,
             ) => {
-                // Pass on the state that the instance still holds. An instance holds a state here
-                // if it was resuming after an earlier conflict, and was still waiting for its
-                // lease.
+                // No process runs, but `resume` may have left a state in the instance. Pass that
+                // state to the winner of the conflict.
                 let (key, state) = (instance.key, instance.state.take());
                 self.recoveries.remove(&key);
                 self.set_frozen(number, state);

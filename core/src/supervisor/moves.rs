@@ -16,8 +16,7 @@ use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, NodeId, Scope, hash64};
 use crate::wire::entry::{DeletionReason, SharedKey};
 
-/// During a drain or a rollout, a node's limit on concurrent moves is raised to at least this
-/// value.
+/// A node allows at least this many concurrent moves while it is drained or new code rolls out.
 const ORDERED_AT_ONCE: usize = 100;
 
 impl Supervisor {
@@ -25,8 +24,8 @@ impl Supervisor {
     /// child id. If the argument `without` names a node, the plan treats that node as if it had
     /// left.
     ///
-    /// A child with the option `stays` moves only if it runs on the node that `without` names.
-    /// Takes O(c) time, where c is the number of children of all supervisors.
+    /// A child with the option `stays` moves only for `without`, a drain or a rollout. Takes O(c)
+    /// time, where c is the number of children of all supervisors.
     pub(crate) fn plan(
         &self,
         scope: Scope,
@@ -60,8 +59,7 @@ impl Supervisor {
     }
 
     /// Iterates over the children on this node that rebalancing, a drain or a rollout must move.
-    /// Each item contains the process, its preferred node, and a flag that is `true` if a drain or
-    /// a rollout requires the move.
+    /// Yields the process, its preferred node, and whether a drain or a rollout requires the move.
     fn misplaced<'a>(
         &'a self,
         candidate_set: &'a CandidateSet,

@@ -1,5 +1,5 @@
-//! Nested children, which end with their parent. A nested child that fails too often goes into
-//! quarantine, which can make its parent fail.
+//! Nested children, which end with their parent. A nested child that fails too often is quarantined
+//! (no longer restarted), which can make its parent fail.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -30,9 +30,9 @@ impl Supervisor {
 
     /// Stops the process `number` permanently, after all its nested children have stopped.
     ///
-    /// The wait has a time limit: the failure timeout, plus one grace period for each level of
-    /// nesting. Each level adds the longest grace period of its children. The failure timeout gives
-    /// other nodes time to learn that the nested children must stop.
+    /// The wait lasts at most the failure timeout, plus the longest grace period of each nesting
+    /// level. The failure timeout gives other nodes time to learn that the nested children must
+    /// stop.
     pub(super) fn stop_nested_first(&mut self, now: Time, number: u64, reason: StopReason) {
         let Some(instance) = self.instances.get(&number) else { return };
         if instance.deferred_stop.is_none() {
@@ -81,8 +81,8 @@ impl Supervisor {
         grace
     }
 
-    /// Returns the quarantined nested children that make their parent fail. The process `number`
-    /// runs the parent.
+    /// Returns the nested children that have failed so often that their parent, the process
+    /// `number`, must fail too.
     pub(crate) fn escalating(&self, number: u64, candidate_set: &CandidateSet) -> Vec<ChildKey> {
         let Some(instance) = self.instances.get(&number) else { return Vec::new() };
         let nested = self.children.nested(&instance.key).filter(|key| {

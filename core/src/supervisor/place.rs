@@ -13,9 +13,8 @@
 //!
 //! All nodes must agree on the chosen member, because two nodes with different choices could each
 //! wait for the other to start the child. The nodes therefore read the choice only from the
-//! journals of members that are up. All nodes have these journals, even a node that has just
-//! joined. If the chosen member can no longer run the child, the ring owner calls the strategy
-//! again.
+//! journals of members that are up. Even a node that has just joined has these journals. If the
+//! chosen member can no longer run the child, the ring owner calls the strategy again.
 //!
 //! The chosen member may fail to get the lease that a child needs. If the child stays unclaimed for
 //! a fifth of the lease duration, another member may claim the child, provided that the strategy
@@ -77,17 +76,16 @@ impl Supervisor {
         spec.is_none_or(|entry| entry.spec.placement.is_ring())
     }
 
-    /// Claims or ends the unclaimed child `key`, if this node is responsible for it. The argument
-    /// `end` is a deadline: the child ends at that time if another process still holds the child's
-    /// name.
+    /// Claims or ends the unclaimed child `key`, if this node is responsible for it. The child ends
+    /// at the time `end` if another process still holds its name.
     fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey, end: Option<Time>) {
         let tally = context.quorums.tally(key.0);
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
             return;
         }
         let lost = self.children.child(&key).is_some_and(Child::is_lost);
-        // The child has lost its node, but this node may not take over children yet. Skip the
-        // expensive search for a new owner. The delay does not apply to children with leases.
+        // The child has lost its node, but failovers are not allowed yet. Skip the expensive search
+        // for a new owner. A child with a lease may fail over at any time.
         if lost
             && !context.candidate_set.cluster_health().may_take_over
             && !context.config.is_exclusive(key.0)
@@ -98,8 +96,9 @@ impl Supervisor {
         let (child, SpecEntry { spec, stamp, .. }) = self.children.unclaimed_child(&key);
         match turn {
             ClaimTurn::Owns => (),
-            // This node stands in for the member with the first turn. Do not claim a temporary
-            // child that has lost its node, because the first member must end that child.
+            // The preferred member has not claimed the child in time, so this node does. The
+            // exception is a `Temporary` child that has lost its node: the preferred member must
+            // end that child.
             ClaimTurn::StandsIn if !lost || spec.restart != Restart::Temporary => {
                 return self.claim_if_free(context, key, turn);
             }
@@ -123,15 +122,15 @@ impl Supervisor {
         };
         if child.may_run_unseen(context) {
             // Do not end the child, because it may still run on a member that this node does not
-            // see. Once that member is reachable, the conflict rule decides between the child's
-            // process and the process that holds the name.
+            // see. Once that member is reachable, conflict resolution decides which process keeps
+            // the name.
             return;
         }
-        // Wait before ending the child, for two reasons. First, the child may already run on a node
-        // that this node has not heard from yet. Second, the other process may already have
-        // released the name. Both are impossible if this node sees all members and itself runs the
-        // name's holder. Even then, skip the wait only for a child that is younger than the failure
-        // timeout. An older child may run in another cluster that this node is just discovering.
+        // Wait before ending the child, because this node's information may be stale. The child may
+        // already run elsewhere, or the other process may have released the name. Skip the wait
+        // only if this node sees all members, the name's holder is local, and the child was created
+        // within the failure timeout. An older child may run in another cluster that this node is
+        // just discovering.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let is_certain = u128::from(age_ms) < self.detection_time.as_millis()
@@ -161,8 +160,8 @@ impl Supervisor {
         if let Some((scope, name)) = spec.name.clone()
             && context.claim_index.processes(&ClaimKey::Name(scope, name)).next().is_some()
         {
-            // Restart the wait for this node's turn. The members thus keep their order of turns
-            // when the name becomes free.
+            // Members delay their lease requests by different amounts. Restart this node's delay,
+            // so that they do not all request the lease as soon as the name is free.
             self.lease_retries.stop_waiting(&key);
             return;
         }
@@ -195,8 +194,7 @@ impl Supervisor {
     }
 
     /// Returns whether this node has already assigned another child that needs the same name as the
-    /// child `key`. Ignores an assignment if the chosen member can no longer claim that other
-    /// child.
+    /// child `key`. Ignores assignments to members that can no longer claim the child.
     fn has_assigned_rival(&self, context: &Context<'_>, key: ChildKey) -> bool {
         let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let reservers = spec.name.iter().flat_map(|name| self.children.reservers(name));

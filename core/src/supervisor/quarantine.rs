@@ -32,8 +32,8 @@ impl Supervisor {
         self.drop_instance(number, DeletionReason::GivenUp);
     }
 
-    /// Schedules rebalancing if the child `key` runs here. The child may belong on a node that had
-    /// given it up, and that may now run it again.
+    /// Handles the end of a node's refusal to restart the child `key`. If the child runs here,
+    /// schedules rebalancing, because the child may belong on that node.
     pub(crate) fn handle_release(&mut self, now: Time, key: &ChildKey) {
         if self.process_of(key).is_some() {
             self.misplaced_since = Some(now);

@@ -27,7 +27,7 @@ use crate::wire::message::{CopyHeader, CopyList, CopyQuery, CopyVersion, Message
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Recoveries {
     by_child: Map<ChildKey, Recovery>,
-    /// The children for which this node must ask the members that have not answered.
+    /// The children that the next `send_queries` handles.
     due: Set<ChildKey>,
     last_query: u64,
 }
@@ -76,7 +76,7 @@ impl Recoveries {
 }
 
 impl Recovery {
-    /// Returns the chosen source if it is a saved copy, and `None` if it comes from a planned move.
+    /// Returns `chosen`, unless that state was handed over in a planned move.
     fn chosen_copy(&self) -> Option<&Source> {
         self.chosen.as_ref().filter(|source| source.saved_at.is_some())
     }
@@ -215,8 +215,8 @@ impl Supervisor {
         sources.retain(|Source { member_id, .. }| {
             context.visible.contains(member_id) && !recovery.silent.contains(member_id)
         });
-        // Among equal versions, prefer the state from a planned move, because the node that handed
-        // it over waits until a process has received it.
+        // Among equal versions, prefer the state from a planned move, because the child's previous
+        // node keeps that state until a process has fetched it.
         let rank = |of: &Source| (of.version, of.saved_at.is_none(), of.member_id == *context.me);
         let chosen = sources.into_iter().max_by_key(rank);
 
@@ -259,8 +259,8 @@ impl Supervisor {
         let saved_at = recovery.chosen.as_ref().and_then(|source| source.saved_at);
         let age = saved_at.map(|at| now.as_millis().saturating_sub(at.as_millis()));
         let age = age.map(Duration::from_millis);
-        // A temporary child never fails over. Its earlier process can still run on a member that
-        // this node has not seen, so the start continues like any first start.
+        // A `Temporary` child never fails over, so its start reason stays `Fresh`. Its saved state
+        // can come from a process that still runs on an unseen member.
         let may_fail_over = instance.spec.restart != Restart::Temporary;
         if instance.reason == StartReason::Fresh && recovery.chosen.is_some() && may_fail_over {
             // The state proves that the child has run before. The start looked like a first start

@@ -26,15 +26,15 @@ pub(crate) struct Instance {
     pub(crate) key: ChildKey,
     pub(crate) spec: Arc<ChildSpec>,
     /// The claim on the child, as last written into the journal. Each restart assigns a new process
-    /// number, and resets the name's stored value to the initial value from the specification.
+    /// number, and resets `claim.value` to `spec.value`.
     pub(crate) claim: ClaimEntry,
     pub(crate) phase: RunPhase,
     /// Why the current process was started.
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
-    /// The id of the process's initial state, if an earlier process handed that state over. Cleared
-    /// once the claim records that the process has this state.
+    /// The id of the handed-over state that the process started from, if any. Cleared once the id
+    /// is in `claim.includes`.
     pub(crate) initial_state: Option<HandoverId>,
     /// The number of failed runs in a row. The number is reset if a run lasts at least as long as
     /// the maximum back-off.
@@ -92,7 +92,7 @@ pub(crate) enum AfterStop {
     /// loser's state.
     Frozen,
     Restarted,
-    /// The stopped run counts as a failure of the child.
+    /// The stop is handled as a failure of the child.
     Failed,
 }
 
@@ -186,9 +186,8 @@ impl Supervisor {
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
                 let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
                 // The process has lost a conflict, and the winner will merge its final state. The
-                // final state already includes the state from which the process started. Mark that
-                // initial state as received in the claim, so that the winner does not fetch and
-                // merge it a second time.
+                // final state derives from the state that the process started from. Record that
+                // initial state in the claim, so that the winner does not also fetch and merge it.
                 let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
                 if fits && self.include_initial_state(number) {
                     self.write_claim(number);
@@ -256,8 +255,8 @@ impl Supervisor {
         let includes = Vec::new();
         let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
         if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
-            // The ring normally places this child, but a member has assigned it explicitly. The
-            // ring may prefer another node, so schedule rebalancing.
+            // An aborted move has assigned this child to a specific member. The hash ring may
+            // prefer another node, so schedule rebalancing.
             self.misplaced_since = Some(context.now);
         }
         let instance = Instance {
@@ -345,7 +344,7 @@ impl Supervisor {
         let config = context.config;
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if let Outcome::StartFailed { reason } = &end {
-            // The node that received the start request reads the failure reason from the claim. If
+            // The claim carries the reason to the node that received the user's start request. If
             // the request is still pending, that node ends the child.
             instance.claim.failure = Some(reason.clone());
         }

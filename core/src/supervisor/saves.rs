@@ -17,8 +17,8 @@ use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time, WallTime};
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{CopyHeader, CopyId, CopyVersion, Message};
 
-/// The maximum number of copies in transit. Each message that offers a copy is small, so this
-/// number also limits the bytes in the send queues.
+/// The maximum number of copies in transit. Each takes only a small message, so this number also
+/// limits the bytes in the send queues.
 const IN_TRANSIT_MAX: usize = 512;
 
 /// The saved states of the children that run on this node.
@@ -28,16 +28,15 @@ const IN_TRANSIT_MAX: usize = 512;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Saves {
     by_child: Map<ChildKey, Save>,
-    /// The children that need a new offer, because the state is new or the holders may have
-    /// changed.
+    /// The children with a state to send, because the state is new or its holders may have changed.
     due: Set<ChildKey>,
-    /// The children with unanswered offers, each with the time of its last offer.
+    /// The children with a sent but unconfirmed copy, each with the time of the last send.
     in_transit: Map<ChildKey, Time>,
     /// The children that may have too few copies, because the child has just started or the
     /// membership has changed.
     incomplete: Set<ChildKey>,
     /// The children for which a holder has a newer copy from another process. The value is the
-    /// version of the newest such copy, and the time when this node first saw such a copy.
+    /// highest such version, and the time of the first report.
     outranked: Map<ChildKey, (CopyVersion, Time)>,
 }
 
@@ -49,7 +48,8 @@ struct Save {
     next: Option<StateCopy>,
     /// The time of the last save.
     updated_at: Time,
-    /// The holders, including this node. The flag is set once the holder has confirmed `current`.
+    /// The members that must keep a copy, including this node. The flag is set once the holder has
+    /// confirmed `current`.
     holders: Map<MemberId, bool>,
     /// The sequence number of the last copy that all holders have confirmed. The second value is
     /// the number of these holders, without this node.
@@ -221,13 +221,14 @@ impl Supervisor {
         }
     }
 
-    /// Returns the holders for the child `key`: this node, and the first connected workers that
-    /// follow the child's position on the hash ring.
+    /// Returns the members that must keep a copy for the child `key`: this node, and the first
+    /// connected workers in the child's order on the hash ring.
     ///
-    /// Returns `None` if too few workers are connected. The configured number of holders is always
-    /// enough. An exclusive child accepts fewer if this node is in the majority and is connected to
-    /// all workers that are up. A non-exclusive child needs one other holder, or none if no other
-    /// worker is up.
+    /// Returns `None` if fewer workers are connected than configured, except in these cases:
+    ///
+    /// * The child needs a lease, a majority of the voters is up, and all live workers are
+    ///   connected.
+    /// * The child needs no lease, and another worker is connected or no other worker is up.
     fn choose_holders(&self, context: &Context<'_>, key: ChildKey) -> Option<Vec<MemberId>> {
         let child = self.child(&key)?;
         let count = usize::from(self.instances[&self.process_of(&key)?].spec.copies?.members);
@@ -299,8 +300,8 @@ impl Supervisor {
         }
     }
 
-    /// Repeats unanswered offers. Also calls `overrule` if a holder has had a newer copy from
-    /// another process for a whole failure timeout. Runs at every heartbeat.
+    /// Resends unconfirmed copies. Calls `overrule` one failure timeout after a holder has reported
+    /// a newer copy from another process. Runs at every heartbeat.
     pub(super) fn check_saves(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let sent = self.saves.in_transit.iter();
@@ -319,8 +320,8 @@ impl Supervisor {
     /// Handles a conflict: a holder has the copy `newer` from another process of the child `key`.
     ///
     /// If the local process has a lower fencing token than `newer`, the process stops, and the
-    /// child restarts from the newest copy. In all other cases, the process continues in a higher
-    /// epoch, and its state replaces `newer`.
+    /// child restarts from the newest copy. In all other cases, the process raises its run number
+    /// (`epoch`), so that its state replaces `newer`.
     fn overrule(&mut self, context: &Context<'_>, key: ChildKey, newer: CopyVersion) {
         let Some(number) = self.process_of(&key) else { return };
         self.raise_ballot(key, newer);

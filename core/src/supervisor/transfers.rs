@@ -31,7 +31,7 @@ pub(super) struct Transfers {
 pub(super) struct Transfer {
     /// The member that has the state.
     pub(super) from: MemberId,
-    /// The id that the process which produced the state has on the member `from`.
+    /// The number that identifies the state on the member `from`.
     number: u64,
     /// The length of the whole state.
     bytes: usize,
@@ -175,8 +175,8 @@ impl Transfers {
     /// includes how long the transfer has been stalled.
     ///
     /// A transfer is stalled while the source member sends no chunks at all. If the member sends
-    /// chunks only for other transfers, the requested chunk may be queued behind them. The stall
-    /// time is then only a quarter of the time that the transfer has waited.
+    /// chunks only for other transfers, the requested chunk may be queued behind them. Only a
+    /// quarter of that wait counts as a stall.
     pub(super) fn stalled(
         &self,
         now: Time,

@@ -1,4 +1,4 @@
-//! The laws of conflict rules, and `proptest` strategies.
+//! Helpers for property tests of conflict rules.
 
 pub mod laws;
 #[cfg(feature = "proptest")]

@@ -18,8 +18,8 @@ pub fn incarnations() -> impl Strategy<Value = MemberId> {
     })
 }
 
-/// Generates precedences, the inputs of user-defined conflict rules. Most precedences have at most
-/// two bytes.
+/// Generates the byte strings that user-defined conflict rules compare. Most have at most two
+/// bytes.
 pub fn precedences() -> impl Strategy<Value = Precedence> {
     let few = vec(0..3_u8, 0..3);
     let all = vec(any::<u8>(), 0..=64);

@@ -9,9 +9,8 @@ use crate::types::time::WallTime;
 
 /// A timestamp of a [`HybridClock`]: 48 bits of milliseconds since 1970, then a 16-bit counter.
 ///
-/// Each new stamp of a node is higher than all its earlier stamps. The new stamp is also higher
-/// than all stamps that the node has received. The exception is a received stamp that was more than
-/// [`HybridClock::AHEAD_MAX`] ahead of the node's wall clock.
+/// Each new stamp of a node is higher than all its earlier stamps. It is also higher than every
+/// received stamp that was at most [`HybridClock::AHEAD_MAX`] ahead of the node's wall clock.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
@@ -50,9 +49,9 @@ impl fmt::Display for Stamp {
 /// A hybrid logical clock, which respects causality and stays close to wall time.
 ///
 /// Invariant: a peer's stamp never moves the field `last` more than [`AHEAD_MAX`](Self::AHEAD_MAX)
-/// past the highest reading of the wall clock. Stamps that this clock creates can be further ahead,
-/// because each new stamp is higher than the last stamp. No safety guarantee depends on
-/// `AHEAD_MAX`, because nodes use stamps only to break ties.
+/// past the highest reading of the wall clock. Creating a stamp always increases `last`, even past
+/// this bound. No safety guarantee depends on `AHEAD_MAX`, because nodes use stamps only to break
+/// ties.
 ///
 /// Source: Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
 /// Distributed Databases", OPODIS 2014. Unlike in the paper, the time and the counter share one

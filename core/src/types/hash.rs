@@ -58,10 +58,10 @@ mod tests {
     /// Returns two different suffixes that give the same XXH3 hash after the prefix `before`. The
     /// prefix can have up to 16 bytes.
     ///
-    /// XXH3 combines each 64-bit word with a known constant by `xor`, and multiplies the two halves
-    /// of the result. The inputs differ in two words. The upper half of each such word equals that
-    /// of its constant, so the product is 0. These two words then affect the hash only through
-    /// their sum, which is the same in both inputs.
+    /// XXH3 xors each 64-bit word with a known constant, and multiplies the two halves of the
+    /// result. The inputs differ in two words, chosen so that the xor clears their upper halves.
+    /// Both products are then 0, so only the sum of the two words affects the hash. That sum is the
+    /// same in both inputs.
     fn colliding(before: &[u8]) -> [Vec<u8>; 2] {
         let inputs = [1, 2].map(|first| {
             let mut bytes = [b'x'; 256];

@@ -324,7 +324,7 @@ impl fmt::Debug for ChildId {
     }
 }
 
-/// Why an id, an address, a label or a precedence (the input of a custom conflict rule) is invalid.
+/// Why an id, an address, a label or a `Precedence` is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdError {

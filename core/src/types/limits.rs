@@ -1,5 +1,4 @@
-//! Hard limits of a node. No setting can raise these limits, but a few of them have a setting that
-//! lowers them.
+//! Hard limits of a node. Settings can lower some of them, but never raise them.
 
 /// Maximum bytes of a node's id or address.
 pub const NODE_ID_BYTES_MAX: usize = 255;
@@ -19,19 +18,18 @@ pub const PRECEDENCE_BYTES_MAX: usize = 64;
 pub const RULE_BYTES_MAX: usize = 64;
 /// Maximum custom placement strategies of a node.
 pub const STRATEGIES_MAX: usize = 64;
-/// Maximum number of ended children that a node remembers for the full ten minutes. A repeated
-/// start request does not start a remembered child again. If more children have ended, the node
-/// forgets each one as soon as all members have acknowledged its end. A member that is down sends
-/// no acknowledgements, and so blocks this cleanup. If the cleanup is blocked and the number of
-/// ended children exceeds twice this limit, the node forgets the down member that has been silent
-/// for longest. The node does the same if its journal is full, and the records of ended children
-/// take an eighth of it.
+/// Soft limit on the ended children that a node remembers. A child with an idempotency key is
+/// remembered for ten minutes, so that a repeated request cannot start it again. Above this limit,
+/// the node forgets each child as soon as all members have acknowledged its end. A down member
+/// blocks this cleanup. At twice this limit, the node unblocks the cleanup by forgetting the member
+/// that has been down longest. The node does the same if its journal is full, and the records of
+/// ended children take an eighth of it.
 pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of the idempotency key in a request to start a child.
 pub const REQUEST_KEY_BYTES_MAX: usize = 256;
-/// Maximum characters of the reason why a process has failed. A node cuts off a longer text.
+/// Maximum characters of a process's failure message. A longer message is truncated.
 pub const FAILURE_CHARS_MAX: usize = 4 << 10;
 /// Maximum bytes of a frame, including its header.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -54,8 +52,8 @@ pub const JOURNAL_BYTES_MAX: usize = 1 << 30;
 /// The bytes that each entry or tombstone adds to the size of a journal, besides its key and value.
 /// A limit on the size of a journal therefore also limits the number of entries.
 pub const ENTRY_OVERHEAD_BYTES: usize = 64;
-/// Maximum bytes of the copies of states that a node keeps for children that it does not know. Each
-/// copy counts with 1 KiB more than its length.
+/// Maximum total bytes of the state backups that arrive at a node before their child's
+/// specification. Each backup counts as its length plus 1 KiB.
 pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
 /// Maximum labels of a member.
 pub const LABELS_MAX: usize = 32;
@@ -65,7 +63,7 @@ pub const LABEL_KEY_BYTES_MAX: usize = 64;
 pub const LABEL_VALUE_BYTES_MAX: usize = 256;
 /// Maximum voters (the nodes that grant leases) in a cluster.
 pub const VOTERS_MAX: usize = 7;
-/// Maximum number of predecessors that a set of voters records.
+/// Maximum hashes of earlier voter sets in `VoterSet::lineage`.
 pub const LINEAGE_MAX: usize = 16;
 /// Maximum refused leases that a voter lists in one reply. A longer list takes several replies.
 pub const REFUSALS_MAX: usize = 1_024;

@@ -1,9 +1,9 @@
 //! An ordered map that is cheap to compile.
 //!
 //! The maps in this crate use about 70 combinations of key and value types. The compiler generates
-//! the code of a `BTreeMap` once for each combination. With `BTreeMap`, the generated code would
-//! make up half of this crate's code. A list of sorted chunks needs far less code. The Python
-//! library Sorted Containers uses the same structure.
+//! the code of a `BTreeMap` once for each combination. That code would make up half of the compiled
+//! crate. A list of sorted chunks needs far less code. The Python library Sorted Containers uses
+//! the same structure.
 
 use alloc::vec::{self, Vec};
 use core::borrow::Borrow;
@@ -23,8 +23,7 @@ const SCAN_MAX: usize = 4;
 /// A map that iterates in the order of its keys. The methods work like those of a `BTreeMap`.
 ///
 /// A lookup takes O(log n) time for n entries. An insertion or a removal also moves up to
-/// [`CHUNK_MAX`] entries. Splitting or merging a chunk shifts up to n / 16 items in the list of
-/// chunks.
+/// [`CHUNK_MAX`] entries. Splitting or merging a chunk shifts up to n / 16 other chunks.
 #[derive(Clone)]
 pub(crate) struct Map<K, V> {
     /// The entries in ascending order. A chunk can be empty only if it is the only chunk.

@@ -61,8 +61,8 @@ impl Random {
 /// duration fits into 64 bits.
 const US_MAX: u64 = u64::MAX / 2;
 
-/// Performs one step of SplitMix64. The output function of SplitMix64 is a permutation, so
-/// consecutive results differ.
+/// Performs one step of SplitMix64. Different states give different results, so consecutive results
+/// differ.
 fn split_mix(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;

@@ -19,15 +19,14 @@ use crate::types::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MA
 )]
 #[non_exhaustive]
 pub enum Role {
-    /// The member runs children. Quorum rules count the member when they compute a majority
-    /// ([`Role::counts`]).
+    /// The member runs children. It counts towards majorities ([`Role::counts`]).
     #[default]
     Worker,
-    /// The member runs no children, but quorum rules count it when they compute a majority.
+    /// The member runs no children, but counts towards majorities.
     Keeper,
     /// The member runs no children and does not count in majorities, so it can join and leave at
-    /// any time. A client never takes over the replicated entries of a member that has stopped, and
-    /// never starts a new cluster.
+    /// any time. A client never starts a new cluster. It also never takes over the child
+    /// specifications and metadata that a stopped member wrote.
     Client,
 }
 

@@ -132,8 +132,8 @@ mod tests {
     use crate::wire::message::ClaimKey;
 
     /// Returns names that would have the same hash for every seed if tables used `foldhash`.
-    /// `foldhash` combines the end of its input with a known constant by `xor`, and uses the result
-    /// as a factor. The returned names end in that constant, so the factor and the product are 0.
+    /// `foldhash` xors the end of its input with a known constant, and multiplies by the result.
+    /// These names end in that constant, so the product is 0.
     fn name(number: u32) -> Name {
         let known = 0xc0ac_29b7_c97c_50dd_u64.to_le_bytes();
         Name::new([number.to_le_bytes().as_slice(), &known, &known].concat()).unwrap()

@@ -77,7 +77,7 @@ impl fmt::Display for Time {
 
 /// A reading of a wall clock, in milliseconds since 1970-01-01 UTC.
 ///
-/// Wall clocks order events of different nodes. No safety guarantee depends on wall clocks.
+/// Nodes use wall clocks to order events. No safety guarantee depends on wall clocks.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]

@@ -21,7 +21,7 @@ pub struct CopyVersion {
     pub sequence: u64,
 }
 
-/// Describes a copy of a state.
+/// Describes a copy of a child's saved state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CopyHeader {
     /// The version of the copy.
@@ -31,13 +31,13 @@ pub struct CopyHeader {
     pub origin: Stamp,
     /// The time at which the process saved the state.
     pub saved_at: WallTime,
-    /// The number that identifies this copy when the receiver requests its chunks from the sender.
+    /// The id by which the receiver requests this copy's chunks.
     pub number: u64,
     /// The length of the state.
     pub bytes: u64,
 }
 
-/// Identifies a copy of a state.
+/// Identifies a copy of a child's saved state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CopyId {
     /// The supervisor of the child.
@@ -48,7 +48,7 @@ pub struct CopyId {
     pub version: CopyVersion,
 }
 
-/// Asks the receiver to keep a copy of a state.
+/// Asks the receiver to keep a copy of a child's saved state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CopyOffer {
     /// The supervisor of the child.

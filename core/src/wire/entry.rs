@@ -1,13 +1,13 @@
 //! The keys and entries of journals. A journal is the replicated map that one incarnation writes.
 //!
-//! An *owned* entry, such as a name or a claim on a child, belongs to one incarnation. The entry is
-//! deleted when the process that it describes ends. A *shared* entry, such as the specification of
-//! a child, outlives its writer, because other members copy the entry into their journals. The
-//! first byte of a key is its class, which identifies the kind of entry. The first byte of an entry
-//! is the version of its format. A node also stores and relays entries that it cannot decode.
+//! An *owned* entry, such as a registered name, belongs to one incarnation. The entry is deleted
+//! when the process that it describes ends. A *shared* entry, such as the specification of a child,
+//! outlives its writer, because other members copy the entry into their journals. The first byte of
+//! a key is its class, which identifies the kind of entry. The first byte of an entry is the
+//! version of its format. A node also stores and relays entries that it cannot decode.
 //!
 //! The classes 17 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
-//! Older nodes can thus tell which unknown entries must outlive their writer.
+//! An older node can thus tell from the class whether an unknown entry must outlive its writer.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -44,10 +44,10 @@ pub(crate) enum Key {
     /// Records that a process of this node has won a conflict and merged the loser's state. The
     /// fields are the incarnation and the local id of the losing process.
     Merged(MemberKey, u64),
-    /// The membership of a process in a group, with the local id of the process. The entry contains
-    /// the metadata of the membership.
+    /// A process in a group, identified by its local id. The entry contains the metadata of the
+    /// membership.
     Group(Scope, Name, u64),
-    /// One write to a shared entry, identified by a [`Dot`].
+    /// One write to a key that any member may write. The [`Dot`] identifies the write.
     SharedEntry(SharedKey, Dot),
     /// A child that the node has assigned to a member.
     Assigned(Scope, ChildId),
@@ -69,7 +69,7 @@ pub(crate) enum SharedKey {
     GivenUp(Scope, ChildId, NodeId),
     /// Whether rebalancing of a supervisor's children is paused.
     MovesPaused(Scope),
-    /// The [`Cordon`](crate::placement::Cordon) of a node.
+    /// An operator's ban on placing children on a node ([`Cordon`](crate::placement::Cordon)).
     Cordon(NodeId),
     /// The rollout of new code for one kind of child: the percentage of these children that must
     /// run the new code.
@@ -168,7 +168,8 @@ impl Key {
         rest.0.is_empty().then_some(key)
     }
 
-    /// Returns whether `bytes` are the key of a shared entry. Reads only the class byte.
+    /// Returns whether `bytes` are the key of an entry that outlives its writer. Reads only the
+    /// class byte.
     pub(crate) fn is_shared_key(bytes: &[u8]) -> bool {
         matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14..=16))
     }
@@ -252,8 +253,8 @@ impl<T: Serialize + DeserializeOwned> Entry for T {}
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
     /// The rank of the process, which decides conflicts over the name. If the name needs a lease,
-    /// the field `origin` is derived from the name. All competing processes then tie on `origin`,
-    /// so the ballots of their leases decide the winner.
+    /// all competing processes get the same `origin`, so that the ballots of their leases decide
+    /// the winner.
     pub(crate) rank_inputs: RankInputs,
     /// Whether the lease on the name was granted; `None` if the name needs no lease.
     pub(crate) granted: Option<bool>,
@@ -275,7 +276,7 @@ pub(crate) struct ClaimEntry {
     pub(crate) value: Blob,
     /// Why the last start of the child failed; `None` once the child has run.
     pub(crate) failure: Option<String>,
-    /// The ids of the states that earlier processes of the child have handed over to this run.
+    /// Identifies the states that this run received from earlier processes when the child moved.
     pub(crate) includes: Vec<HandoverId>,
 }
 
@@ -299,8 +300,8 @@ pub(crate) struct RankInputs {
     /// The local id of the process.
     pub(crate) number: u64,
     pub(crate) stamp: Stamp,
-    /// The id of the process's child, and the time when that child was accepted. If `None`, the
-    /// method `rank` derives an origin from `number` and `stamp`.
+    /// The id of the child that the process runs, and the time when that child was accepted. If
+    /// `None`, `rank` uses the id and `stamp` of the process instead.
     pub(crate) origin: Option<Origin>,
     pub(crate) takeovers: u32,
     pub(crate) ballot: Option<u64>,
@@ -327,8 +328,7 @@ impl RankInputs {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
     pub(crate) stamp: Stamp,
-    /// The specification. If this node runs the child, the running instance holds a clone of this
-    /// `Arc`.
+    /// The specification, shared with the running child if that runs on this node.
     pub(crate) spec: Arc<ChildSpec>,
     /// Whether another start request can have the same child id. The id can repeat if it comes from
     /// an idempotency key, or if the child was restored from an export.
@@ -379,10 +379,10 @@ pub(crate) struct HandoverEntry {
     pub(crate) ballot: Option<u64>,
     /// The length of the state.
     pub(crate) bytes: u64,
-    /// The version of the state, if the child has copies.
+    /// The version of the state, if the child replicates its state to other members.
     pub(crate) version: Option<CopyVersion>,
-    /// The ids of the states that the stopped process had received from earlier processes. The
-    /// announced state replaces those earlier states.
+    /// Identifies the states that the stopped process had received from earlier processes. This
+    /// entry's state replaces them.
     pub(crate) includes: Vec<HandoverId>,
 }
 
@@ -421,8 +421,8 @@ pub(crate) struct EvictionEntry {
 #[non_exhaustive]
 pub enum DeletionReason {
     /// The process or child of the entry has ended or restarted, or the entry is no longer needed.
-    /// This node also reports `Ended` if it learned of the deletion too late to receive the real
-    /// reason.
+    /// Also reported if the tombstone with the real reason was dropped before this node received
+    /// it.
     Ended,
     /// A request removed the name or the group membership.
     Unregistered,
@@ -434,12 +434,13 @@ pub enum DeletionReason {
     Left,
     /// The child exceeded its restart budget on this node.
     GivenUp,
-    /// The node withdrew its claim before a process started. The usual causes are that no majority
-    /// of the voters granted the lease, or that the state of a moving child did not arrive.
+    /// The node withdrew its claim on the child or name before a process started. The usual causes
+    /// are that no majority of the voters granted the lease, or that the state of a moving child
+    /// did not arrive.
     Ungranted,
     /// The lease of the process expired.
     LeaseExpired,
-    /// The node sees too few members to run the child or to hold the name.
+    /// The node lacks the quorum to run the child or to hold the name.
     NoQuorum,
     /// The node is down, has stopped, or runs as a new incarnation. The entry is invalid although
     /// the node never deleted it.
@@ -475,7 +476,7 @@ pub(crate) struct MemberEntry {
     pub(crate) weight: Weight,
     /// Whether the member can reach a majority of the voters.
     pub(crate) can_lease: bool,
-    /// The time at which this incarnation joined, on its hybrid clock.
+    /// The time at which this incarnation joined, on its hybrid logical clock.
     pub(crate) joined: Stamp,
 }
 

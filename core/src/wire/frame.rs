@@ -161,8 +161,8 @@ fn decode_hello(flags: u8, body: &[u8]) -> Result<Envelope, WireError> {
     })
 }
 
-/// Returns the flags of a greeting: `max - 1` in the bits 3 to 7, and `max - min` in the bits 1 and
-/// 2. A node that supports only protocol 1 ignores these bits, and sends zeros.
+/// Packs a range into the flags of a `Hello`. Bits 3 to 7 hold `max - 1`, and bits 1 and 2 hold
+/// `max - min`. A node that supports only protocol 1 ignores these bits, and sends zeros.
 fn flags_of_range(ProtocolRange { min, max }: ProtocolRange) -> u8 {
     (max.saturating_sub(1).min(31) << 3 | max.saturating_sub(min).min(3) << 1) as u8
 }

@@ -46,7 +46,7 @@ impl ProtocolRange {
 /// The first message that each side of a session sends, once the connection is encrypted.
 ///
 /// The greeting lets a transport refuse an incompatible peer before a session starts. A transport
-/// need not report the agreed version, because the state machines exchange the same ranges in
+/// need not pass the agreed version to its node, because nodes also exchange their versions in
 /// [`Hello`](crate::message::Hello).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Greeting {

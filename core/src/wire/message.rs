@@ -25,9 +25,9 @@ pub struct Envelope {
     pub incarnation: Incarnation,
     /// The sender's heartbeat counter.
     pub heartbeat: u64,
-    /// The incarnation of the receiver to which the message is restricted; `None` if any
-    /// incarnation may handle the message. The restriction is needed because a later incarnation
-    /// can reuse the ids of processes and requests.
+    /// The only incarnation of the receiver that may handle the message; `None` if any may. The
+    /// restriction is needed because a later incarnation can reuse the ids of processes and
+    /// requests.
     pub to: Option<MemberKey>,
     /// The content of the envelope.
     pub message: Message,
@@ -85,7 +85,7 @@ pub enum Message {
     ChunkRequest(ChunkId),
     /// Answers [`Message::ChunkRequest`].
     StateChunk(StateChunk),
-    /// Asks the receiver to keep a copy of a state.
+    /// Asks the receiver to keep a copy of a child's saved state.
     CopyOffer(CopyOffer),
     /// Reports that the sender keeps a copy of a state. Answers [`Message::CopyOffer`].
     CopyHeld(CopyId),
@@ -147,8 +147,8 @@ pub struct LeaseReply {
     pub part: u32,
     /// How many parts the answer has: 1 to 64.
     pub parts: u32,
-    /// A version of the requester's journal. The voter grants leases on all claims up to this
-    /// version, except the claims in `refused`.
+    /// The voter grants all leases that the requester's journal asks for up to this version, except
+    /// those in `refused`.
     pub have: Version,
     /// The claims for which the voter grants no lease.
     pub refused: Vec<UngrantedClaim>,
@@ -156,7 +156,7 @@ pub struct LeaseReply {
     pub abstains_ms: u64,
 }
 
-/// A claim for which a voter grants no lease.
+/// A child or name for which a voter refuses a lease.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct UngrantedClaim {
     /// The supervisor of the child, or the registry of the name.
@@ -176,7 +176,7 @@ pub struct Welcome {
     /// The highest incarnation counter that the sender knows for the receiver's node name, or 0. A
     /// receiver that has already joined with a lower counter must take a new incarnation.
     pub counter: u64,
-    /// The sender's hybrid clock.
+    /// The sender's hybrid logical clock.
     pub stamp: Stamp,
     /// The addresses of the members. If an earlier incarnation of the receiver is a member, the
     /// list includes its address.
@@ -281,7 +281,7 @@ pub struct Ack {
     pub heads: Vec<(MemberKey, Version)>,
 }
 
-/// The key of a claim: a child or a name. If two processes claim the same key, they conflict.
+/// A child or a name. Two processes conflict if both run that child or hold that name.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub enum ClaimKey {
     /// A child of a supervisor.
@@ -499,12 +499,11 @@ pub struct Probe {
 pub struct Condition {
     /// The id of the probe.
     pub id: u64,
-    /// A hash over the members that are not down. For each of these members, the hash covers the
-    /// latest version and a checksum of the member's journal. Nodes with the same state have equal
-    /// hashes.
+    /// A hash of the latest version and checksum of each journal, except those of down members.
+    /// Nodes with the same state have equal hashes.
     pub view: u64,
-    /// The number of operations in progress on the node, such as starts, stops, conflicts, and
-    /// takeovers of the entries of stopped members.
+    /// The number of operations in progress on the node, such as starts, stops, conflicts, and the
+    /// copying of stopped members' entries.
     pub pending: u64,
 }
 

@@ -1,8 +1,8 @@
 //! Messages between nodes, entries of journals, and their encoding in frames.
 //!
-//! A frame consists of a type byte, a flags byte and a body. A receiver that does not know the type
-//! skips the frame, if the lowest flag marks the frame as skippable. The other flags of a
-//! [`Hello`](message::Hello) contain a [`ProtocolRange`]. A receiver ignores all further flags.
+//! A frame consists of a type byte, a flags byte and a body. The lowest flag bit allows a receiver
+//! to skip a frame of unknown type. The other flags of a [`Hello`](message::Hello) contain a
+//! [`ProtocolRange`]. A receiver ignores all further flags.
 
 mod copies;
 pub(crate) mod entry;

@@ -45,7 +45,7 @@ pub enum StartChildError {
         /// The error.
         reason: String,
     },
-    /// The start function reported that there is nothing to run. The child has ended.
+    /// The start function declined to start a process. The child has ended.
     #[error("the start function of the child returned nothing to run")]
     Ignored,
     /// The child ended before this node learned that the child was running.
@@ -54,8 +54,8 @@ pub enum StartChildError {
         /// How the child ended.
         outcome: Outcome,
     },
-    /// The deadline passed. The child is kept, and starts when a member can run it. Wait for the
-    /// child, or terminate it by its id.
+    /// The deadline passed. The child stays pending, and starts once a member can run it. Wait for
+    /// the child, or terminate it by its id.
     #[error(
         "child {child} did not start in time; it is kept and will start when a member can run it"
     )]
@@ -70,13 +70,12 @@ pub enum StartChildError {
         /// The requested kind.
         kind: String,
     },
-    /// No member can run the child. The child is kept, and starts when a member can run it. Start a
-    /// node with code for the child's kind, reduce the child's requirements, free some capacity, or
-    /// terminate the child.
+    /// No member can run the child. The child stays pending, and starts once a member can run it.
+    /// Start a node with code for the child's kind, reduce the child's requirements, free some
+    /// capacity, or terminate the child.
     ///
-    /// This error is returned at once if the child already existed and no member has code for its
-    /// kind. For other obstacles, such as a lack of capacity, this error is returned at the
-    /// deadline.
+    /// The node returns this error at the deadline. It replies at once only if the child already
+    /// existed and no member has code for its kind.
     #[error("child {child} is kept, but no member can run it: {}", listed(members))]
     NoEligibleMember {
         /// The child.
@@ -85,7 +84,7 @@ pub enum StartChildError {
         members: Vec<(NodeId, Exclusion)>,
     },
     /// The child failed repeatedly on several nodes, and no node starts it any more. Fix the cause
-    /// and release the child, or terminate it.
+    /// and send `Command::Release`, or terminate the child.
     #[error(
         "child {child} is in quarantine: given up by {}; release it, or end it",
         nodes_with_reasons(given_up)
@@ -126,8 +125,8 @@ pub enum StartChildError {
         /// The total number of members or voters. With [`Quorum::Static`](crate::Quorum::Static),
         /// this field is instead the number of members that must be up.
         of: usize,
-        /// The child, if the request was accepted. An accepted child is kept, and starts when there
-        /// is a quorum. Wait for the child, or terminate it by its id.
+        /// The child, if the request was accepted. The child starts once there is a quorum. Wait
+        /// for the child, or terminate it by its id.
         child: Option<ChildId>,
     },
     /// Children cannot hold names in this registry, because the registry's [`Mode`](crate::Mode)
@@ -155,7 +154,7 @@ pub enum ChildError {
         /// The child.
         child: ChildId,
     },
-    /// The child is in quarantine, so it cannot restart. Release the child from quarantine to start
+    /// The child has failed too often, and is in quarantine. Only `Command::Release` can restart
     /// it.
     #[error("child {child} is in quarantine; release it to start it")]
     Quarantined {

@@ -24,11 +24,10 @@ pub enum LeaveError {
     TimedOut {
         /// Number of children that had not stopped, or had not handed over their state.
         remaining: usize,
-        /// The connected members that had not acknowledged this node's latest status.
+        /// The connected members that had not acknowledged this node's departure.
         unaware: Vec<NodeId>,
-        /// Nodes that stopped earlier, and may now lose writes. This node had a copy of each such
-        /// node's journal (its log of writes). No remaining member had confirmed that it has all
-        /// entries of that copy.
+        /// Nodes that stopped earlier. Some of their writes may now be lost: this node stored these
+        /// writes, and no remaining member had acknowledged all of them.
         unshared: Vec<NodeId>,
     },
     /// The node has left, but the remaining members did not receive the states of some children.
@@ -78,9 +77,9 @@ pub enum ChangeVotersError {
     TimedOut {
         /// The voters that did not answer.
         silent: Vec<NodeId>,
-        /// The remaining time until the voters can accept a change. Each voter first waits for old
-        /// leases to expire. A lease is old if it was granted before the voter started, or before
-        /// the last change of the voter set.
+        /// The remaining time until the voters can accept a change. Each voter first waits until
+        /// all leases from before its own start, or before the last change of the voter set, have
+        /// expired.
         leases_expire_in: Option<Duration>,
     },
     /// The node did not carry out the request.
@@ -127,12 +126,11 @@ pub enum WaitError {
     /// refers to. Retry, or ask another node.
     #[error("this node has journal {journal} up to version {here}, not {demanded}")]
     NotCaughtUp {
-        /// The member that wrote the missing entries. Its id identifies its journal (log of
-        /// writes).
+        /// The member that made the missing writes.
         journal: MemberId,
-        /// The version of the journal on this node.
+        /// The number of the last write that this node has received from that member.
         here: Version,
-        /// The version that the token requires.
+        /// The number of the write that the token requires.
         demanded: Version,
     },
     /// The deadline passed while work was still in progress in the cluster.
@@ -144,10 +142,10 @@ pub enum WaitError {
     /// No majority of the members was up by the deadline.
     #[error("no majority: {up} of {of} members are up")]
     NoMajority {
-        /// Number of members that were up and ready at the deadline, as seen by this node.
+        /// Number of fully joined members that were up at the deadline, as seen by this node.
         up: usize,
-        /// Number of nodes on the member list. Without a member list, this is the number of members
-        /// that [count in majorities](crate::Role::counts), including members that are down.
+        /// Number of nodes on the list of allowed members. Without such a list, the number of all
+        /// members, up or down, [except clients](crate::Role::counts).
         of: usize,
     },
     /// The node did not carry out the request.

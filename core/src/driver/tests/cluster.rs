@@ -57,7 +57,7 @@ enum Work {
 /// What has happened since the last [`Cluster::mark`]. Most fields describe only the victim.
 #[derive(Default)]
 pub(super) struct Seen {
-    /// The reasons in the events about refusals.
+    /// The reason of each `Event::Refused`.
     pub(super) refusals: Vec<String>,
     /// Why the victim has ended sessions with the attacker.
     pub(super) closes: Vec<String>,
@@ -88,7 +88,7 @@ pub(super) struct Cluster {
     replies: BTreeMap<u64, Reply>,
     /// The last id of a request, and the last sequence number of a frame.
     serial: u64,
-    /// The next reason to record in `seen.closes`.
+    /// The reason to record in `seen.closes` when the victim next disconnects.
     reason: Option<String>,
     marked: Vec<u8>,
     heartbeat: u64,
@@ -193,7 +193,7 @@ impl Cluster {
         self.marked == self.state()
     }
 
-    /// Encodes the journals, members, names, voters and copies of states on the victim.
+    /// Encodes the victim's journals, members, names, voters and saved child states.
     fn state(&self) -> Vec<u8> {
         let node = self.node("a");
         let mut state = encode(&node.voter_set());

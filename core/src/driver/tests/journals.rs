@@ -90,13 +90,13 @@ const FORGERIES: &[Row] = &[
     }),
 ];
 
-/// Returns the size of the journals that `node` has of owners other than the correct nodes.
+/// Returns the size of the journals on `node`, except those that the correct nodes write.
 fn foreign_bytes(c: &Cluster, node: &str) -> usize {
     let foreign = c.node(node).journals().filter(|(of, _)| **of != c.a && **of != c.b);
     foreign.map(|(_, journal)| journal.size()).sum()
 }
 
-/// Adds three times the limit to the attacker's journal.
+/// Adds three times `LIMIT` bytes to the attacker's journal.
 fn write_much(c: &mut Cluster) {
     for number in 0..24 {
         c.journal.put(opaque_key(number), bytes(LIMIT / 8));
@@ -192,7 +192,7 @@ const SIZES: &[Row] = &[
             let spec = ChildSpec { value: bytes(VALUE_BYTES_MAX), ..ChildSpec::new("cart", "") };
             c.write_spec(&format!("{number}"), spec);
         }
-        // The correct nodes must now adopt the specifications too.
+        // Once x has left, the correct nodes copy its specifications into their journals.
         c.write_member("x", Presence::Left);
         c.run_for(6 * SECOND);
         assert!(40 < c.seen.starts, "{}", c.seen.starts);

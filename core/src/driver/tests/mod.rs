@@ -33,8 +33,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The id of an input, its description, the expected outcome, and the attack.
 type Row = (&'static str, &'static str, Expect, fn(&mut Cluster));
 
-/// What the victim does with an input. The first four outcomes leave its replicated state
-/// unchanged.
+/// What the victim does with an input. Only `Bounded` and `Harms` may change its replicated state.
 #[derive(Clone, Copy, Debug)]
 enum Expect {
     /// The victim ignores the input, and keeps the session.
@@ -47,7 +46,7 @@ enum Expect {
     Fails(&'static str),
     /// The victim accepts the input. The row asserts the bound on its effect.
     Bounded,
-    /// The input does harm that the guide describes. The row asserts the harm.
+    /// The input does harm that the user guide documents. The row asserts the harm.
     Harms,
 }
 
@@ -94,12 +93,12 @@ fn entry(step: u64, key: impl Into<Blob>, value: Blob) -> DeltaEntry {
     DeltaEntry { step, key: key.into(), written: Written::Value(value) }
 }
 
-/// Returns a key of a class that no node decodes.
+/// Returns a journal key of an unknown kind.
 fn opaque_key(number: u64) -> Blob {
     Blob::from(format!("~{number}").as_str())
 }
 
-/// Returns a delta that ends at the head of its sender.
+/// Returns a delta that completes a transfer.
 fn delta(of: &MemberId, from: u64, to: u64, entries: Vec<DeltaEntry>) -> Delta {
     Delta { member_id: of.clone(), from, to, until: to, floor: 0, silence_ms: 0, entries }
 }
@@ -136,7 +135,7 @@ impl Cluster {
         self.write(&Key::Spec(scope(), child(key)), entry.encode());
     }
 
-    /// Writes a shared entry to the attacker's journal.
+    /// Stores `write` for `key` in the attacker's journal.
     fn write_shared(&mut self, key: SharedKey, stamp: u64, write: &Write) {
         let dot = Dot { stamp: Stamp::from_u64(stamp), writer: self.x.key() };
         self.write(&Key::SharedEntry(key, dot), write.encode());

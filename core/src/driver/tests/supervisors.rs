@@ -93,7 +93,7 @@ fn with_voter(voter: &str) -> Cluster {
     })
 }
 
-/// Returns whether the victim gets a lease if the attacker grants it with the changed reply.
+/// Sends the victim a lease grant, modified by `change`. Returns whether the victim gets the lease.
 fn is_granted(c: &mut Cluster, change: fn(&mut LeaseReply)) -> bool {
     let (process, value, replicas) = (c.cart.clone(), bytes(0), Replicas::One);
     let (scope, name) = (Scope::named("locks"), name("lock"));
@@ -119,7 +119,7 @@ fn is_granted(c: &mut Cluster, change: fn(&mut LeaseReply)) -> bool {
 
 const LEASES: &[Row] = &[
     ("Q-6", "a grant from a member that is not a voter", Bounded, |c| {
-        // A voter grants nothing in its first five seconds.
+        // The real voter `b` grants nothing in its first five seconds.
         *c = with_voter("b");
         assert!(!is_granted(c, |_| ()));
     }),
@@ -150,7 +150,7 @@ const LEASES: &[Row] = &[
     }),
 ];
 
-/// Records the error of a changed configuration.
+/// Applies `change` to a configuration, and records the validation error.
 fn check(c: &mut Cluster, change: impl FnOnce(&mut Config)) {
     let mut config = Config::new(id("c"), Address::new("c").expect("the address is valid"));
     change(&mut config);

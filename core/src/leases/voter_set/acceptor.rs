@@ -23,8 +23,8 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Acceptor {
     record: VoterRecord,
-    /// The start of the current `COMPLETION_TIMEOUT`. The timeout starts when this node accepts a
-    /// proposal, and restarts each time the method `unfinished` returns that proposal.
+    /// The time at which this node accepted a proposal, or `unfinished` last returned that
+    /// proposal. `COMPLETION_TIMEOUT` runs from this time.
     accepted_at: Time,
     has_store: bool,
     /// How long a voter keeps its promises to lease holders.
@@ -40,9 +40,8 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Creates the acceptor of a node that has just started. The acceptor uses the voter set from
-    /// `store` if that set is at least as new as `voters`. In all other cases, the acceptor uses
-    /// `voters`.
+    /// Creates the acceptor of a node that has just started. Uses the voter set from `store`,
+    /// unless that set is missing or older than `voters`.
     pub(crate) fn new(voters: VoterSet, store: &VoterStore, promise: Duration, now: Time) -> Self {
         let stored = store.record().filter(|record| voters.epoch <= record.voter_set.epoch);
         let stored = stored.cloned();
@@ -62,8 +61,8 @@ impl Acceptor {
         &self.record.voter_set
     }
 
-    /// Adopts `voter_set`, which is the current voter set or a later one. Returns the request to
-    /// persist the voter set, if the node has a store.
+    /// Switches to `voter_set`, which is the current voter set or a later one. Returns the request
+    /// to persist the voter set, if the node has a store.
     pub(crate) fn handle_voter_set(&mut self, now: Time, voter_set: VoterSet) -> Option<Output> {
         assert!(self.record.voter_set.epoch <= voter_set.epoch, "epochs never decrease");
         if self.record.voter_set.epoch < voter_set.epoch {

@@ -13,17 +13,16 @@
 //!
 //! Each change adds or removes one voter, so any majority of the old set shares a voter with any
 //! majority of the new set. The shared voter promises each lease to one holder at a time, so the
-//! two sets never grant conflicting leases. A voter that has adopted the new set grants no leases
-//! under the old one.
+//! two sets never grant conflicting leases. A voter that has switched to the new set grants no
+//! leases under the old one.
 //!
 //! Voter sets that differ by more than one change can have disjoint majorities. Two disjoint
 //! majorities must not grant leases at the same time. After each change, a voter therefore rejects
 //! further changes until all leases of the previous set have expired.
 //!
-//! Voters persist the voter set and their votes. A node must restart with its last persisted
-//! record, even if it is no longer a voter. If a node has lost its record, the operator must give
-//! the node another name, or configure the current voter set and the epoch (version number) of that
-//! set.
+//! Voters persist the voter set and their votes. A node must restart with this data, even if it is
+//! no longer a voter. If the data is lost, the operator must rename the node, or configure the
+//! current voter set with its epoch (version number).
 //!
 //! Each voter set has only one successor. If a proposer fails after voters have accepted its
 //! change, the next proposer completes that change. If there is no next proposer, one of the

@@ -99,8 +99,8 @@ impl Proposer {
     }
 
     /// Completes an accepted change that its proposer has left unfinished. `nodes` contains the
-    /// proposed voters. Does nothing if this node already has a queued request or a running
-    /// attempt. In that case, the first Paxos phase of the attempt finds the unfinished change.
+    /// proposed voters. Does nothing if another change is queued or running here, because its first
+    /// Paxos phase finds the unfinished change.
     pub(crate) fn finish(&mut self, now: Time, nodes: BTreeSet<NodeId>) {
         if self.attempt.is_none() && self.requests.is_empty() {
             self.unfinished = Some(nodes);

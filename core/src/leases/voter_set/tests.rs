@@ -403,8 +403,8 @@ fn change_fails_without_a_majority_of_stores() {
     assert_eq!(proposer.next, None);
 }
 
-/// A voter set recognises its predecessors. This also works for a predecessor that comes from a
-/// configuration, and therefore has no list of ancestors.
+/// A voter set recognises the sets that it evolved from, even a configured set that has no recorded
+/// history.
 #[test]
 fn voter_set_recognises_its_ancestors() {
     let one = first(3);

@@ -2,7 +2,7 @@
 //! messages, broken links, and nodes that are killed or paused.
 //!
 //! Journals are not modelled. Instead, each node sends rows to all peers once a second, one row for
-//! each remembered incarnation. A row contains the member entry and the latest journal version.
+//! each remembered incarnation. A row contains the `MemberEntry` and the latest journal version.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::format;
@@ -42,8 +42,8 @@ fn number_of_node(node: &NodeId) -> usize {
     node.as_str()[1..].parse().unwrap()
 }
 
-/// Returns a greeting with the conflict rule `rule`. If the result is an answer to an earlier
-/// greeting, `echo` is the send time of that earlier greeting.
+/// Returns a greeting with the conflict rule `rule`. `echo` is the send time of the greeting that
+/// it answers, if any.
 pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     let wall = WallTime::from_millis(1_790_000_000_000);
     let (ring, shared_settings) = (Ring::VERSION, Config::new(id(1), address(1)).shared_settings());
@@ -58,7 +58,7 @@ pub(super) fn answer_greeting(membership: &mut Membership, now: Time, peer: usiz
     membership.at(now).handle_hello(&id(peer), &greeting(rule, Some(now)));
 }
 
-/// An incarnation, the time since its last heartbeat, its member entry and its latest journal
+/// An incarnation, the time since its last heartbeat, its `MemberEntry` and its latest journal
 /// version.
 type IncarnationRow = (MemberId, Duration, Option<MemberEntry>, u64);
 
@@ -257,12 +257,12 @@ impl TestCluster {
         machine.membership.at(now).handle_closed(&own, *head);
     }
 
-    /// Writes the node's member entry with the role of a worker.
+    /// Writes the node's `MemberEntry` with the role of a worker.
     pub(super) fn publish_entry(&mut self, number: usize, presence: Presence) {
         self.publish_entry_as(number, presence, crate::types::Role::Worker);
     }
 
-    /// Writes the node's member entry.
+    /// Writes the node's `MemberEntry`.
     pub(super) fn publish_entry_as(
         &mut self,
         number: usize,

@@ -144,7 +144,7 @@ fn refused_member_stays_up_while_another_reaches_it() {
         cluster.run_for(ms(10_000));
         assert_eq!(cluster.all_downs(), [], "seed {seed}");
 
-        // n2 dies. n2 had no link to n3 either, but n4 still reports its session with n3.
+        // n2 dies. n3 must stay up, because n4 still reports a session with it.
         let (two, three) = (cluster.member_id(2), cluster.member_id(3));
         cluster.kill(2);
         cluster.run_for(ms(10_000));
@@ -196,7 +196,7 @@ fn own_pause_does_not_count_as_silence() {
         // as down for one heartbeat interval.
         now = now + ms(500) + ms(stopped_ms);
         assert_eq!(step(now, now + ms(499)), 0, "{silent_ms} ms, then {stopped_ms} ms");
-        // After that interval, the node adds the silence from before the pause to the new silence,
+        // After that interval, the measured silence includes the time before and after the pause,
         // but not the pause itself.
         let downs = if silent_ms < 1_000 { 0 } else { 2 };
         let later = step(now + ms(500), now + ms(1_400));

@@ -211,8 +211,8 @@ fn each_peer_can_force_one_new_incarnation() {
     assert_eq!(cluster.live(3).len(), 3);
 }
 
-/// A node refuses reports of `Incarnation::NONE`. Otherwise, a faulty peer could fill the journal
-/// table with invented nodes that are never marked as down.
+/// A node refuses reports of `Incarnation::NONE`. Otherwise, a faulty peer could exhaust the limit
+/// on journals with invented nodes, which would never be marked as down.
 #[test]
 fn incarnation_that_never_joined_is_refused() {
     let mut cluster = TestCluster::converged(1, 2);

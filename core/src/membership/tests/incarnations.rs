@@ -334,8 +334,8 @@ fn forgotten_member_is_not_learned_again() {
     }
 }
 
-/// A node keeps the journal of an earlier incarnation. That journal can contain the only copy of
-/// entries that belong to the whole cluster.
+/// A node keeps the journal of an earlier incarnation. That journal can contain the only copy of a
+/// child's specification.
 #[test]
 fn journal_of_earlier_incarnation_is_kept() {
     let mut cluster = TestCluster::converged(1, 3);
@@ -370,8 +370,7 @@ fn only_the_latest_incarnation_is_remembered() {
     );
 }
 
-/// A client takes over no children or shared entries, and is not counted when a majority is
-/// computed.
+/// A client takes over nothing from stopped members, and does not count toward a majority.
 #[test]
 fn client_is_not_counted_and_gets_no_children() {
     for seed in 0..20 {

@@ -64,8 +64,8 @@ fn node_with_seeds_waits_before_starting_a_cluster() {
     }
 }
 
-/// A node's member entry tells whether the node is still joining. If the node were considered ready
-/// before the entry arrives, a quorum could be met, and then lost when the entry arrives.
+/// Only a node's `MemberEntry` tells whether it has finished joining. Counting the node earlier
+/// could produce a quorum that is lost again when the entry arrives.
 #[test]
 fn joining_node_is_not_ready_before_its_entry_arrives() {
     for seed in 0..20 {
@@ -192,8 +192,8 @@ fn different_conflict_rule_is_refused() {
     assert_eq!(cluster.live(1), [id(1), id(2)]);
 }
 
-/// Nodes with different ring versions would disagree on which node should run a child. Two nodes
-/// could then start the same child.
+/// Nodes with different hash ring versions would disagree on which node should run a child. Two
+/// nodes could then start the same child.
 #[test]
 fn different_ring_version_is_refused() {
     let mut cluster = TestCluster::converged(3, 2);

@@ -21,7 +21,8 @@ impl Membership {
         self.outputs.pop_front()
     }
 
-    /// Iterates over all incarnations that this node has a record of, including retired ones.
+    /// Iterates over all incarnations that this node has a record of, including those that have
+    /// left.
     pub(super) fn remembered(&self) -> impl Iterator<Item = &MemberId> {
         self.incarnations.values().map(|incarnation| &incarnation.member_id)
     }

@@ -118,7 +118,7 @@ fn hostile_frames_change_nothing() {
     assert_eq!(b.served.len(), 2);
 }
 
-/// The transport can send the first frames of a new session before it reports the session.
+/// The transport can send frames in a new session before `handle_connected` is called.
 #[test]
 fn monitor_can_be_sent_before_the_session_is_reported() {
     let [mut a, mut b] = connected();

@@ -1,7 +1,8 @@
 //! Clusters with nodes of other protocol versions, and with a relay that changes values.
 //!
-//! An impostor plays a node of another version: its greetings announce another range of versions.
-//! Ids such as `C-3` label kinds of bad input: `C` for copies of journals, and `D` for decoding.
+//! An impostor simulates a node of another version: the test changes the version range in its
+//! `Hello` messages. Ids such as `C-3` label kinds of bad input: `C` for copies of journals, and
+//! `D` for decoding.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -77,7 +78,8 @@ impl Cluster {
             }
             self.now = self.now + Duration::from_millis(100);
         }
-        // The journal of an impostor can contain entries without a process.
+        // Skip nodes that simulate a newer version, because tests put fake entries into their
+        // journals.
         for (_, node) in self.nodes.iter().filter(|(node, _)| self.ranges[**node] != NEXT) {
             assert_eq!(node.audit(), Ok(()));
         }
@@ -271,7 +273,8 @@ fn node_without_a_common_version_is_refused() {
     assert!(reason.is_some_and(|reason| reason.contains(&expected(1))), "{reason:?}");
 }
 
-/// Returns entries with a new class or format: first the owned ones, then the shared ones.
+/// Returns entries that this version cannot decode: first those that end with their writer, then
+/// those that must outlive it.
 fn future_entries() -> [Vec<(Blob, Blob)>; 2] {
     let (scope, name) = (Scope::named("default"), Name::new("cart").unwrap());
     let child = ChildId::from_bytes([1; 16]);
@@ -391,8 +394,8 @@ fn value_that_a_relay_has_changed_is_fetched_again() {
     cluster.assert_owner_repairs_the_copy();
 }
 
-/// C-19: a value changes without a new version. A relay announces dropped tombstones, which makes
-/// the receiver replace its correct copy by the journal that the relay sends.
+/// C-19: a value changes without a new version. A relay reports that tombstones were removed, so
+/// the receiver replaces its whole correct copy by the relay's forged copy.
 #[test]
 fn value_that_a_relay_has_replaced_is_fetched_again() {
     let mut cluster = Cluster::new(&[OURS; 3], Some([0, 2]));
@@ -400,7 +403,7 @@ fn value_that_a_relay_has_replaced_is_fetched_again() {
     cluster.run_for(3);
     assert_eq!(cluster.metadata(2), Blob::from("right"));
 
-    // The owner has advanced by one deletion, which the relay reports truthfully.
+    // The journal's writer really deletes an entry, so the version that the relay reports exists.
     let (owner, key) = (cluster.member_id(0), Blob::from([127]));
     let replication = &mut cluster.nodes.get_mut(&0).unwrap().replication;
     replication.put(key.clone(), Blob::default());

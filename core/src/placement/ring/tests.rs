@@ -43,7 +43,7 @@ fn ring_owners_never_change_between_versions() {
     }
 }
 
-/// Behaviour B33.
+/// B33 in `BEHAVIOURS.md`.
 #[test]
 fn empty_ring_has_no_owner() {
     for ring in [Ring::default(), ring_of([])] {
@@ -62,9 +62,8 @@ fn repeated_member_has_its_last_weight() {
     assert_eq!(ring.points.len(), 14);
 }
 
-/// The busiest member has at most 3 % more keys than the busiest member would have if keys were
-/// assigned at random. In the tested cases, random assignment gives the busiest member 1.006, 1.019
-/// and 1.10 times its fair share.
+/// The ring's maximum load is at most 3 % above that of a random assignment of keys. In the tested
+/// cases, random assignment gives the busiest member 1.006, 1.019 and 1.10 times its fair share.
 #[test]
 fn members_share_keys_evenly() {
     for (members, most) in [(3, 1.036), (16, 1.049), (128, 1.133)] {
@@ -107,7 +106,7 @@ fn members_with_similar_names_share_keys_evenly() {
     }
 }
 
-/// Behaviour B131: different placement keys spread over the members.
+/// B131 in `BEHAVIOURS.md`: different placement keys spread over the members.
 #[test]
 fn fifty_keys_use_all_three_members() {
     let ring = ring_of(0..3);
@@ -163,7 +162,7 @@ fn candidates_by_scan(ring: &Ring, key: &[u8]) -> Vec<NodeId> {
 }
 
 proptest! {
-    /// Behaviour B32.
+    /// B32 in `BEHAVIOURS.md`.
     #[test]
     fn owner_has_the_nearest_point(members in members(), key in any::<[u8; 8]>()) {
         let ring = ring_with(&members);

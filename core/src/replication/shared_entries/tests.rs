@@ -1,4 +1,4 @@
-//! Simulates nodes that write shared entries, receive each other's writes late, and remove obsolete
+//! Simulates nodes that write the same keys, receive each other's writes late, and remove obsolete
 //! writes as soon as possible.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -80,7 +80,7 @@ impl Simulation {
         &self.sites[of].history[self.sites[at].copies[of]]
     }
 
-    /// Makes the given node put or delete a value. The key with number 0 is never deleted.
+    /// Makes the given node put or delete a value. Key 0 is never deleted.
     fn write(&mut self, at: usize) {
         let number = self.random.draw() % KEYS;
         let key = entry(number);
@@ -198,8 +198,7 @@ impl Simulation {
     }
 
     /// Checks that the given node no longer shows a value after receiving a write that supersedes
-    /// the value. The key with number 0 must keep a value once the node has received any write of
-    /// that key.
+    /// the value. Key 0 is never deleted, so it must have a value once any write of it has arrived.
     fn check(&self, at: usize, seed: u64) {
         let site = &self.sites[at];
         for (key, value) in site.entries.values() {

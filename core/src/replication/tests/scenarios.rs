@@ -115,8 +115,8 @@ fn bootstrap_resumes_after_broken_session() {
         assert_eq!(world.nodes[2].closed_head(&member_id(0)), 2_000);
         let missing = usize::try_from(2_000 - need).expect("at most 2,000") / SMALL_BUDGET.entries;
         let again = world.deltas_sent - sent;
-        // The head that n2 reports excludes the unfinished transfer. The owner therefore resends
-        // entries until n2 requests the missing ones.
+        // n2 does not acknowledge the entries of the unfinished transfer. The owner therefore
+        // resends them until n2 requests the missing ones.
         let window = if owner_returns { 256 } else { 0 };
         assert!(again <= missing + window + 10, "{again} deltas for {missing} missing ones");
         world.check();
@@ -311,8 +311,8 @@ fn returning_non_member_gets_full_journal() {
     world.assert_converged();
 }
 
-/// Returns a world in which n0 wrote five keys. The copy on node `index` has the correct head, but
-/// one wrong key.
+/// Returns a world in which n0 wrote five keys. The copy on node `index` has the correct version,
+/// but one wrong key.
 fn world_with_corrupt_copy(seed: u64, index: usize) -> World {
     let mut world = World::connected(seed, 3, SMALL_BUDGET);
     for key in ["a", "b", "c", "d", "e"] {
@@ -456,7 +456,7 @@ fn forged_writes_are_removed_when_owner_returns() {
         );
     }
 
-    // n0 reports its real head, which is below the forged head. n1 and n2 therefore fetch n0's
+    // n0 reports its real version, which is below the forged one. n1 and n2 therefore fetch n0's
     // journal again.
     world.connect_all();
     world.run_for(15 * SECOND);
@@ -470,7 +470,7 @@ fn forged_writes_are_removed_when_owner_returns() {
     assert_eq!(value_on(&world, 1, 0, "c"), Some(blob("1")), "new writes are accepted again");
 }
 
-/// A delayed heartbeat from a journal's owner reports a head below the head of n1's copy. n1 must
+/// A delayed heartbeat from a journal's owner reports a lower version than n1's copy has. n1 must
 /// not fetch the journal again.
 #[test]
 fn late_heartbeat_does_not_invalidate_newer_copy() {
