@@ -24,6 +24,7 @@ impl IncarnationRecord {
         Self {
             member_id,
             counter: 0,
+            direct_counter: 0,
             heard,
             session_since: None,
             since: if state == Liveness::Down { heard } else { now },
@@ -88,6 +89,7 @@ impl Membership {
             }
         };
         self.raise_counter(key, heartbeat, Duration::ZERO);
+        self.raise_direct_counter(key, heartbeat);
         let record = self.incarnations.get_mut(&key).expect("it was found or admitted");
         record.session_since = Some(session_since);
         // Forged reports can move the stored counter more than `JUMP_MAX` from the real one. No
@@ -256,7 +258,6 @@ impl Membership {
     /// Raises the heartbeat counter of an incarnation to `counter`. `age` is the time since that
     /// heartbeat. Ignores `counter` if it is not higher than the known counter, or jumps too far.
     fn raise_counter(&mut self, key: MemberKey, counter: u64, age: Duration) {
-        let (suspect_after, down_after) = (self.suspect_after(), self.down_after());
         let now = self.now;
         let Some(record) = self.incarnations.get_mut(&key) else { return };
         let is_impossible = JUMP_MAX < counter.saturating_sub(record.counter);
@@ -267,7 +268,28 @@ impl Membership {
         record.heard = record.heard.max(now.saturating_sub(age));
         record.silent_since = record.silent_since.max(record.heard);
         record.isolated = record.isolated.map(|since| since.max(record.heard));
+        self.revive(key);
+    }
 
+    /// Handles a heartbeat counter that the incarnation `key` has sent directly to this node.
+    ///
+    /// A faulty peer can report counters that stay ahead of the real ones. A rising direct counter
+    /// therefore keeps the incarnation up, even if a higher counter is already known.
+    fn raise_direct_counter(&mut self, key: MemberKey, counter: u64) {
+        let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");
+        if record.direct_counter < counter {
+            record.direct_counter = counter;
+            if record.state.is_up() {
+                record.silent_since = self.now;
+                self.revive(key);
+            }
+        }
+    }
+
+    /// Updates the state of a suspect or down incarnation after a new heartbeat.
+    fn revive(&mut self, key: MemberKey) {
+        let (now, suspect_after, down_after) = (self.now, self.suspect_after(), self.down_after());
+        let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");
         let silent = now.since(record.silent_since);
         let (member_id, silent_since) = (record.member_id.clone(), record.silent_since);
         if record.state == Liveness::Suspect && silent < suspect_after {

@@ -276,6 +276,8 @@ struct IncarnationRecord {
     member_id: MemberId,
     /// The highest known heartbeat counter of the incarnation, including relayed counters.
     counter: u64,
+    /// The highest heartbeat counter that the incarnation itself has sent to this node.
+    direct_counter: u64,
     /// The time at which the heartbeat counter last rose. For a relayed counter, this is the
     /// arrival time minus the reported age.
     heard: Time,
@@ -286,8 +288,8 @@ struct IncarnationRecord {
     /// down, or saw it return. For an incarnation that was already down when first reported, the
     /// field starts at the time of the last heartbeat.
     since: Time,
-    /// The time from which failure detection measures the incarnation's silence. The value is
-    /// `heard`, plus the time for which this node itself has been paused since then.
+    /// The time from which failure detection measures the incarnation's silence. This is the last
+    /// rise of `counter` or `direct_counter`. Later pauses of this node are added to it.
     silent_since: Time,
     /// This node has copied the incarnation's journal without gaps up to this version.
     closed: Version,

@@ -142,12 +142,12 @@ const REPORTS: &[Row] = &[
         c.run_for(4 * SECOND);
         assert_eq!((c.node("b").visible().count(), &c.seen.events), (3, &vec![]));
     }),
-    ("M-12", "old heartbeats that stay ahead of the real ones", Harms, |c| {
+    ("M-12", "old heartbeats that stay ahead of the real ones", Ignored, |c| {
         for round in 1..40 {
             c.send(heartbeat(&c.b, 1_000 * round, 3_600_000, Link::Open));
             c.run_for(SECOND / 10);
         }
-        assert!(c.seen.events.iter().any(|event| matches!(event, Event::MemberDown { .. })));
+        assert_eq!(c.seen.events, []);
     }),
     ("M-12", "a burst of heartbeats", Ignored, |c| {
         (0..1_000).for_each(|counter| c.send(heartbeat(&c.x, counter, 0, Link::Open)));
