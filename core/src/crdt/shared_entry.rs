@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Blob, MemberId, MemberKey, Set, Stamp};
+use crate::types::{Blob, Map, MemberId, MemberKey, Set, Stamp};
 
 /// Maximum length of [`Write::seen`] in a new write. A faulty member can list any number of writers
 /// in its own writes. Without this limit, the superseding write would not fit into a frame.
@@ -54,10 +54,8 @@ pub struct HeldWrite {
 /// If the superseding write is a delete, it can then be removed. If it is a value, its list of
 /// superseded writes ([`Write::seen`]) can then be removed.
 ///
-/// Methods take at most O(w²) time for w writes. Usually, a key has one write per concurrent
-/// writer.
-///
-/// Invariant: `writes` are sorted by holder and dot, without duplicates.
+/// Methods take at most O(w log w) time, where w counts the writes and the items of their `seen`
+/// lists. Usually, a key has one write per concurrent writer.
 ///
 /// Source: the observed-remove and multi-value registers of Shapiro et al., "A comprehensive study
 /// of Convergent and Commutative Replicated Data Types", INRIA 2011. Unlike in the paper, a version
@@ -65,20 +63,10 @@ pub struct HeldWrite {
 /// only one of several concurrent values.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct SharedEntry {
-    writes: Vec<HeldWrite>,
+    writes: Map<(MemberId, Dot), HeldWrite>,
 }
 
 impl Write {
-    /// Returns whether this write supersedes another write. `own` identifies this write, and
-    /// `other` identifies the other write.
-    pub fn supersedes(&self, own: Dot, other: Dot) -> bool {
-        if own.writer == other.writer {
-            return other.stamp < own.stamp;
-        }
-        let place = self.seen.binary_search_by_key(&other.writer, |(writer, _)| *writer);
-        place.is_ok_and(|place| other.stamp <= self.seen[place].1)
-    }
-
     /// Returns whether this write leaves data to remove later: the write is a delete, or its list
     /// of superseded writes is not empty.
     pub fn needs_cleanup(&self) -> bool {
@@ -88,44 +76,51 @@ impl Write {
 
 impl SharedEntry {
     /// Records that the journal of `holder` contains `write`. If `write` is `None`, removes the
-    /// write with this `dot`.
+    /// write with this `dot`. Takes O(log w) time.
     pub fn set(&mut self, holder: &MemberId, dot: Dot, write: Option<Write>) {
-        self.writes.retain(|held| (&held.holder, held.dot) != (holder, dot));
-        if let Some(write) = write {
-            let is_before = |held: &HeldWrite| (&held.holder, held.dot) < (holder, dot);
-            let place = self.writes.partition_point(is_before);
-            self.writes.insert(place, HeldWrite { holder: holder.clone(), dot, write });
-        }
-        self.check();
+        let key = (holder.clone(), dot);
+        match write {
+            Some(write) => {
+                self.writes.insert(key, HeldWrite { holder: holder.clone(), dot, write })
+            }
+            None => self.writes.remove(&key),
+        };
     }
 
-    /// Returns the writes, sorted by holder and dot.
-    pub fn writes(&self) -> &[HeldWrite] {
-        &self.writes
+    /// Returns the write `dot` in the journal of `holder`. Takes O(log w) time.
+    pub fn get(&self, holder: &MemberId, dot: Dot) -> Option<&Write> {
+        self.writes.get(&(holder.clone(), dot)).map(|held| &held.write)
+    }
+
+    /// Iterates over the writes, sorted by holder and dot.
+    pub fn writes(&self) -> impl Iterator<Item = &HeldWrite> + Clone {
+        self.writes.values()
     }
 
     /// Iterates over the writes in the journal of `holder`.
     pub fn of<'a>(&'a self, holder: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
-        self.writes.iter().filter(move |held| held.holder == *holder)
+        let first = Dot { stamp: Stamp::default(), writer: MemberKey(0) };
+        let later = self.writes.range((holder.clone(), first)..).map(|(_, held)| held);
+        later.take_while(move |held| held.holder == *holder)
+    }
+
+    /// Iterates over the writes that no other write supersedes.
+    pub fn latest(&self) -> impl Iterator<Item = &HeldWrite> {
+        let superseded = Superseded::by(self.writes());
+        self.writes().filter(move |held| !superseded.contains(held.dot))
     }
 
     /// Returns the value that readers see.
     pub fn value(&self) -> Option<&Blob> {
-        let latest = self.writes.iter().filter(|held| self.superseding(held.dot).next().is_none());
-        let values = latest.filter_map(|held| Some((held.dot, held.write.value.as_ref()?)));
+        let values = self.latest().filter_map(|held| Some((held.dot, held.write.value.as_ref()?)));
         values.max_by_key(|(dot, _)| *dot).map(|(_, value)| value)
-    }
-
-    /// Iterates over the writes that supersede the write with the id `dot`.
-    pub fn superseding(&self, dot: Dot) -> impl Iterator<Item = &HeldWrite> {
-        self.writes.iter().filter(move |held| held.write.supersedes(held.dot, dot))
     }
 
     /// Returns a new write by `writer`, which supersedes all writes of this entry. If `value` is
     /// `None`, the write is a delete.
     pub fn write(&self, writer: MemberKey, value: Option<Blob>) -> Write {
         let mut seen: Vec<(MemberKey, Stamp)> = Vec::new();
-        for held in &self.writes {
+        for held in self.writes() {
             seen.push((held.dot.writer, held.dot.stamp));
             seen.extend_from_slice(&held.write.seen);
         }
@@ -133,7 +128,7 @@ impl SharedEntry {
         seen.sort_unstable_by(|a, b| (a.0, b.1).cmp(&(b.0, a.1)));
         seen.dedup_by_key(|(other, _)| *other);
         if SEEN_MAX < seen.len() {
-            let writers: Set<MemberKey> = self.writes.iter().map(|held| held.dot.writer).collect();
+            let writers: Set<MemberKey> = self.writes().map(|held| held.dot.writer).collect();
             seen.retain(|(other, _)| writers.contains(other));
             seen.truncate(SEEN_MAX);
         }
@@ -155,24 +150,55 @@ impl SharedEntry {
     pub fn outdated<'a>(
         &'a self,
         me: &'a MemberId,
-        is_everywhere: impl Fn(&HeldWrite) -> bool + 'a,
+        is_everywhere: impl Fn(&HeldWrite) -> bool,
     ) -> impl Iterator<Item = Dot> + 'a {
+        let is_safe = |by: &&HeldWrite| by.holder == *me || is_everywhere(by);
+        let safely = Superseded::by(self.writes().filter(is_safe));
+        let deleted = Superseded::by(self.writes().filter(|by| by.write.value.is_none()));
         let is_outdated = move |held: &&HeldWrite| {
-            self.superseding(held.dot).any(|by| {
-                let is_missed = by.write.value.is_some() || held.write.needs_cleanup();
-                by.holder == *me || !is_missed || is_everywhere(by)
-            })
+            safely.contains(held.dot) || !held.write.needs_cleanup() && deleted.contains(held.dot)
         };
         self.of(me).filter(is_outdated).map(|held| held.dot)
     }
 
-    /// Returns whether the writes superseded by `held` are gone from all journals.
-    pub fn has_outlived(&self, held: &HeldWrite) -> bool {
-        !self.writes.iter().any(|other| held.write.supersedes(held.dot, other.dot))
+    /// Iterates over the writes in the journal of `me` that supersede no remaining write.
+    pub fn outlived<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
+        let mut oldest: Map<MemberKey, Stamp> = Map::new();
+        for &HeldWrite { dot, .. } in self.writes() {
+            let stamp = oldest.get_or_insert_with(dot.writer, || dot.stamp);
+            *stamp = dot.stamp.min(*stamp);
+        }
+        let remains = move |(writer, last): (MemberKey, Stamp)| {
+            oldest.get(&writer).is_some_and(|oldest| *oldest <= last)
+        };
+        self.of(me).filter(move |held| !held.supersedes().any(&remains))
+    }
+}
+
+impl HeldWrite {
+    /// Iterates over pairs of a writer and a stamp. This write supersedes the writes of that writer
+    /// up to and including the stamp.
+    fn supersedes(&self) -> impl Iterator<Item = (MemberKey, Stamp)> {
+        let Dot { stamp, writer } = self.dot;
+        let own = stamp.as_u64().checked_sub(1).map(|before| (writer, Stamp::from_u64(before)));
+        self.write.seen.iter().copied().filter(move |(other, _)| *other != writer).chain(own)
+    }
+}
+
+/// A version vector: the highest superseded stamp of each writer.
+struct Superseded(Map<MemberKey, Stamp>);
+
+impl Superseded {
+    fn by<'a>(writes: impl Iterator<Item = &'a HeldWrite>) -> Self {
+        let mut highest: Map<MemberKey, Stamp> = Map::new();
+        for (writer, last) in writes.flat_map(HeldWrite::supersedes) {
+            let stamp = highest.get_or_default(writer);
+            *stamp = last.max(*stamp);
+        }
+        Self(highest)
     }
 
-    fn check(&self) {
-        let is_before = |a: &HeldWrite, b: &HeldWrite| (&a.holder, a.dot) < (&b.holder, b.dot);
-        debug_assert!(self.writes.is_sorted_by(is_before), "writes are sorted and unique");
+    fn contains(&self, dot: Dot) -> bool {
+        self.0.get(&dot.writer).is_some_and(|last| dot.stamp <= *last)
     }
 }

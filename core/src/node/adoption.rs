@@ -17,12 +17,12 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::crdt::Version;
+use crate::crdt::{Dot, Version};
 use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::limits::entry_bytes;
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
-use crate::wire::entry::Key;
+use crate::wire::entry::{Key, SharedKey};
 
 /// How long a member has to copy a stopped member's entry before the next member tries.
 const ADOPTION_DELAY: Duration = Duration::from_secs(2);
@@ -126,9 +126,9 @@ impl Node {
         let Some(me) = self.me.clone() else { return };
         self.adopt_from_silent();
         let mut writers = mem::take(&mut self.retention.adoption.writers);
-        let mut room = self.reserve_bytes();
+        let (mut room, mut orphaned) = (self.reserve_bytes(), Map::new());
         for (member_id, writer) in writers.iter_mut() {
-            writer.orphans.retain(|key| !self.is_held(member_id, key));
+            writer.orphans.retain(|key| !self.is_held(member_id, key, &mut orphaned));
             self.abandon_unknown(member_id, writer);
             let mut lacks_room = false;
             let turn = quotient(self.now.since(writer.since), ADOPTION_DELAY);
@@ -229,8 +229,13 @@ impl Node {
     }
 
     /// Returns whether the entry `key` of `writer` is obsolete, or already in the journal of a live
-    /// member.
-    fn is_held(&self, writer: &MemberId, key: &Blob) -> bool {
+    /// member. `orphaned` caches the results of `SharedEntries::orphans`.
+    fn is_held(
+        &self,
+        writer: &MemberId,
+        key: &Blob,
+        orphaned: &mut Map<SharedKey, Set<Dot>>,
+    ) -> bool {
         let is_up = |journal: &MemberId| self.membership.is_visible(journal);
         let value = self.replication.value(writer, key);
         if value.is_some_and(|value| Key::is_unknown_shared(key, value)) {
@@ -245,7 +250,8 @@ impl Node {
             let child = self.supervisor.child(&(scope, child));
             child.is_none_or(|child| child.end_journals.iter().any(is_up))
         } else if let Key::SharedEntry(shared_key, dot) = key {
-            self.view.shared_entries.is_held(&shared_key, dot, is_up)
+            let orphans = || self.view.shared_entries.orphans(&shared_key, is_up);
+            !orphaned.get_or_insert_with(shared_key.clone(), orphans).contains(&dot)
         } else {
             true
         }

@@ -63,11 +63,10 @@ impl Node {
                 self.update_child((scope, child), |child| child.set_end(member_id, decode(after)));
             }
             Key::SharedEntry(shared_key, dot) => {
-                let (me, shared_entries) = (self.me.as_ref(), &mut self.view.shared_entries);
-                if me != Some(member_id) {
+                if self.me.as_ref() != Some(member_id) {
                     self.clock.handle_stamp(dot.stamp);
                 }
-                shared_entries.handle_write(me, member_id, &shared_key, dot, decode(after));
+                self.view.shared_entries.handle_write(member_id, &shared_key, dot, decode(after));
             }
             Key::Name(..)
             | Key::Claim(..)

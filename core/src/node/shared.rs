@@ -125,9 +125,12 @@ impl Node {
     }
 
     /// Applies the next change of a cluster-wide value, such as metadata. Returns `false` if no
-    /// change is pending.
+    /// work is pending.
     pub(super) fn handle_shared_change(&mut self) -> bool {
-        let Some((key, value)) = self.view.shared_entries.poll_change() else { return false };
+        let shared_entries = &mut self.view.shared_entries;
+        let Some((key, value)) = shared_entries.poll_change(self.me.as_ref()) else {
+            return !shared_entries.effects.is_empty();
+        };
         match key {
             SharedKey::Meta(scope, key) => {
                 self.outputs.push_back(Output::View(ViewChange::Meta { scope, key, value }));

@@ -15,14 +15,16 @@ use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 /// The shared entries in all journals on this node.
 ///
 /// Invariants: each entry has at least one write; `cleanup_candidates` contains each key for which
-/// this node's journal may have an obsolete write.
+/// this node's journal may have an obsolete write, unless the key is in `changed`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SharedEntries {
     entries: Map<SharedKey, SharedEntry>,
     cleanup_candidates: Set<SharedKey>,
-    /// The shared entries with changes that this node has not reported to readers yet. Each key
-    /// maps to the value that was last reported.
-    changed: Map<SharedKey, Option<Blob>>,
+    /// The value of each key, as last returned by `poll_change`.
+    reported: Map<SharedKey, Blob>,
+    /// The keys with writes that `poll_change` has not examined yet. One delta can contain
+    /// thousands of writes of a key, and `poll_change` examines them together.
+    changed: Set<SharedKey>,
     pending_cleanup: Option<PendingCleanup>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -35,7 +37,7 @@ pub(crate) struct SharedEntries {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PendingCleanup {
     heads: Vec<(MemberId, Version)>,
-    writes: Vec<(SharedKey, Dot)>,
+    writes: Set<(SharedKey, Dot)>,
 }
 
 /// Functions that [`SharedEntries`] uses to read the journals.
@@ -50,23 +52,49 @@ pub(crate) struct JournalView<'a> {
 
 impl SharedEntries {
     /// Returns the key and the new value of the next shared entry that has changed since it was
-    /// last reported.
-    pub(crate) fn poll_change(&mut self) -> Option<(SharedKey, Option<Blob>)> {
-        while let Some((key, known)) = self.changed.pop_first() {
-            let value = self.value(&key);
-            if value != known.as_ref() {
-                return Some((key, value.cloned()));
+    /// last reported. Can also add to `effects`. `me` identifies this node.
+    pub(crate) fn poll_change(
+        &mut self,
+        me: Option<&MemberId>,
+    ) -> Option<(SharedKey, Option<Blob>)> {
+        while let Some(key) = self.changed.pop_first() {
+            self.find_obsolete(me, &key);
+            let value = self.entries.get(&key).and_then(SharedEntry::value).cloned();
+            let before = match &value {
+                Some(value) => self.reported.insert(key.clone(), value.clone()),
+                None => self.reported.remove(&key),
+            };
+            if value != before {
+                return Some((key, value));
             }
         }
         None
     }
 
+    /// Checks whether this node's journal has writes of `key` that need cleanup.
+    fn find_obsolete(&mut self, me: Option<&MemberId>, key: &SharedKey) {
+        self.cleanup_candidates.remove(key);
+        let (Some(me), Some(entry)) = (me, self.entries.get(key)) else { return };
+        let is_final = |held: &&HeldWrite| held.holder == *me && !held.write.needs_cleanup();
+        if entry.latest().filter(is_final).count() < entry.of(me).count() {
+            self.cleanup_candidates.insert(key.clone());
+            // If a delete supersedes values in this node's journal, remove these values
+            // immediately. A peer may drop the delete from its journal once this node has
+            // acknowledged the delete. Readers would then see any remaining value again.
+            let deleted = entry.outdated(me, |_| false);
+            self.effects.extend(deleted.map(|dot| delete(key, dot)));
+        }
+    }
+
     pub(crate) fn value(&self, key: &SharedKey) -> Option<&Blob> {
-        self.entries.get(key)?.value()
+        if self.changed.contains(key) {
+            return self.entries.get(key)?.value();
+        }
+        self.reported.get(key)
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = (&SharedKey, &Blob)> {
-        self.entries.iter().filter_map(|(key, entry)| Some((key, entry.value()?)))
+        self.entries.keys().filter_map(|key| Some((key, self.value(key)?)))
     }
 
     /// Returns whether any journal on this node contains a write of `key`. A delete is a write too.
@@ -89,38 +117,25 @@ impl SharedEntries {
     }
 
     pub(crate) fn writes(&self) -> usize {
-        self.entries.values().map(|entry| entry.writes().len()).sum()
+        self.entries.values().map(|entry| entry.writes().count()).sum()
     }
 
     /// Records that the journal of `holder` contains `write`, which has the id `dot`. If `write` is
     /// `None`, records that the journal no longer contains the write with that id.
     pub(crate) fn handle_write(
         &mut self,
-        me: Option<&MemberId>,
         holder: &MemberId,
         key: &SharedKey,
         dot: Dot,
         write: Option<Write>,
     ) {
         let entry = self.entries.get_or_default(key.clone());
-        self.changed.get_or_insert_with(key.clone(), || entry.value().cloned());
         entry.set(holder, dot, write);
-        let is_of_use = |held: &HeldWrite| {
-            !held.write.needs_cleanup() && entry.superseding(held.dot).next().is_none()
-        };
-        if let Some(me) = me.filter(|me| !entry.of(me).all(is_of_use)) {
-            self.cleanup_candidates.insert(key.clone());
-            // If a delete supersedes values in this node's journal, remove these values
-            // immediately. A peer may drop the delete from its journal once this node has
-            // acknowledged the delete. Readers would then see any remaining value again.
-            let deleted = entry.outdated(me, |_| false);
-            self.effects.extend(deleted.map(|dot| delete(key, dot)));
-        } else {
+        if entry.writes().next().is_none() {
+            self.entries.remove(key);
             self.cleanup_candidates.remove(key);
         }
-        if entry.writes().is_empty() {
-            self.entries.remove(key);
-        }
+        self.changed.insert(key.clone());
     }
 
     /// Writes `value` to this node's journal. The new write supersedes all known writes of `key`.
@@ -140,20 +155,20 @@ impl SharedEntries {
         self.effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
     }
 
-    /// Returns `true` if the write `dot` is obsolete, or is in the journal of a live member. This
-    /// node then need not preserve the write by copying it into its own journal. `is_living` tells
+    /// Returns the writes of `key` that are neither superseded nor in the journal of a live member.
+    /// A member must copy these writes into its own journal to preserve them. `is_living` tells
     /// whether a member is live.
-    pub(crate) fn is_held(
+    pub(crate) fn orphans(
         &self,
         key: &SharedKey,
-        dot: Dot,
         is_living: impl Fn(&MemberId) -> bool,
-    ) -> bool {
-        let Some(entry) = self.entries.get(key) else { return true };
-        let mut equals = entry.writes().iter().filter(|held| held.dot == dot).peekable();
-        equals.peek().is_none()
-            || equals.any(|held| is_living(&held.holder))
-            || entry.superseding(dot).next().is_some()
+    ) -> Set<Dot> {
+        let Some(entry) = self.entries.get(key) else { return Set::new() };
+        let mut orphans: Set<Dot> = entry.latest().map(|held| held.dot).collect();
+        for held in entry.writes().filter(|held| is_living(&held.holder)) {
+            orphans.remove(&held.dot);
+        }
+        orphans
     }
 
     /// Removes obsolete writes from this node's journal.
@@ -180,27 +195,26 @@ impl SharedEntries {
             version(key, held)
                 .is_some_and(|version| (journals.is_everywhere)(&held.holder, version))
         };
-        let mut outlived = Vec::new();
+        let mut outlived = Set::new();
         for key in &self.cleanup_candidates {
             let entry = &self.entries[key];
-            let outdated: Vec<Dot> = entry.outdated(me, |by| is_everywhere(key, by)).collect();
-            for held in entry.of(me).filter(|held| !outdated.contains(&held.dot)) {
+            let outdated: Set<Dot> = entry.outdated(me, |by| is_everywhere(key, by)).collect();
+            for held in entry.outlived(me).filter(|held| !outdated.contains(&held.dot)) {
                 let needs_cleanup = held.write.needs_cleanup();
                 let is_old = || version(key, held).is_some_and(|version| version <= old);
-                if needs_cleanup && is_old() && entry.has_outlived(held) && is_everywhere(key, held)
-                {
-                    outlived.push((key.clone(), held.dot));
+                if needs_cleanup && is_old() && is_everywhere(key, held) {
+                    outlived.insert((key.clone(), held.dot));
                 }
             }
-            self.effects.extend(outdated.into_iter().map(|dot| delete(key, dot)));
+            self.effects.extend(outdated.iter().map(|dot| delete(key, *dot)));
         }
         let is_ready = |pending: &mut PendingCleanup| {
             let mut heads = pending.heads.iter();
             heads.all(|(journal, head)| (journals.is_everywhere)(journal, *head))
         };
         if let Some(ready) = self.pending_cleanup.take_if(is_ready) {
-            for (key, dot) in ready.writes.into_iter().filter(|write| outlived.contains(write)) {
-                self.clean_up(me, &key, dot);
+            for (key, dot) in ready.writes.iter().filter(|write| outlived.contains(write)) {
+                self.clean_up(me, key, *dot);
             }
         } else if self.pending_cleanup.is_none() && !outlived.is_empty() {
             let heads = (journals.heads)();
@@ -211,8 +225,7 @@ impl SharedEntries {
     /// Cleans up the write `dot` in this node's journal. If the write deletes its key, removes the
     /// whole write. If the write sets a value, removes only its list of superseded writes.
     fn clean_up(&mut self, me: &MemberId, key: &SharedKey, dot: Dot) {
-        let held = self.entries[key].of(me).find(|held| held.dot == dot);
-        let value = held.and_then(|held| held.write.value.clone());
+        let value = self.entries[key].get(me, dot).and_then(|write| write.value.clone());
         self.effects.push_back(if value.is_some() {
             Effect::Put { key: encode(key, dot), value: Write { value, seen: vec![] }.encode() }
         } else {
@@ -228,9 +241,10 @@ impl SharedEntries {
                 self.entries
             ));
         }
-        let are_changes_real =
-            self.changed.iter().all(|(key, known)| known.as_ref() == self.value(key));
-        are_changes_real
+        let is_current = |key: &SharedKey| {
+            self.reported.get(key) == self.entries.get(key).and_then(SharedEntry::value)
+        };
+        (self.changed.is_empty() && self.entries.keys().chain(self.reported.keys()).all(is_current))
             .then_some(())
             .ok_or_else(|| "readers have an outdated value of a shared entry".into())
     }

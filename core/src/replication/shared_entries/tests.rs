@@ -119,7 +119,11 @@ impl Simulation {
             let head = site.history.len() - 1;
             self.advance_copy(at, at, head);
         }
-        while self.sites[at].entries.poll_change().is_some() {}
+        let Site { me, entries, .. } = &mut self.sites[at];
+        while entries.poll_change(Some(me)).is_some() {}
+        if !entries.effects.is_empty() {
+            self.carry_out(at);
+        }
     }
 
     /// Advances a copy of a journal to `version`. `at` is the node that holds the copy, and `of` is
@@ -133,7 +137,7 @@ impl Simulation {
         site.acks[at][of] = version;
         for (key, _) in before.iter().filter(|(key, _)| !after.contains_key(*key)) {
             let (entry, dot) = parts(key);
-            site.entries.handle_write(Some(&site.me), &holder, &entry, dot, None);
+            site.entries.handle_write(&holder, &entry, dot, None);
         }
         for (key, (_, value)) in
             after.iter().filter(|(key, entry)| before.get(*key) != Some(*entry))
@@ -144,7 +148,7 @@ impl Simulation {
             let known = (entry.clone(), dot);
             site.outdated.extend(self.written[&known].1.iter().cloned());
             site.received.insert(known);
-            site.entries.handle_write(Some(&site.me), &holder, &entry, dot, write);
+            site.entries.handle_write(&holder, &entry, dot, write);
         }
     }
 
