@@ -49,6 +49,16 @@ impl Location {
     }
 }
 
+impl Drop for Location {
+    /// Frees a chain of merges in a loop, because recursion would overflow the stack.
+    fn drop(&mut self) {
+        let mut next = self.next.take();
+        while let Some(mut location) = next.and_then(Arc::into_inner) {
+            next = location.next.take();
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use ordu_core::{ChildView, Scope, ViewChange};
@@ -80,6 +90,17 @@ mod tests {
         apply(c, Some(process(4)), None);
         apply(c, None, None);
         assert_eq!((handle.id(), handle.process()), (ChildId::from_bytes(b), process(3)));
+    }
+
+    #[test]
+    fn long_chain_of_merges_is_freed() {
+        let mut first = Arc::new(Location::default());
+        for _ in 0..200_000 {
+            let loser = Arc::new(Location::default());
+            loser.set_winner(ChildId::from_bytes([1; 16]), Some(first));
+            first = loser;
+        }
+        drop(first);
     }
 
     #[test]
