@@ -22,6 +22,10 @@ const PROBES: usize = 16;
 /// sorted list of members. The other 48 bits hold the position of the point.
 const RANK_BITS: u32 = 16;
 
+/// How many points [`Ring::candidates`] visits for each member. A member with a low weight can be
+/// millions of points away, so the method computes the distances of the remaining members directly.
+const STEPS_PER_MEMBER: usize = 16;
+
 const RANK_MASK: u64 = (1 << RANK_BITS) - 1;
 
 const _: () = assert!(MEMBERS_MAX <= 1 << RANK_BITS, "the rank of every member fits into its bits");
@@ -74,7 +78,8 @@ impl Ring {
     /// Iterates over all members, in the order of preference for `key`. Each member would own the
     /// key if the members before it were not on the ring.
     ///
-    /// Takes O(n) time for the first member, and O(n log n) on average for all n members.
+    /// Takes O(n) time for the first member, and O(n log n) on average for all n members,
+    /// whatever their weights.
     pub fn candidates<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a NodeId> + use<'a> {
         // The positions of the key, each with the index of the next point to consider.
         let mut probes = [(0, 0); PROBES];
@@ -82,10 +87,11 @@ impl Ring {
             *probe = (place, if self.points.is_empty() { 0 } else { self.next_at(place) });
         }
         let (mut seen, mut left) = (vec![false; self.members.len()], self.members.len());
+        let mut steps = self.members.len().saturating_mul(STEPS_PER_MEMBER);
+        let mut rest = Vec::new();
         core::iter::from_fn(move || {
-            // The loop terminates, because each member has a point, and each entry of `probes`
-            // eventually visits all points.
-            while left > 0 {
+            while left > 0 && steps > 0 {
+                steps -= 1;
                 let (place, next) =
                     probes.iter_mut().min_by_key(|(place, next)| self.distance(*next, *place))?;
                 let rank = (self.distance(*next, *place) & RANK_MASK) as usize;
@@ -95,8 +101,25 @@ impl Ring {
                     return Some(&self.members[rank].0);
                 }
             }
-            None
+            if core::mem::take(&mut left) > 0 {
+                rest = self.unseen_by_distance(&seen, probes.map(|(place, _)| place));
+            }
+            rest.pop().map(|distance: u64| &self.members[(distance & RANK_MASK) as usize].0)
         })
+    }
+
+    /// Returns the distance from `places` to the nearest point of each member that is not marked in
+    /// `seen`. The distances are sorted in descending order, and encoded as in `distance`.
+    fn unseen_by_distance(&self, seen: &[bool], places: [u64; PROBES]) -> Vec<u64> {
+        let unseen = (0_u64..).zip(&self.members).zip(seen).filter(|(_, is_seen)| !**is_seen);
+        let nearest = unseen.filter_map(|((rank, (node, weight)), _)| {
+            let from = |point: u64| places.map(|at| (point | rank).wrapping_sub(at & !RANK_MASK));
+            unranked_points(node, *weight).flat_map(from).min()
+        });
+        let mut nearest: Vec<u64> = nearest.collect();
+        nearest.sort_unstable();
+        nearest.reverse();
+        nearest
     }
 
     /// Iterates over the members, in the order of their ids.

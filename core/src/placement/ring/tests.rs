@@ -161,6 +161,15 @@ fn candidates_by_scan(ring: &Ring, key: &[u8]) -> Vec<NodeId> {
     nearest.into_iter().map(|(_, member)| member).collect()
 }
 
+#[test]
+fn members_of_very_different_weights_are_ordered_by_distance() {
+    let ring = ring_with(&[(0, 4_096), (1, 1), (2, 1), (3, 2), (4, 30)].into());
+    for key in (0..10).map(key) {
+        let candidates: Vec<NodeId> = ring.candidates(&key).cloned().collect();
+        assert_eq!(candidates, candidates_by_scan(&ring, &key));
+    }
+}
+
 proptest! {
     /// B32 in `BEHAVIOURS.md`.
     #[test]
