@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{Config, Holder};
 use crate::spec::{FencingToken, Outcome, Precedence, Rank, Rule};
-use crate::types::{Blob, ChildId, ProcessId, Scope, Set, Stamp, Table, TableSecret};
+use crate::types::limits::CLAIMANTS_MAX;
+use crate::types::{Blob, ChildId, MemberId, ProcessId, Scope, Set, Stamp, Table, TableSecret};
 use crate::wire::entry::{DeletionReason, RankInputs};
 use crate::wire::message::ClaimKey;
 
@@ -105,15 +106,31 @@ impl From<Claimants> for Vec<Claimant> {
 /// * Every key in the index has at least one claimant.
 /// * The claimants of a key are sorted by the conflict rule, best first.
 /// * `contested` contains exactly the keys on which claimants conflict.
+/// * `crowded` contains exactly the keys with at least [`CLAIMANTS_MAX`] claimants.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ClaimIndex {
     claim_keys: Table<ClaimKey, Claimants>,
     pub(crate) contested: Set<ClaimKey>,
+    crowded: Set<ClaimKey>,
 }
 
 impl ClaimIndex {
     pub(crate) fn new(secret: TableSecret) -> Self {
-        Self { claim_keys: Table::new(secret), contested: Set::new() }
+        Self { claim_keys: Table::new(secret), contested: Set::new(), crowded: Set::new() }
+    }
+
+    /// Returns whether [`CLAIMANTS_MAX`] forbids `member_id` to add a claim on `claim_key`. `before`
+    /// is the process of the claim that the new claim replaces.
+    pub(crate) fn is_full_for(
+        &self,
+        claim_key: &ClaimKey,
+        member_id: &MemberId,
+        before: Option<&ProcessId>,
+    ) -> bool {
+        let theirs = || self.processes(claim_key).filter(|process| process.member_id == *member_id);
+        self.crowded.contains(claim_key)
+            && theirs().next().is_some()
+            && theirs().all(|process| Some(process) != before)
     }
 
     /// Replaces a claim on `claim_key`. `before` is the process of the old claim, and `after` is
@@ -141,6 +158,9 @@ impl ClaimIndex {
             self.contested.insert(claim_key.clone());
         } else {
             self.contested.remove(claim_key);
+        }
+        if CLAIMANTS_MAX <= claimants.len() || !self.crowded.is_empty() {
+            self.crowded.set(claim_key.clone(), CLAIMANTS_MAX <= claimants.len());
         }
         let change = if is_name { holder_change(was, &claimants, loss) } else { None };
         if claimants.is_empty() {
@@ -302,7 +322,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
-    use crate::types::{Incarnation, MemberId, NodeId};
+    use crate::types::{Incarnation, NodeId};
 
     #[test]
     fn claimants_are_the_same_after_storing() {

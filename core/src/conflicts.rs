@@ -17,6 +17,8 @@
 //! merges no state, so two processes never stop each other.
 
 use alloc::collections::VecDeque;
+use core::cell::RefCell;
+use core::mem;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +29,7 @@ use crate::processes::Registry;
 use crate::spec::{Outcome, Rule};
 use crate::supervisor::Supervisor;
 use crate::types::limits::LOSER_STATE_BYTES_MAX;
-use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, ProcessId};
+use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, ProcessId, Set};
 use crate::wire::entry::{DeletionReason, Key, MergedEntry};
 use crate::wire::message::{ClaimKey, ConflictNotice, LoserState, Message};
 
@@ -43,6 +45,9 @@ pub(crate) struct Conflicts {
     /// loser's incarnation and process number.
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
     rounds: u64,
+    /// The contested children and names with claims that have changed since the last notices. One
+    /// delta can change many claims on a name, and the losers are then notified only once.
+    pub(crate) changed: Set<ClaimKey>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
@@ -81,11 +86,17 @@ pub(crate) struct LocalState<'a> {
     pub(crate) claim_index: &'a ClaimIndex,
     pub(crate) registry: &'a Registry,
     pub(crate) supervisor: &'a Supervisor,
+    /// Caches the results of `is_unbeaten`, which visits all names of a process.
+    pub(crate) unbeaten: RefCell<Map<u64, bool>>,
 }
 
 impl LocalState<'_> {
     /// Returns whether the process `number` on this node wins all its conflicts.
     fn is_unbeaten(&self, number: u64) -> bool {
+        *self.unbeaten.borrow_mut().get_or_insert_with(number, || self.beats_all_rivals(number))
+    }
+
+    fn beats_all_rivals(&self, number: u64) -> bool {
         let claim_keys = self.supervisor.claim_keys(number).chain(self.registry.claim_keys(number));
         let mut contested =
             claim_keys.filter(|claim_key| self.claim_index.contested.contains(claim_key));
@@ -130,9 +141,18 @@ impl Conflicts {
         }
     }
 
+    /// Notifies the losers of the conflicts in `self.changed`.
+    pub(crate) fn notify_changed(&mut self, own: &LocalState<'_>) {
+        for claim_key in &mem::take(&mut self.changed) {
+            if own.claim_index.contested.contains(claim_key) {
+                self.notify(own, claim_key);
+            }
+        }
+    }
+
     pub(crate) fn handle_claims_changed(&mut self, own: &LocalState<'_>, claim_key: &ClaimKey) {
         if own.claim_index.contested.contains(claim_key) {
-            self.notify(own, claim_key);
+            self.changed.insert(claim_key.clone());
         }
         if self.notices.is_empty() && self.frozen.is_empty() {
             return;

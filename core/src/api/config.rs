@@ -15,8 +15,8 @@ use crate::placement::Rebalance;
 use crate::quorum::{Domain, Mode, Quorum, SharedSettings};
 use crate::spec::{Rule, UserStrategies, VoterSet, VoterStore, Voters, VotersError, Weight};
 use crate::types::limits::{
-    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, JOURNAL_BYTES_MAX, MEMBERS_MAX, METADATA_ENTRIES_MAX,
-    STRATEGIES_MAX, VALUE_BYTES_MAX,
+    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, JOURNAL_BYTES_MAX, KINDS_MAX, MEMBERS_MAX,
+    METADATA_ENTRIES_MAX, STRATEGIES_MAX, VALUE_BYTES_MAX,
 };
 use crate::types::{Address, Blob, Labels, Name, NodeId, Role, Scope, hash64};
 
@@ -36,7 +36,7 @@ pub struct Config {
     /// Whether the node starts a new cluster if no seed answers within `failure_timeout`. Default:
     /// `true`. With `false`, the node waits until a seed answers. Clients never start a cluster.
     pub may_create_cluster: bool,
-    /// The kinds of processes that the node has code for.
+    /// The kinds of processes that the node has code for. Maximum: 1,024 kinds.
     pub kinds: Vec<String>,
     /// Code upgrades, as pairs of an old and a new process kind. The node runs children of the old
     /// kind with the code of the new kind. [`kinds`](Self::kinds) must contain both kinds. Such a
@@ -269,6 +269,7 @@ impl Config {
             ("delta_bytes_max", self.delta_bytes_max, DELTA_BYTES_MAX),
             ("journal_bytes_max", self.journal_bytes_max, JOURNAL_BYTES_MAX),
             ("all_journals_bytes_max", self.all_journals_bytes_max, usize::MAX),
+            ("kinds", self.kinds.len().max(self.replaced_kinds.len()).max(1), KINDS_MAX),
             ("strategies", self.strategies.names().count().max(1), STRATEGIES_MAX),
             ("metadata keys", metadata_keys.unwrap_or(1), METADATA_ENTRIES_MAX),
             ("metadata value", metadata_bytes.unwrap_or(1), VALUE_BYTES_MAX),

@@ -135,6 +135,15 @@ impl Node {
             }
             Key::Handover(scope, child, number) => {
                 let entry: Option<HandoverEntry> = decode(after);
+                let known = self.supervisor.child(&(scope, child));
+                if self.me.as_ref() != Some(member_id)
+                    && known.is_some_and(|known| known.is_full_for(member_id, number))
+                {
+                    if entry.is_some() {
+                        self.refuse(member_id, "it keeps too many states of one child");
+                    }
+                    return;
+                }
                 if let Some(entry) = &entry {
                     // Advance the clock, so that this node's next handover entry gets a greater
                     // timestamp than `entry`.
@@ -292,10 +301,16 @@ impl Node {
         after: Option<Claimant>,
         loss: DeletionReason,
     ) {
-        if let Some(claimant) = &after
-            && self.me.as_ref() != Some(member_id)
-        {
-            self.clock.handle_stamp(claimant.rank.stamp);
+        if self.me.as_ref() != Some(member_id) {
+            if self.view.claims.is_full_for(&claim_key, member_id, before) {
+                if after.is_some() {
+                    self.refuse(member_id, "it has too many claims on one name");
+                }
+                return;
+            }
+            if let Some(claimant) = &after {
+                self.clock.handle_stamp(claimant.rank.stamp);
+            }
         }
         let child = after.as_ref().and_then(|claimant| claimant.child);
         let is_granted = after.as_ref().is_some_and(|after| after.token.is_some() && after.running);

@@ -4,6 +4,7 @@ use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use crate::api::{Event, Output, ProcessEvent, StopReason};
+use crate::conflicts::Conflicts;
 use crate::effect::Effect;
 use crate::membership::MembershipOutput;
 use crate::membership::bootstrap::Bootstrap;
@@ -65,6 +66,8 @@ impl Node {
                 // Update `self.view` before assigning children to nodes, or this node could miss
                 // that another member already runs a child.
                 self.own.steps += 1;
+            } else if !self.conflicts.changed.is_empty() {
+                self.with_conflicts(Conflicts::notify_changed);
             } else if self.own.bootstrap.is_none()
                 // Do not place children while the list of eligible members is outdated.
                 && !self.view.members_changed

@@ -44,6 +44,7 @@ mod voter_set;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cell::RefCell;
 use core::mem;
 
 use serde::{Deserialize, Serialize};
@@ -418,6 +419,7 @@ impl Node {
             claim_index: &self.view.claims,
             registry: &self.registry,
             supervisor: &self.supervisor,
+            unbeaten: RefCell::default(),
         };
         act(&mut self.conflicts, &own);
     }

@@ -10,9 +10,15 @@ use crate::crdt::{Dot, Write};
 use crate::node::Node;
 use crate::node::changes::decode;
 use crate::node::requests::Wait;
+use crate::supervisor::Child;
 use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Blob, Name, NodeId, Scope, Stamp};
 use crate::wire::entry::{Entry, EvictionEntry, Key, Presence, SharedKey, SpecEntry};
+
+/// Decodes the member list. Returns `None` if the list is malformed or too long.
+fn decode_members(value: &Blob) -> Option<BTreeSet<NodeId>> {
+    BTreeSet::decode(value).filter(|listed| listed.len() <= MEMBERS_MAX)
+}
 
 impl Node {
     pub(super) fn write_meta(
@@ -137,7 +143,7 @@ impl Node {
             }
             SharedKey::Members => {
                 // If this node cannot decode the member list, it accepts all nodes as members.
-                let listed: Option<BTreeSet<NodeId>> = decode(value.as_ref());
+                let listed = value.as_ref().and_then(decode_members);
                 self.membership.handle_member_list(listed.clone());
                 self.view.members_changed = true;
                 self.outputs.push_back(Output::View(ViewChange::MemberList { listed }));
@@ -146,6 +152,15 @@ impl Node {
                 self.membership.handle_evicted(&node, decode(value.as_ref()));
             }
             SharedKey::GivenUp(scope, child, node) => {
+                // Only a faulty member reports more nodes than a cluster can have.
+                let is_full = |known: &Child| {
+                    MEMBERS_MAX <= known.given_up.len() && !known.is_given_up_by(&node)
+                };
+                if node != self.config.id
+                    && self.supervisor.child(&(scope, child)).is_some_and(is_full)
+                {
+                    return true;
+                }
                 self.update_child((scope, child), |child| {
                     child.set_given_up(&node, decode(value.as_ref()));
                 });
@@ -185,7 +200,7 @@ impl Node {
             if let SharedKey::Meta(scope, name) = key {
                 export.metadata.push((*scope, name.clone(), value.clone()));
             } else if *key == SharedKey::Members {
-                export.members = BTreeSet::decode(value);
+                export.members = decode_members(value);
             }
         }
         export

@@ -135,10 +135,17 @@ impl Child {
     /// Iterates over the handovers that still wait for a process to receive their state. Skips the
     /// handovers of members that are down.
     pub(crate) fn open_handovers(&self) -> impl Iterator<Item = &Handover> {
-        self.handovers.iter().filter(|handover| {
-            let is_valid = handover.entry.bytes <= STATE_BYTES_MAX as u64;
-            handover.visible && is_valid && self.recipient_of(handover.id()).is_none()
-        })
+        let is_valid = |handover: &Handover| handover.entry.bytes <= STATE_BYTES_MAX as u64;
+        self.unreceived().filter(move |handover| handover.visible && is_valid(handover))
+    }
+
+    /// Iterates over the handovers for which `recipient_of` returns `None`.
+    fn unreceived(&self) -> impl Iterator<Item = &Handover> {
+        let claims = self.visible_claims().map(|claim| &claim.entry.includes);
+        let handovers = self.handovers.iter().filter(|handover| handover.visible);
+        let lists = claims.chain(handovers.map(|handover| &handover.entry.includes));
+        let received: Set<HandoverId> = lists.flatten().copied().collect();
+        self.handovers.iter().filter(move |handover| !received.contains(&handover.id()))
     }
 
     /// Returns whether the child is running, and its previous run was on `node`.
@@ -150,8 +157,7 @@ impl Child {
 
     /// Returns whether the child was moving, and only a member that is down has its state.
     fn has_lost_state(&self) -> bool {
-        let mut hidden = self.handovers.iter().filter(|handover| !handover.visible);
-        hidden.any(|handover| self.recipient_of(handover.id()).is_none())
+        self.unreceived().any(|handover| !handover.visible)
             && self.open_handovers().next().is_none()
     }
 
@@ -344,7 +350,7 @@ impl Child {
     }
 
     pub(crate) fn is_given_up_by(&self, node: &NodeId) -> bool {
-        self.given_up.iter().any(|given_up| given_up.node == *node)
+        self.given_up.binary_search_by(|given_up| given_up.node.cmp(node)).is_ok()
     }
 
     fn has_spent_node_budget(&self) -> bool {

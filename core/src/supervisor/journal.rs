@@ -8,6 +8,7 @@ use crate::spec::Outcome;
 use crate::supervisor::children::{Assigned, Child, ChildClaim, DeletedClaim, Handover};
 use crate::supervisor::runs::AfterStop;
 use crate::supervisor::{Context, Supervisor};
+use crate::types::limits::HANDOVERS_MAX;
 use crate::types::{ChildKey, MemberId, Name, NodeId, Scope};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry, GivenUpEntry, HandoverEntry, Key,
@@ -220,13 +221,25 @@ impl Child {
         self.handovers.shrink_to_fit();
     }
 
+    /// Returns whether [`HANDOVERS_MAX`] forbids `member_id` to announce the state of its process
+    /// `number`.
+    pub(crate) fn is_full_for(&self, member_id: &MemberId, number: u64) -> bool {
+        let theirs = || self.handovers.iter().filter(|known| known.member_id == *member_id);
+        HANDOVERS_MAX <= self.handovers.len()
+            && theirs().next().is_some()
+            && theirs().all(|known| known.number != number)
+    }
+
     /// Records that the child has exceeded its restart budget on `node`. If `entry` is `None`,
     /// `node` may run the child again.
     pub(crate) fn set_given_up(&mut self, node: &NodeId, entry: Option<GivenUpEntry>) {
-        self.given_up.retain(|given_up| given_up.node != *node);
+        let found = self.given_up.binary_search_by(|given_up| given_up.node.cmp(node));
+        let place = found.unwrap_or_else(|place| place);
+        if found.is_ok() {
+            self.given_up.remove(place);
+        }
         if let Some(GivenUpEntry { failures, reason }) = entry {
-            self.given_up.push(GivenUp { node: node.clone(), failures, reason });
-            self.given_up.sort_by(|a, b| a.node.cmp(&b.node));
+            self.given_up.insert(place, GivenUp { node: node.clone(), failures, reason });
         }
     }
 

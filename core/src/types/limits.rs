@@ -55,6 +55,14 @@ pub const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// Maximum total bytes of the state backups that arrive at a node before their child's
 /// specification. Each backup counts as its length plus 1 KiB.
 pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
+/// Maximum kinds of processes that a node has code for.
+pub const KINDS_MAX: usize = 1_024;
+/// Once a name has this many claims, a node ignores further claims of members that already have
+/// one. A correct member claims a name only if it sees no other claim.
+pub const CLAIMANTS_MAX: usize = 256;
+/// Once members keep this many states for one moving child, a node ignores further states of
+/// members that already keep one. A correct cluster usually keeps one state during a move.
+pub const HANDOVERS_MAX: usize = 64;
 /// Maximum labels of a member.
 pub const LABELS_MAX: usize = 32;
 /// Maximum bytes of a label's key.

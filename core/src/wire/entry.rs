@@ -15,11 +15,12 @@ use alloc::vec::Vec;
 use core::mem;
 
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec;
 use crate::crdt::Dot;
 use crate::spec::{ChildSpec, Origin, Outcome, Precedence, Rank, Weight};
+use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
 use crate::types::{
     Address, Blob, ChildId, Incarnation, Labels, MemberId, MemberKey, Name, NodeId, ProcessId,
     Role, Scope, Stamp,
@@ -231,6 +232,24 @@ impl KeyReader<'_> {
     }
 }
 
+/// Maximum length of the `includes` lists. A list has at most one item for each state that members
+/// keep for the child.
+const INCLUDES_MAX: usize = 4 * HANDOVERS_MAX;
+
+/// Deserializes a list, and keeps its first `MAX` items. Only a faulty member writes more.
+fn truncated<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de>,
+{
+    let mut items = Vec::deserialize(deserializer)?;
+    if MAX < items.len() {
+        items.truncate(MAX);
+        items.shrink_to_fit();
+    }
+    Ok(items)
+}
+
 /// The value of a journal entry. Its encoding starts with a format byte.
 pub(crate) trait Entry: Serialize + DeserializeOwned {
     fn encode(&self) -> Blob {
@@ -277,6 +296,7 @@ pub(crate) struct ClaimEntry {
     /// Why the last start of the child failed; `None` once the child has run.
     pub(crate) failure: Option<String>,
     /// Identifies the states that this run received from earlier processes when the child moved.
+    #[serde(deserialize_with = "truncated::<_, _, INCLUDES_MAX>")]
     pub(crate) includes: Vec<HandoverId>,
 }
 
@@ -383,6 +403,7 @@ pub(crate) struct HandoverEntry {
     pub(crate) version: Option<CopyVersion>,
     /// Identifies the states that the stopped process had received from earlier processes. This
     /// entry's state replaces them.
+    #[serde(deserialize_with = "truncated::<_, _, INCLUDES_MAX>")]
     pub(crate) includes: Vec<HandoverId>,
 }
 
@@ -462,9 +483,11 @@ impl DeletionReason {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MemberEntry {
     pub(crate) address: Address,
+    #[serde(deserialize_with = "truncated::<_, _, KINDS_MAX>")]
     pub(crate) kinds: Vec<String>,
     /// Pairs of an old and a new process kind. The member runs children of the old kind with the
     /// code of the new kind.
+    #[serde(deserialize_with = "truncated::<_, _, KINDS_MAX>")]
     pub(crate) replaced_kinds: Vec<(String, String)>,
     pub(crate) presence: Presence,
     pub(crate) role: Role,
@@ -472,6 +495,7 @@ pub(crate) struct MemberEntry {
     /// Whether the member runs its maximum number of children.
     pub(crate) is_full: bool,
     /// The names of the user-defined placement strategies that the member has code for.
+    #[serde(deserialize_with = "truncated::<_, _, STRATEGIES_MAX>")]
     pub(crate) strategies: Vec<String>,
     pub(crate) weight: Weight,
     /// Whether the member can reach a majority of the voters.

@@ -11,6 +11,7 @@ mod members;
 mod messages;
 mod resources;
 mod supervisors;
+mod work;
 
 use core::time::Duration;
 use std::panic::catch_unwind;

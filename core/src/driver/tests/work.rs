@@ -1,0 +1,110 @@
+//! Many entries about one name, child or key, which must not cost quadratic time.
+
+use alloc::collections::BTreeSet;
+
+use super::*;
+use crate::api::Config;
+use crate::types::{Address, NodeId};
+use crate::wire::entry::{ClaimEntry, GivenUpEntry, HandoverEntry, MemberEntry};
+
+/// Writes all `entries` to the attacker's journal, and then sends them in as few deltas as possible.
+fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {
+    for (key, value) in entries {
+        c.journal.put(key.encode(), value);
+    }
+    c.push();
+}
+
+/// Returns the claim of a child that wants `text` as its name, and loses it to the victim.
+fn losing_claim(number: u64, text: &str) -> (Key, Blob) {
+    let rank_inputs = name_entry(number, u64::MAX >> 1, bytes(0)).rank_inputs;
+    let (name, value, includes) = (Some((scope(), name(text))), bytes(0), vec![]);
+    let (epoch, running, failure) = (1, true, None);
+    let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
+    (Key::Claim(scope(), child(&format!("{number}"))), claim.encode())
+}
+
+/// Returns a write of `key` by the invented member `writer`.
+fn shared(key: SharedKey, writer: u64, value: Blob) -> (Key, Blob) {
+    let dot = Dot { stamp: Stamp::from_u64(writer), writer: MemberKey(writer) };
+    (Key::SharedEntry(key, dot), Write { value: Some(value), seen: vec![] }.encode())
+}
+
+fn handover(includes: u64) -> HandoverEntry {
+    let includes = (0..includes).map(|number| (MemberKey(1), number)).collect();
+    HandoverEntry { stamp: Stamp::default(), ballot: None, bytes: 1, version: None, includes }
+}
+
+fn invented(count: usize) -> impl Iterator<Item = NodeId> {
+    (0..count).map(|number| id(&format!("invented-{number}")))
+}
+
+fn assert_refused(c: &Cluster, part: &str) {
+    assert!(c.seen.refusals.iter().any(|text| text.contains(part)), "{:?}", c.seen.refusals);
+}
+
+const CROWDS: &[Row] = &[
+    ("R-5", "5,000 claims on a name of the victim", Bounded, |c| {
+        write_all(c, (0..5_000).map(|number| losing_claim(number, "cart")));
+        let notices = c.received(|message| matches!(message, Message::ConflictNotice(_)));
+        assert!((CLAIMANTS_MAX - 1..3 * CLAIMANTS_MAX).contains(&notices), "{notices}");
+        assert_refused(c, "too many claims");
+        assert_eq!(c.holder("cart"), Some(c.cart.clone()));
+    }),
+    ("R-5", "a rival for each of 1,000 names of one process", Bounded, |c| {
+        (0..1_000).for_each(|id| c.forward_name(id, bytes(0)));
+        write_all(c, (0..1_000).map(|id| losing_claim(id, &format!("forwarded/{id}"))));
+        assert_eq!(c.received(|message| matches!(message, Message::ConflictNotice(_))), 1_000);
+    }),
+    ("R-5", "5,000 states of one moving child", Bounded, |c| {
+        c.write_spec("job", ChildSpec::new("cart", ""));
+        let key = |number| Key::Handover(scope(), child("job"), number);
+        write_all(c, (0..5_000).map(|number| (key(number), handover(0).encode())));
+        assert_refused(c, "too many states");
+        c.reincarnate();
+    }),
+    ("R-5", "5,000 nodes that have given up on one child", Bounded, |c| {
+        let key = |node| SharedKey::GivenUp(scope(), child("job"), node);
+        let entry = GivenUpEntry { failures: 1, reason: String::new() }.encode();
+        write_all(c, invented(5_000).map(|node| shared(key(node), 1, entry.clone())));
+        assert_eq!(c.node("a").given_up_by(scope(), child("job")).count(), MEMBERS_MAX);
+    }),
+    ("R-5", "5,000 concurrent writes of one key, which the victim must adopt", Bounded, |c| {
+        let key = SharedKey::Meta(scope(), name("color"));
+        let value = |writer| Blob::from(format!("{writer}").as_str());
+        write_all(c, (1..=5_000).map(|writer| shared(key.clone(), writer, value(writer))));
+        c.reincarnate();
+        c.run_for(2 * SECOND);
+        assert!(1_000 < c.copy(&c.a).len(), "{}", c.copy(&c.a).len());
+        assert_eq!(c.node("a").export().metadata, [(scope(), name("color"), value(5_000))]);
+    }),
+    ("M-11", "a member list of 2,000 nodes, without the victim", Bounded, |c| {
+        let listed: BTreeSet<NodeId> = invented(2_000).collect();
+        write_all(c, [shared(SharedKey::Members, 1, listed.encode())]);
+    }),
+];
+
+#[test]
+fn crowded_keys() {
+    run(CROWDS);
+}
+
+#[test]
+fn long_lists_in_entries_are_truncated() {
+    assert_eq!(HandoverEntry::decode(&handover(10_000).encode()), Some(handover(256)));
+
+    let entry = MemberEntry::decode(&Cluster::member_entry("x", Presence::Active)).unwrap();
+    let with = |kinds: usize, strategies: usize| MemberEntry {
+        kinds: vec![String::new(); kinds],
+        replaced_kinds: vec![Default::default(); kinds],
+        strategies: vec![String::new(); strategies],
+        ..entry.clone()
+    };
+    let decoded = MemberEntry::decode(&with(10_000, 10_000).encode());
+    assert_eq!(decoded, Some(with(KINDS_MAX, STRATEGIES_MAX)));
+
+    // A correct node cannot have more kinds than its peers read.
+    let mut config = Config::new(id("c"), Address::new("c").unwrap());
+    config.kinds = (0..=KINDS_MAX).map(|number| format!("{number}")).collect();
+    assert!(format!("{:?}", config.check()).contains("TooLarge"));
+}
