@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::{Address, Blob, NodeId, Secret, Transport};
-use ordu_core::crdt::{Delta, DeltaLimits, Journal};
+use ordu_core::crdt::{Delta, DeltaLimits, Journal, Write};
 use ordu_core::message::{
-    Digest, DigestRow, Envelope, Excluded, Heartbeat, HeartbeatRow, Hello, Link, Message, Welcome,
+    Digest, DigestRow, Envelope, Excluded, Heartbeat, HeartbeatRow, Hello, Link, Message, Probe,
+    Welcome,
 };
 use ordu_core::placement::Requirement;
 use ordu_core::transport::TransportEvent;
@@ -17,6 +18,9 @@ use ordu_transport_tcp::{Config, Tcp, TokioNet};
 
 /// The attacker acts ten times per second.
 const ROUND: Duration = Duration::from_millis(100);
+
+/// The first byte of the value of each entry.
+const FORMAT: u8 = 1;
 
 /// What the attacker does. [`ATTACKS`](super::ATTACKS) describes each variant.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -31,6 +35,8 @@ pub(super) enum Attack {
     Epoch,
     Bulk,
     Swarm,
+    Pile,
+    Flood,
 }
 
 struct Attacker {
@@ -64,6 +70,7 @@ pub(super) fn run(attack: Attack, address: &str, secret: Vec<u8>, duration: Dura
         loop {
             tokio::select! {
                 () = &mut end => break,
+                () = tokio::task::yield_now(), if attack == Attack::Flood => attacker.flood(),
                 _ = rounds.tick() => attacker.act(attack),
                 Some(event) = attacker.tcp.next() => attacker.handle(event, &address),
             }
@@ -111,7 +118,8 @@ impl Attacker {
         let last = Incarnation { counter: u64::MAX, nonce: u64::MAX };
         let evicted = |incarnation| Message::Excluded(Excluded::Evicted(incarnation));
         let lie = match attack {
-            Attack::Mute | Attack::Idle | Attack::Hijack => return,
+            Attack::Mute | Attack::Idle | Attack::Hijack | Attack::Flood => return,
+            Attack::Pile => return self.write_one_key(),
             Attack::Epoch => return self.claim_highest_epoch(&victim),
             Attack::Bulk => return self.write_much(),
             Attack::Swarm => return self.relay_much(),
@@ -130,7 +138,6 @@ impl Attacker {
     /// Claims a child that only the victim can run. A second later, deletes the claim, so that the
     /// victim must continue from its epoch.
     fn claim_highest_epoch(&mut self, victim: &MemberId) {
-        const FORMAT: u8 = 1;
         const CLAIM: u8 = 2;
         const SPEC: u8 = 3;
         let scope = Scope::named("default");
@@ -149,6 +156,24 @@ impl Attacker {
             self.journal.delete(&key(CLAIM), 0);
         }
         self.push();
+    }
+
+    /// Adds 1,000 writes to one key of the metadata. Each write names another writer, so no write
+    /// supersedes another.
+    fn write_one_key(&mut self) {
+        const METADATA: u8 = 7;
+        let (scope, write) = (Scope::named("default"), Write { value: None, seen: Vec::new() });
+        for _ in 0..1_000 {
+            let (stamp, writer) = (1_u64.to_be_bytes(), self.journal.head().to_be_bytes());
+            let key = [&[METADATA][..], &scope.to_bytes(), &stamp, &writer, b"pile"].concat();
+            self.journal.put(key.into(), encode(&(FORMAT, &write)).into());
+        }
+        self.push();
+    }
+
+    /// Sends up to 1,000 requests for the state of the victim, which answers each one.
+    fn flood(&self) {
+        (0..1_000).take_while(|&id| self.send(Message::Probe(Probe { id }))).for_each(drop);
     }
 
     /// Adds 10 MB to the journal.

@@ -19,7 +19,7 @@ const DURATION: Duration = Duration::from_secs(5);
 const JOURNAL_BYTES_MAX: usize = 16 << 20;
 
 /// The name of each attack, and what the attacker does.
-const ATTACKS: [(&str, Option<Attack>, &str); 11] = [
+const ATTACKS: [(&str, Option<Attack>, &str); 13] = [
     ("none", None, "no attacker"),
     ("mute", Some(Attack::Mute), "sends heartbeats, but no journal"),
     ("idle", Some(Attack::Idle), "sends only greetings"),
@@ -31,6 +31,8 @@ const ATTACKS: [(&str, Option<Attack>, &str); 11] = [
     ("epoch", Some(Attack::Epoch), "claims a child with the highest epoch"),
     ("bulk", Some(Attack::Bulk), "writes a journal without end"),
     ("swarm", Some(Attack::Swarm), "relays journals of invented members"),
+    ("pile", Some(Attack::Pile), "adds 10,000 concurrent writes to one key each second"),
+    ("flood", Some(Attack::Flood), "sends small requests as fast as it can"),
 ];
 
 /// Runs the attacks in `names`, or all if there are none, and prints a table.
