@@ -459,10 +459,10 @@ pub enum ExitReason {
     /// The node is not on the list of members that an operator has set.
     #[error("it is not on the list of members")]
     NotListed,
-    /// A peer refused the node when it tried to join, and no other peer admitted the node.
-    #[error("a peer refused it: {reason}")]
+    /// The node refused a peer or a peer refused the node, and no other peer admitted the node.
+    #[error("it could not join the cluster: {reason}")]
     Refused {
-        /// Which peer refused the node, why, and how to solve the problem.
+        /// The peer, the cause of the refusal, and how to solve the problem.
         reason: String,
     },
     /// This node seems unhealthy: too many children failed here and then ran on other nodes

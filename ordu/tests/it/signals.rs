@@ -23,7 +23,7 @@ async fn other_stop_is_an_error() {
     // The signal of the other test must not make the node leave.
     guest.wait_stopped().await.unwrap();
     let error = guest.leave_on_signal().unwrap().await.unwrap_err();
-    assert!(error.to_string().starts_with("the node has stopped: a peer refused it"), "{error}");
+    assert!(error.to_string().starts_with("the node has stopped: it could not join"), "{error}");
 
     host.abort().await;
     assert_eq!(host.leave_on_signal().unwrap().await, Err(ExitError::Stopped { reason: None }));
