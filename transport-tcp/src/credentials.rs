@@ -91,10 +91,25 @@ impl Credentials {
             #[cfg(feature = "tls")]
             Material::Certificates(certificates) => {
                 let time =
-                    |since: std::time::Duration| WallTime::from_millis(since.as_secs() * 1000);
-                Some(time(certificates.not_before())..time(certificates.not_after()))
+                    |at: der::DateTime| WallTime::from_millis(at.unix_duration().as_secs() * 1000);
+                let Range { start, end } = certificates.validity();
+                Some(time(start)..time(end))
             }
         }
+    }
+
+    /// Returns the settings of rustls 0.23 for dialling and for accepting, or `None` for secrets.
+    /// They let another transport, such as one over QUIC, use the same certificates.
+    ///
+    /// Both sides require TLS 1.3, and a valid certificate from a trusted authority with at most 3
+    /// intermediate certificates. They resume no session, and offer the ALPN protocol `ordu/1`.
+    ///
+    /// **The settings check no name.** The transport must check that the name of the peer is
+    /// exactly one of the DNS names in its certificate. Otherwise each node can act as any other.
+    #[cfg(feature = "tls")]
+    pub fn to_rustls(&self) -> Option<(rustls::ClientConfig, rustls::ServerConfig)> {
+        let Material::Certificates(certificates) = &self.0 else { return None };
+        Some(((*certificates.client).clone(), (*certificates.server).clone()))
     }
 }
 

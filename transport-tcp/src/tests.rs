@@ -33,7 +33,7 @@ use self::scene::Mode::{Noise, Tls};
 use self::scene::Outcome::{self, Delivered, Ended, NoEvent, Rejected};
 use self::scene::{ATTACKER, HOST, Scene, TARGET, node, write};
 use crate::config::{BindError, Config};
-use crate::credentials::certificates::SERVER_NAME;
+use crate::credentials::certificates::{Certificates, SERVER_NAME};
 use crate::credentials::{Credentials, CredentialsError, Keyring};
 use crate::handshake::{Entropy, Handshake, Identity};
 use crate::net::Net;
@@ -78,8 +78,14 @@ table! {
         greet(s, |greeting| greeting.cluster.push('s')).await
     };
     h4_plain_text_for_secret, [Noise], Rejected(WrongSecret), |s| s.dial(plain()).await;
-    h4_plain_text_for_certificate, [Tls], Rejected(WrongCertificate), |s| s.dial(plain()).await;
-    h4_certificate_for_secret, [Noise], Rejected(WrongCertificate), |s| show(s, |_| ()).await;
+    h4_plain_text_for_certificate, [Tls], Rejected(WrongCertificate), |s| {
+        s.dial(plain()).await;
+        assert!(s.reasons()[0].contains("the peer has no certificate"));
+    };
+    h4_certificate_for_secret, [Noise], Rejected(WrongCertificate), |s| {
+        show(s, |_| ()).await;
+        assert!(s.reasons()[0].contains("this node has no certificate"));
+    };
     h4_http_and_ssh, [Noise, Tls], Rejected(Other), |s| {
         s.send(b"GET / HTTP/1.1\r\n\r\n").await;
         s.send(b"SSH-2.0-OpenSSH_9.9\r\n").await;
@@ -94,10 +100,19 @@ table! {
         for offered in [vec![], vec![Vec::from(b"h2")]] {
             configure(s, |client| client.alpn_protocols = offered).await;
         }
+        assert!(s.reasons()[0].contains("speaks TLS, but not Ordu"));
     };
-    h5_other_authority, [Tls], Rejected(WrongCertificate), |s| s.dial(s.attacker(&[1, 0])).await;
+    h5_other_authority, [Tls], Rejected(WrongCertificate), |s| {
+        s.dial(s.attacker(&[1, 0])).await;
+        assert!(s.reasons()[0].contains("the same authorities"));
+    };
     h5_expired_certificate, [Tls], Rejected(WrongCertificate), |s| {
         show(s, |params| params.not_after = date_time_ymd(2001, 1, 1)).await;
+        assert!(s.reasons()[0].contains("has expired"));
+    };
+    h5_acceptor_with_expired_certificate, [Tls], Rejected(WrongCertificate), |s| {
+        let expired = params(ATTACKER, |params| params.not_after = date_time_ymd(2001, 1, 1));
+        answer(s, Some(Scene::holder(s.certificates(s.authorities[0].sign(&expired))))).await;
         assert!(s.reasons()[0].contains("has expired"));
     };
     h5_future_certificate, [Tls], Rejected(WrongCertificate), |s| {
@@ -112,6 +127,12 @@ table! {
     h5_acceptor_of_other_authority, [Tls], Rejected(WrongCertificate), |s| {
         answer(s, Some(s.attacker(&[1, 0]))).await
     };
+    h5_acceptor_refuses_the_target, [Tls], Rejected(WrongCertificate), |s| {
+        let ([chain, key], trusted) = (s.authorities[0].issue(ATTACKER), s.authorities[1].pem());
+        let own = Certificates::parse(chain.as_bytes(), key.as_bytes(), trusted.as_bytes());
+        answer(s, Some(Scene::holder(own.unwrap()))).await;
+        assert!(s.reasons()[0].contains("refused the certificate of this node (UnknownCA)"));
+    };
     h5_dialer_without_certificate, [Tls], Rejected(WrongCertificate), |s| {
         configure(s, |client| client.client_auth_cert_resolver = Arc::new(NoCertificate)).await;
         assert!(s.reasons()[0].contains("is missing"));
@@ -124,6 +145,7 @@ table! {
         for name in ["y", "X", "x.shop"] {
             s.dial(Scene::holder(s.certificates(s.authorities[0].issue(name)))).await;
         }
+        assert!(s.reasons()[0].contains(r#"does not contain its name "x""#));
     };
     h6_acceptor_with_other_name, [Tls], Rejected(WrongCertificate), |s| {
         answer(s, Some(Scene::holder(s.certificates(s.authorities[0].issue("y"))))).await

@@ -13,7 +13,6 @@
 //! logs rejected incoming connections, but reports no event for them. It keeps a small entry for
 //! each node name that has ever authenticated.
 
-mod chain;
 mod connect;
 mod handshake;
 mod session;
@@ -32,6 +31,7 @@ use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::{Lane, SendError, Transport, TransportEvent};
 use ordu_core::wire::Greeting;
 use ordu_core::{Address, Blob, NodeId};
+use ordu_transport_tcp::Credentials;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use tokio::time::timeout;
@@ -39,7 +39,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::handshake::Shared;
 use crate::session::{Delivery, Session};
-pub use crate::tls::{Credentials, SERVER_NAME};
 
 /// The capacity of the event queue. While it is full, flow control slows down the peers.
 const EVENTS_MAX: usize = 64;
@@ -56,7 +55,7 @@ pub struct Config {
     pub node: NodeId,
     /// The UDP address that this node listens on, and that peers dial.
     pub listen: SocketAddr,
-    /// The certificates and the key.
+    /// The certificates and the key, from [`Credentials::tls`].
     pub credentials: Credentials,
     /// How long a closing transport sends queued frames. A node expects about a second.
     pub drain_timeout: Duration,
@@ -79,13 +78,14 @@ impl Quic {
     ///
     /// # Errors
     ///
-    /// Fails if the credentials are invalid, or if the transport cannot listen at the address.
+    /// Fails if the credentials are secrets, or if the transport cannot listen at the address.
     ///
     /// # Panics
     ///
     /// Panics outside a tokio runtime.
     pub fn bind(config: Config) -> Result<Self, Box<dyn Error + Send + Sync>> {
-        let endpoint = tls::endpoint(config.listen, config.credentials)?;
+        let settings = config.credentials.to_rustls().ok_or("QUIC needs a certificate")?;
+        let endpoint = tls::endpoint(config.listen, settings)?;
         let address = Address::new(endpoint.local_addr()?.to_string())?;
         let (sender, receiver) = mpsc::channel(EVENTS_MAX);
         let closing = CancellationToken::new();

@@ -9,19 +9,15 @@ use ordu::{ChildSpec, Context, Node, Process, StartError, State};
 use ordu_core::NodeId;
 use ordu_core::transport::{RejectionKind, Runtime, Transport, TransportEvent};
 use ordu_transport_mem::conformance::{self, Factory};
-use ordu_transport_tcp::TokioNet;
-use quinn::rustls::client::Resumption;
-use quinn::rustls::pki_types::PrivatePkcs8KeyDer;
+use ordu_transport_tcp::{Credentials, TokioNet};
+use quinn::Endpoint;
 use quinn::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use quinn::rustls::{
-    self, ClientConfig, ClientConnection, HandshakeKind, ServerConfig, ServerConnection,
-};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::time::timeout;
 
 use crate::session::read_frame;
-use crate::tls::settings;
-use crate::{Config, Credentials, Quic, SERVER_NAME};
+use crate::tls::{SERVER_NAME, endpoint};
+use crate::{Config, Quic};
 
 /// The limit of every wait, sized for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,13 +33,15 @@ impl Authority {
     }
 
     fn certify(&self, node: &str) -> Credentials {
+        self.certify_trusting(node, self)
+    }
+
+    /// Returns credentials that also trust `other`.
+    fn certify_trusting(&self, node: &str, other: &Self) -> Credentials {
         let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new([node.to_owned(), SERVER_NAME.to_owned()]).unwrap();
-        Credentials {
-            authority: self.0.der().clone(),
-            certificate: params.signed_by(&key, &self.0).unwrap().der().clone(),
-            key: PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
-        }
+        let own = CertificateParams::new([node.to_owned()]).unwrap().signed_by(&key, &self.0);
+        let trusted = self.0.pem() + &other.0.pem();
+        Credentials::tls(own.unwrap().pem(), key.serialize_pem(), trusted).unwrap()
     }
 }
 
@@ -118,16 +116,14 @@ async fn two_nodes_call_and_hand_over_a_child() {
 #[tokio::test]
 async fn wrong_certificates_are_rejected_on_both_sides() {
     let (ours, other) = (Authority::new(), Authority::new());
-    let foreign = || Credentials { authority: ours.0.der().clone(), ..other.certify("b") };
     for is_dialer in [false, true] {
         for (name, credentials, expected) in [
-            ("b", foreign(), "handshake failed"),
+            ("b", other.certify_trusting("b", &ours), "handshake failed"),
             ("b", ours.certify("c"), "not for node b"),
             ("B", ours.certify("b"), "not for node B"),
             ("b", ours.certify("B"), "not for node b"),
             ("b.shop.example", ours.certify("*.shop.example"), "not for node b."),
             ("b.", ours.certify("b"), "not for node b."),
-            (SERVER_NAME, ours.certify("b"), "not for node node."),
         ] {
             let (a, wrong) =
                 (bind("shop", "a", ours.certify("a")), bind("shop", name, credentials));
@@ -143,50 +139,33 @@ async fn wrong_certificates_are_rejected_on_both_sides() {
     }
 }
 
-/// Performs a handshake of TLS in memory.
-fn shake(client: &ClientConfig, server: &ServerConfig) -> Result<HandshakeKind, rustls::Error> {
-    let client = ClientConnection::new(Arc::new(client.clone()), SERVER_NAME.try_into().unwrap())?;
-    let server = ServerConnection::new(Arc::new(server.clone()))?;
-    let mut sides: [rustls::Connection; 2] = [client.into(), server.into()];
-    for _ in 0..4 {
-        let mut bytes = Vec::new();
-        sides[0].write_tls(&mut bytes).unwrap();
-        let mut rest = bytes.as_slice();
-        while !rest.is_empty() {
-            sides[1].read_tls(&mut rest).unwrap();
-            sides[1].process_new_packets()?;
-        }
-        sides.reverse();
-    }
-    assert!(sides.iter().all(|side| !side.is_handshaking()));
-    Ok(sides[1].handshake_kind().unwrap())
+/// Returns whether both sides complete the handshake of QUIC.
+async fn connects(dialer: &Endpoint, acceptor: &Endpoint) -> bool {
+    let dial = dialer.connect(acceptor.local_addr().unwrap(), SERVER_NAME).unwrap();
+    let accept = async { acceptor.accept().await.unwrap().await };
+    let both = timeout(TIMEOUT, async { tokio::try_join!(dial, accept) }).await;
+    both.expect("the handshake ends in time").is_ok()
 }
 
-#[test]
-fn acceptor_resumes_no_session() {
-    let (mut client, server) = settings(Authority::new().certify("a")).unwrap();
-    client.resumption = Resumption::default();
-    for _ in 0..2 {
-        assert_eq!(shake(&client, &server), Ok(HandshakeKind::Full));
-    }
-}
-
-#[test]
-fn long_chain_is_refused_on_both_sides() {
+#[tokio::test]
+async fn long_chain_is_refused_on_both_sides() {
     let authority = Authority::new();
-    let (client, server) = settings(authority.certify("a")).unwrap();
-    for unused in [3, 4] {
-        let Credentials { certificate, key, .. } = authority.certify("b");
-        let mut chain = vec![certificate];
+    let open = |unused| {
+        let key = KeyPair::generate().unwrap();
+        let own = CertificateParams::default().signed_by(&key, &authority.0).unwrap();
+        let mut chain = vec![own.der().clone()];
         chain.extend((0..unused).map(|_| Authority::new().0.der().clone()));
-        let pair = CertifiedKey::from_der(chain, key, client.crypto_provider()).unwrap();
+        // `Credentials::tls` would refuse a long chain.
+        let (mut client, mut server) = authority.certify("a").to_rustls().unwrap();
+        let pair = CertifiedKey::from_der(chain, key.into(), client.crypto_provider()).unwrap();
         let resolver = Arc::new(SingleCertAndKey::from(pair));
-        let (mut dialer, mut acceptor) = (client.clone(), server.clone());
-        dialer.client_auth_cert_resolver = resolver.clone();
-        acceptor.cert_resolver = resolver;
-        for result in [shake(&dialer, &server), shake(&client, &acceptor)] {
-            assert_eq!(result.is_ok(), unused == 3, "{unused}: {result:?}");
-        }
+        client.client_auth_cert_resolver = resolver.clone();
+        server.cert_resolver = resolver;
+        endpoint((Ipv4Addr::LOCALHOST, 0).into(), (client, server)).unwrap()
+    };
+    for (dialer, acceptor, expected) in [(3, 3, true), (4, 0, false), (0, 4, false)] {
+        let connected = connects(&open(dialer), &open(acceptor)).await;
+        assert_eq!(connected, expected, "{dialer} and {acceptor} unused certificates");
     }
 }
 

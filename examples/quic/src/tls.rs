@@ -7,71 +7,22 @@ use std::time::Duration;
 
 use ordu_core::NodeId;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::rustls::client::{Resumption, WebPkiServerVerifier};
-use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use quinn::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use quinn::rustls::{self, RootCertStore};
+use quinn::rustls::pki_types::CertificateDer;
+use quinn::rustls::{ClientConfig, ServerConfig};
 use quinn::{Connection, Endpoint, TransportConfig};
 use webpki::EndEntityCert;
 
-use crate::chain::ShortChains;
-
-/// The DNS name that every certificate contains, in addition to the name of its node.
-///
-/// A dialer knows only an address, so TLS checks this name. The greeting then tells which node name
-/// the certificate must contain.
-pub const SERVER_NAME: &str = "node.ordu.internal";
+/// A dialer must name a server, but knows only an address. The name is neither sent nor checked.
+pub(crate) const SERVER_NAME: &str = "node.invalid";
 
 /// Keeps a session without frames below quinn's idle timeout of 30 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// The certificates and the key of a node.
-#[derive(Debug)]
-pub struct Credentials {
-    /// The certificate of the authority. All nodes that it has certified are trusted.
-    pub authority: CertificateDer<'static>,
-    /// The certificate of this node, for two DNS names: the node's name and [`SERVER_NAME`].
-    pub certificate: CertificateDer<'static>,
-    /// The private key of `certificate`.
-    pub key: PrivateKeyDer<'static>,
-}
-
-/// Returns the settings of TLS for dialing and for accepting.
-pub(crate) fn settings(
-    credentials: Credentials,
-) -> Result<(rustls::ClientConfig, rustls::ServerConfig), Box<dyn Error + Send + Sync>> {
-    let Credentials { authority, certificate, key } = credentials;
-    #[allow(deprecated, reason = "ring has no post-quantum algorithms, but it builds quickly")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut roots = RootCertStore::empty();
-    roots.add(authority)?;
-    let roots = Arc::new(roots);
-
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let mut server = rustls::ServerConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(Arc::new(ShortChains(verifier.build()?)))
-        .with_single_cert(vec![certificate.clone()], key.clone_key())?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
-    let mut client = rustls::ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ShortChains(verifier.build()?)))
-        .with_client_auth_cert(vec![certificate], key)?;
-    // A resumed session would not check whether a certificate has expired.
-    client.resumption = Resumption::disabled();
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.send_tls13_tickets = 0;
-    Ok((client, server))
-}
-
-/// Opens a socket that both dials and accepts with `credentials`.
+/// Opens a socket that both dials and accepts, with the settings from `Credentials::to_rustls`.
 pub(crate) fn endpoint(
     listen: SocketAddr,
-    credentials: Credentials,
+    (client, server): (ClientConfig, ServerConfig),
 ) -> Result<Endpoint, Box<dyn Error + Send + Sync>> {
-    let (client, server) = settings(credentials)?;
-
     // Each stream and the datagrams have a receive buffer, so allow only what a session needs: one
     // stream for the handshake, and one for each lane.
     let mut transport = TransportConfig::default();
@@ -98,5 +49,5 @@ pub(crate) fn is_certified(connection: &Connection, node: &NodeId) -> bool {
         // The usual rules for wildcards and upper case would also match the names of other nodes.
         Some(certificate.valid_dns_names().any(|name| name == node.as_str()))
     };
-    node.as_str() != SERVER_NAME && verify() == Some(true)
+    verify() == Some(true)
 }

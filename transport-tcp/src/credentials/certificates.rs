@@ -1,8 +1,10 @@
 //! The certificate, the key and the authorities of a node, and the settings of TLS.
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use der::{DateTime, Decode};
 use ordu_core::NodeId;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
@@ -37,6 +39,8 @@ pub(crate) struct Certificates {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) own: Arc<CertifiedKey>,
     verifier: Arc<Verifier>,
+    /// The dates of the own certificate, without regard to the rest of its chain.
+    dates: Range<DateTime>,
     /// The fingerprints of the authorities.
     authorities: Vec<String>,
 }
@@ -54,6 +58,7 @@ impl Certificates {
         let provider = Arc::new(ring::default_provider());
         let chain = parse_all(chain).ok_or(malformed("certificate"))?;
         ParsedCertificate::try_from(&chain[0]).map_err(|_| malformed("certificate"))?;
+        let dates = dates(&chain[0]).ok_or(malformed("certificate"))?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| malformed("private key"))?;
         let key = provider.key_provider.load_private_key(key).ok();
         let own = Arc::new(CertifiedKey::new(chain, key.ok_or(CredentialsError::UnsupportedKey)?));
@@ -89,7 +94,8 @@ impl Certificates {
         server.alpn_protocols = vec![Vec::from(tls::PROTOCOL)];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), own, verifier, authorities })
+        let (client, server) = (Arc::new(client), Arc::new(server));
+        Ok(Self { client, server, own, verifier, dates, authorities })
     }
 
     /// Checks that peers with the same authorities accept the certificate of this node.
@@ -110,35 +116,20 @@ impl Certificates {
         })
     }
 
-    /// Returns the defect of the own chain at a Unix time. Only such errors reveal its dates.
-    fn defect_at(&self, time: Duration) -> Option<CertificateError> {
-        let (chain, time) = (&self.own.cert, UnixTime::since_unix_epoch(time));
-        let result = self.verifier.verify_acceptor(&chain[0], &chain[1..], time);
-        if let Err(Error::InvalidCertificate(defect)) = result { Some(defect) } else { None }
-    }
-
-    /// Returns the Unix time from which the own certificate is valid.
-    pub(crate) fn not_before(&self) -> Duration {
-        match self.defect_at(Duration::ZERO) {
-            Some(CertificateError::NotValidYetContext { not_before, .. }) => {
-                Duration::from_secs(not_before.as_secs())
-            }
-            Some(_) | None => Duration::ZERO,
-        }
-    }
-
-    /// Returns the Unix time of the first expiry in the own chain.
-    pub(crate) fn not_after(&self) -> Duration {
-        // No date in a certificate is that late. Each round moves to an earlier time.
-        let mut end = Duration::from_secs(1 << 38);
-        while let Some(CertificateError::ExpiredContext { not_after, .. }) = self.defect_at(end) {
-            end = Duration::from_secs(not_after.as_secs());
-        }
-        end
+    /// Returns when the own certificate starts to be valid, and when its chain expires.
+    pub(crate) fn validity(&self) -> Range<DateTime> {
+        let chain = &self.own.cert;
+        // The chain can outlive one of its certificates, for example a replaced intermediate one.
+        let is_valid = |at: &DateTime| {
+            let at = UnixTime::since_unix_epoch(at.unix_duration());
+            self.verifier.verify_acceptor(&chain[0], &chain[1..], at).is_ok()
+        };
+        let ends = chain.iter().filter_map(dates).map(|dates| dates.end);
+        self.dates.start..ends.filter(is_valid).max().unwrap_or(self.dates.end)
     }
 
     pub(crate) fn describe(&self) -> String {
-        let (own, end) = (fingerprint(&self.own.cert[0]), date_text(self.not_after().as_secs()));
+        let (own, end) = (fingerprint(&self.own.cert[0]), self.validity().end);
         format!("certificate {own}, valid until {end}, authorities {}", self.authorities.join(" "))
     }
 
@@ -185,23 +176,18 @@ fn fingerprint(certificate: &CertificateDer<'_>) -> String {
     hash.as_ref()[..8].iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().join(":")
 }
 
-/// Formats a Unix time as in RFC 3339.
-fn date_text(seconds: u64) -> String {
-    let (mut year, mut month, mut days) = (1970_u64, 1, seconds / 86_400);
-    loop {
-        let is_leap = year.is_multiple_of(if year.is_multiple_of(100) { 400 } else { 4 });
-        let length = match month {
-            2 => 28 + u64::from(is_leap),
-            4 | 6 | 9 | 11 => 30,
-            _ => 31,
-        };
-        if days < length {
-            break;
-        }
-        (year, month, days) = (year + month / 12, month % 12 + 1, days - length);
+/// Reads the validity of a version 3 certificate: the fifth signed field (RFC 5280, section 4.1).
+fn dates(certificate: &CertificateDer<'_>) -> Option<Range<DateTime>> {
+    fn field(sequence: AnyRef<'_>, index: usize) -> Option<AnyRef<'_>> {
+        sequence.decode_as::<Vec<AnyRef<'_>>>().ok()?.get(index).copied()
     }
-    let (day, hour, minute) = (days + 1, seconds / 3600 % 24, seconds / 60 % 60);
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{:02}Z", seconds % 60)
+    let validity = field(field(AnyRef::from_der(certificate).ok()?, 0)?, 4)?;
+    let date = |index| {
+        let time = field(validity, index)?;
+        let until_2049 = time.decode_as::<UtcTime>().map(DateTime::from);
+        until_2049.or_else(|_| time.decode_as::<GeneralizedTime>().map(DateTime::from)).ok()
+    };
+    Some(date(0)?..date(1)?)
 }
 
 fn check_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
@@ -314,10 +300,8 @@ mod tests {
     use crate::credentials::Credentials;
 
     #[test]
-    fn fingerprint_and_dates_have_the_usual_forms() {
+    fn fingerprint_has_the_usual_form() {
         assert_eq!(fingerprint(&b"abc"[..].into()), "BA:78:16:BF:8F:01:CF:EA");
-        assert_eq!(date_text(951_868_799), "2000-02-29T23:59:59Z");
-        assert_eq!(date_text(4_107_542_400), "2100-03-01T00:00:00Z");
     }
 
     #[test]
@@ -331,6 +315,7 @@ mod tests {
         let (ca, key) =
             (IsCa::Ca(BasicConstraints::Unconstrained), || KeyPair::generate().unwrap());
         let root = CertifiedIssuer::self_signed(params("root", ca, 2500), key()).unwrap();
+        let unused = CertifiedIssuer::signed_by(params("old", ca, 2200), key(), &root).unwrap();
         let middle = CertifiedIssuer::signed_by(params("middle", ca, 2300), key(), &root).unwrap();
         let key = key();
         let own = params("a", IsCa::NoCa, 2400).signed_by(&key, &middle).unwrap();
@@ -338,7 +323,7 @@ mod tests {
 
         let (of_own, of_root) = (fingerprint(own.der()), fingerprint(root.der()));
         assert_eq!(
-            load(own.pem() + &middle.pem()).unwrap().to_string(),
+            load(own.pem() + &unused.pem() + &middle.pem()).unwrap().to_string(),
             format!(
                 "certificate {of_own}, valid until 2300-01-01T00:00:00Z, authorities {of_root}"
             )
