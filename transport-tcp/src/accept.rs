@@ -76,7 +76,7 @@ async fn accept_peer<N: Net>(shared: &Arc<Shared<N>>, stream: N::Stream, from: S
     match &error {
         // The node has dialled itself. The dialling side reports this.
         GreetError::Handshake(HandshakeError::OwnAddress) => return,
-        GreetError::Handshake(_) | GreetError::TimedOut => {
+        GreetError::Handshake(_) | GreetError::TimedOut | GreetError::TooManySessions { .. } => {
             shared.report_rejection(from.ip(), &error);
         }
         GreetError::Io(_) | GreetError::Superseded { .. } | GreetError::Closing => {
@@ -109,6 +109,10 @@ async fn greet<N: Net>(
         let mut state = shared.state();
         if shared.closing.is_raised() || shared.has_backlog(&state) || handshake.is_outdated() {
             return Err(GreetError::Closing);
+        }
+        let max = shared.limits.sessions;
+        if state.table.is_full_for(&peer.node, max) {
+            return Err(GreetError::TooManySessions { peer: peer.node, max });
         }
         let (verdict, outcome) = state.table.decide(&peer, &statement, Arc::clone(&session));
         if let Outcome::Admitted { replaced: Some(replaced) } = outcome {

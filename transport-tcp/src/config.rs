@@ -68,7 +68,7 @@ impl Config {
     }
 }
 
-/// The timeouts of a transport, and its limit on unauthenticated connections. No value can be zero.
+/// The timeouts of a transport, and its limits on connections. No value can be zero.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Limits {
     /// Timeout of an attempt to connect, and of the handshake that follows. A higher value
@@ -78,6 +78,10 @@ pub struct Limits {
     pub write_stall: Duration,
     /// Maximum number of accepted connections that have not authenticated yet. Default: 64.
     pub unauthenticated: usize,
+    /// Once the transport has sessions with this many peers, it accepts no further peer. A peer with
+    /// the secret could otherwise connect under any number of ids. Default: 2,048, which is twice
+    /// the maximum size of a cluster.
+    pub sessions: usize,
 }
 
 impl Limits {
@@ -86,6 +90,7 @@ impl Limits {
             ("handshake", self.handshake.is_zero()),
             ("write_stall", self.write_stall.is_zero()),
             ("unauthenticated", self.unauthenticated == 0),
+            ("sessions", self.sessions == 0),
         ];
         match limits.into_iter().find(|&(_, is_zero)| is_zero) {
             Some((limit, _)) => Err(BindError::ZeroLimit { limit }),
@@ -100,6 +105,7 @@ impl Default for Limits {
             handshake: Duration::from_secs(5),
             write_stall: Duration::from_secs(10),
             unauthenticated: 64,
+            sessions: 2 * ordu_core::limits::MEMBERS_MAX,
         }
     }
 }

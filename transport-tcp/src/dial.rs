@@ -63,7 +63,10 @@ impl<N: Net> Dial<N> {
                 GreetError::Io(source) if source.kind() == io::ErrorKind::ConnectionRefused => {
                     Some(TransportEvent::Refused { address })
                 }
-                GreetError::Io(_) | GreetError::Superseded { .. } | GreetError::Closing => {
+                GreetError::Io(_)
+                | GreetError::Superseded { .. }
+                | GreetError::TooManySessions { .. }
+                | GreetError::Closing => {
                     tracing::debug!(%address, %error, "cannot connect");
                     None
                 }

@@ -15,6 +15,8 @@ pub(crate) enum GreetError {
     Handshake(#[from] HandshakeError),
     #[error("the handshake did not finish in time; check that the peer is a node of the cluster")]
     TimedOut,
+    #[error("node {peer} exceeds the limit of {max} sessions; check for ids that are not nodes")]
+    TooManySessions { peer: NodeId, max: usize },
     #[error("the connection failed: {0}")]
     Io(#[from] io::Error),
     /// Another connection is or will become the session with `peer`.
@@ -31,7 +33,10 @@ impl GreetError {
         match self {
             Self::Handshake(error) => error.kind(),
             Self::TimedOut => RejectionKind::TimedOut,
-            Self::Io(_) | Self::Superseded { .. } | Self::Closing => RejectionKind::Other,
+            Self::TooManySessions { .. }
+            | Self::Io(_)
+            | Self::Superseded { .. }
+            | Self::Closing => RejectionKind::Other,
         }
     }
 }

@@ -153,6 +153,11 @@ impl<S: Clone> Table<S> {
         self.prune(node);
     }
 
+    /// Returns whether `node` is a new peer, and the table already contains `max` peers.
+    pub(crate) fn is_full_for(&self, node: &NodeId, max: usize) -> bool {
+        max <= self.peers.len() && !self.peers.contains_key(node)
+    }
+
     /// Returns the sessions, sorted by the names of the peers.
     pub(crate) fn sessions(&self) -> impl Iterator<Item = &S> {
         self.peers.values().filter_map(|peer_sessions| Some(&peer_sessions.held.as_ref()?.session))

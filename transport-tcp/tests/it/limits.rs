@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::transport::Transport;
 use ordu_transport_tcp::{BindError, Config, Tcp, TokioNet};
 
-use crate::{TIMEOUT, config, connected, event, start};
+use crate::{TIMEOUT, config, connected, disconnected, event, rejection, start};
 
 #[tokio::test]
 async fn sessions_do_not_count_as_unauthenticated() {
@@ -20,6 +20,26 @@ async fn sessions_do_not_count_as_unauthenticated() {
         assert_eq!(event(&peer).await, connected("hub"));
         peers.push(peer);
     }
+}
+
+#[tokio::test]
+async fn sessions_are_limited_but_can_be_replaced() {
+    let mut narrow = config("hub");
+    narrow.limits.sessions = 1;
+    let hub = start(narrow).await;
+    let first = start(config("a")).await;
+    first.dial(&hub.local_address());
+    assert_eq!(event(&hub).await, connected("a"));
+
+    let restarted = start(config("a")).await;
+    restarted.dial(&hub.local_address());
+    assert_eq!(event(&hub).await, disconnected("a"));
+    assert_eq!(event(&hub).await, connected("a"));
+
+    let other = start(config("b")).await;
+    other.dial(&hub.local_address());
+    let (_, reason) = rejection(event(&hub).await);
+    assert!(reason.contains("node b exceeds the limit of 1 sessions"), "{reason}");
 }
 
 #[tokio::test]
