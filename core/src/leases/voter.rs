@@ -110,7 +110,11 @@ impl Voter {
         if key_state.holder.as_ref() == Some(session) {
             key_state.holder = None;
         }
-        if key_state.claims.is_empty() {
+        if key_state.claims.is_empty() && key_state.promised.is_none() {
+            // The voter has never promised the key, so it has no ballot to remember.
+            self.key_states.remove(key);
+            self.idle.remove(key);
+        } else if key_state.claims.is_empty() {
             self.idle.get_or_insert_with(key.clone(), || now);
         }
     }

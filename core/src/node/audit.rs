@@ -19,6 +19,8 @@ impl Node {
     /// Checks that the derived state of this node matches its journals. Intended for tests, because
     /// the check reads the whole state. The check can fail on a correct node that still has
     /// unfinished work ([`TimerKind::Backlog`](crate::TimerKind::Backlog)).
+    /// It also fails while the node ignores entries of a faulty member, for example claims beyond
+    /// [`CLAIMANTS_MAX`](crate::limits::CLAIMANTS_MAX).
     ///
     /// # Errors
     ///

@@ -136,13 +136,14 @@ impl Node {
             Key::Handover(scope, child, number) => {
                 let entry: Option<HandoverEntry> = decode(after);
                 let known = self.supervisor.child(&(scope, child));
-                if self.me.as_ref() != Some(member_id)
-                    && known.is_some_and(|known| known.is_full_for(member_id, number))
-                {
-                    if entry.is_some() {
-                        self.refuse(member_id, "it keeps too many states of one child");
+                if !known.is_some_and(|known| known.has_handover(member_id, number)) {
+                    if entry.is_none() {
+                        return;
                     }
-                    return;
+                    let is_full = known.is_some_and(|known| known.is_full_for(member_id));
+                    if is_full && self.me.as_ref() != Some(member_id) {
+                        return self.refuse(member_id, "it keeps too many states of one child");
+                    }
                 }
                 if let Some(entry) = &entry {
                     // Advance the clock, so that this node's next handover entry gets a greater
@@ -242,8 +243,14 @@ impl Node {
         if self.retention.adoption.has_stopped(member_id) {
             return;
         }
-        let keys = self.shared_keys(member_id);
-        self.retention.adoption.handle_inactive(self.now, member_id, true, keys);
+        if self.replication.has_no_room_for(member_id) {
+            // This node has no entries of the member, and must not keep a record for each of the
+            // incarnations that a faulty member can invent.
+            self.replication.remove(member_id);
+        } else {
+            let keys = self.shared_keys(member_id);
+            self.retention.adoption.handle_inactive(self.now, member_id, true, keys);
+        }
         self.view.outdated.insert(member_id.clone(), 0);
         if let Some(mut voter) = self.leasing.voter.take() {
             let leased = self.decoded(member_id).filter_map(|(key, _)| self.lease_key(&key));

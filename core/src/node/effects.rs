@@ -16,9 +16,9 @@ use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// The maximum number of effects that the node carries out in a row. If the node reaches this
-/// limit, two state machines are triggering each other endlessly.
-const ROUNDS_MAX: u64 = 10_000_000;
+/// After this many effects in a row, the node checks that its queues of effects have shrunk. If they
+/// have not, two state machines are triggering each other endlessly.
+const ROUNDS_PER_CHECK: u64 = 10_000_000;
 
 impl Node {
     /// Carries out all effects of an input, handles membership changes, and continues joining or
@@ -56,12 +56,32 @@ impl Node {
     }
 
     pub(super) fn carry_out_effects(&mut self) {
-        for _ in 0..ROUNDS_MAX {
+        // One transfer of a journal can queue any number of effects.
+        let mut before = usize::MAX;
+        while !self.carry_out_up_to(ROUNDS_PER_CHECK) {
+            let queued = self.queued_effects();
+            assert!(queued < before, "one input causes an endless loop of effects");
+            before = queued;
+        }
+    }
+
+    pub(super) fn queued_effects(&self) -> usize {
+        self.replication.outputs.len()
+            + self.supervisor.effects.len()
+            + self.registry.effects.len()
+            + self.conflicts.effects.len()
+            + self.retention.adoption.effects.len()
+            + self.view.shared_entries.effects.len()
+    }
+
+    /// Carries out at most `rounds` effects. Returns whether the work for this input is done.
+    fn carry_out_up_to(&mut self, rounds: u64) -> bool {
+        for _ in 0..rounds {
             if self.carry_out_next() || self.handle_shared_change() {
                 // Run `handle_shared_change` before assigning children to nodes. It reveals on
                 // which nodes a child has failed too often, and placement must skip those nodes.
             } else if self.own.steps == STEPS_MAX {
-                return;
+                return true;
             } else if self.update_next_entry() {
                 // Update `self.view` before assigning children to nodes, or this node could miss
                 // that another member already runs a child.
@@ -77,10 +97,10 @@ impl Node {
                 self.supervisor.is_journal_full = self.reserve_bytes() == 0;
                 self.with_supervisor(|supervisor, context| supervisor.place(context));
             } else {
-                return;
+                return true;
             }
         }
-        unreachable!("one input causes an endless loop of effects");
+        false
     }
 
     /// Carries out the next effect. Returns `false` if no effect is pending. Never assigns children

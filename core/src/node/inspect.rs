@@ -203,14 +203,7 @@ impl Node {
             handovers: self.supervisor.pending_handovers(),
             staged,
             journal_requests,
-            queued: self.outputs.len()
-                + self.requests.replies.len()
-                + self.replication.outputs.len()
-                + self.supervisor.effects.len()
-                + self.registry.effects.len()
-                + self.conflicts.effects.len()
-                + self.retention.adoption.effects.len()
-                + self.view.shared_entries.effects.len(),
+            queued: self.outputs.len() + self.requests.replies.len() + self.queued_effects(),
         }
     }
 }

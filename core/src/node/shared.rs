@@ -10,9 +10,8 @@ use crate::crdt::{Dot, Write};
 use crate::node::Node;
 use crate::node::changes::decode;
 use crate::node::requests::Wait;
-use crate::supervisor::Child;
-use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, VALUE_BYTES_MAX};
-use crate::types::{Blob, Name, NodeId, Scope, Stamp};
+use crate::types::limits::{INCARNATIONS_MAX, MEMBERS_MAX, METADATA_ENTRIES_MAX, VALUE_BYTES_MAX};
+use crate::types::{Blob, ChildKey, Name, NodeId, Scope, Stamp};
 use crate::wire::entry::{Entry, EvictionEntry, Key, Presence, SharedKey, SpecEntry};
 
 /// Decodes the member list. Returns `None` if the list is malformed or too long.
@@ -130,6 +129,16 @@ impl Node {
         self.view.shared_entries.write(me, self.clock.stamp(), key, value);
     }
 
+    /// Returns whether to ignore a record that `node` has given up on the child `key`. Only a faulty
+    /// member reports more nodes than a cluster can have. Real members get a higher limit, so that
+    /// invented ids cannot crowd them out.
+    fn has_too_many_given_up(&self, key: &ChildKey, node: &NodeId) -> bool {
+        let is_member = self.membership.current(node).is_some();
+        let max = if is_member { INCARNATIONS_MAX } else { MEMBERS_MAX };
+        let child = self.supervisor.child(key).filter(|_| *node != self.config.id);
+        child.is_some_and(|child| max <= child.given_up.len() && !child.is_given_up_by(node))
+    }
+
     /// Applies the next change of a cluster-wide value, such as metadata. Returns `false` if no
     /// work is pending.
     pub(super) fn handle_shared_change(&mut self) -> bool {
@@ -152,13 +161,7 @@ impl Node {
                 self.membership.handle_evicted(&node, decode(value.as_ref()));
             }
             SharedKey::GivenUp(scope, child, node) => {
-                // Only a faulty member reports more nodes than a cluster can have.
-                let is_full = |known: &Child| {
-                    MEMBERS_MAX <= known.given_up.len() && !known.is_given_up_by(&node)
-                };
-                if node != self.config.id
-                    && self.supervisor.child(&(scope, child)).is_some_and(is_full)
-                {
+                if self.has_too_many_given_up(&(scope, child), &node) {
                     return true;
                 }
                 self.update_child((scope, child), |child| {

@@ -14,6 +14,11 @@ use crate::types::{MemberId, Time};
 const COPY_BYTES_MIN: usize = 64 << 10;
 
 impl Replication {
+    /// Returns whether this node has the maximum number of journals, but none of `owner`.
+    pub(crate) fn has_no_room_for(&self, owner: &MemberId) -> bool {
+        INCARNATIONS_MAX <= self.held.len() + 1 && self.journal(owner).is_none()
+    }
+
     /// Returns the maximum size of the copy of `owner`'s journal. Takes O(j) time for j journals.
     ///
     /// The result can exceed `journal_bytes_max`, because a node with a full journal still writes

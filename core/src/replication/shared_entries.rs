@@ -76,7 +76,8 @@ impl SharedEntries {
         self.cleanup_candidates.remove(key);
         let (Some(me), Some(entry)) = (me, self.entries.get(key)) else { return };
         let is_final = |held: &&HeldWrite| held.holder == *me && !held.write.needs_cleanup();
-        if entry.latest().filter(is_final).count() < entry.of(me).count() {
+        let own = entry.of(me).count();
+        if 0 < own && entry.latest().filter(is_final).count() < own {
             self.cleanup_candidates.insert(key.clone());
             // If a delete supersedes values in this node's journal, remove these values
             // immediately. A peer may drop the delete from its journal once this node has

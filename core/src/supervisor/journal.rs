@@ -112,6 +112,10 @@ impl Supervisor {
             let view = shown.clone().and_then(|process| child.view(key.1, process));
             let merged_into = self.children.merged_into(key);
             self.children.set_shown(key, shown);
+            if self.children.child(&key).is_none() {
+                self.lease_retries.forget(&key);
+                self.postponed.remove(&key);
+            }
             let change = ViewChange::Child { scope: key.0, child: key.1, view, merged_into };
             self.effects.push_back(Effect::Emit(Output::View(change)));
         }
@@ -221,13 +225,14 @@ impl Child {
         self.handovers.shrink_to_fit();
     }
 
-    /// Returns whether [`HANDOVERS_MAX`] forbids `member_id` to announce the state of its process
-    /// `number`.
-    pub(crate) fn is_full_for(&self, member_id: &MemberId, number: u64) -> bool {
-        let theirs = || self.handovers.iter().filter(|known| known.member_id == *member_id);
+    pub(crate) fn has_handover(&self, member_id: &MemberId, number: u64) -> bool {
+        self.handovers.iter().any(|known| (&known.member_id, known.number) == (member_id, number))
+    }
+
+    /// Returns whether [`HANDOVERS_MAX`] forbids `member_id` to announce another state.
+    pub(crate) fn is_full_for(&self, member_id: &MemberId) -> bool {
         HANDOVERS_MAX <= self.handovers.len()
-            && theirs().next().is_some()
-            && theirs().all(|known| known.number != number)
+            && self.handovers.iter().any(|known| known.member_id == *member_id)
     }
 
     /// Records that the child has exceeded its restart budget on `node`. If `entry` is `None`,

@@ -33,6 +33,7 @@ use crate::supervisor::children::Child;
 use crate::supervisor::contention::ClaimTurn;
 use crate::supervisor::loads::Loads;
 use crate::supervisor::{Context, Supervisor};
+use crate::types::limits::MEMBERS_MAX;
 use crate::types::{ChildId, ChildKey, Name, NodeId, Scope, Time};
 use crate::wire::entry::{AssignedEntry, Key, SpecEntry};
 use crate::wire::message::ClaimKey;
@@ -198,7 +199,8 @@ impl Supervisor {
     fn has_assigned_rival(&self, context: &Context<'_>, key: ChildKey) -> bool {
         let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let reservers = spec.name.iter().flat_map(|name| self.children.reservers(name));
-        let mut rivals = reservers.filter(|rival| **rival != key);
+        // The limit bounds the cost. A missed rival only causes a conflict, which one child wins.
+        let mut rivals = reservers.filter(|rival| **rival != key).take(MEMBERS_MAX);
         let can_claim = |node: &NodeId| self.can_claim(context, key.0, node);
         rivals.any(|rival| {
             let rival = self.children.child(rival).expect("children that reserve a name are known");

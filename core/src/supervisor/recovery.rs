@@ -155,7 +155,9 @@ impl Supervisor {
         from: &MemberId,
         list: CopyList,
     ) {
-        for (key, header) in list.copies {
+        let mut seen = Set::new();
+        let copies = list.copies.into_iter().take(Self::QUERY_MAX);
+        for (key, header) in copies.filter(|(key, _)| seen.insert(*key)) {
             let recovery = self.recoveries.by_child.get_mut(&key);
             if let Some(recovery) = recovery.filter(|own| own.after_query < list.id) {
                 recovery.answers.insert(from.clone(), header);

@@ -59,7 +59,7 @@ pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
 pub const KINDS_MAX: usize = 1_024;
 /// Once a name has this many claims, a node ignores further claims of members that already have
 /// one. A correct member claims a name only if it sees no other claim.
-pub const CLAIMANTS_MAX: usize = 256;
+pub const CLAIMANTS_MAX: usize = 64;
 /// Once members keep this many states for one moving child, a node ignores further states of
 /// members that already keep one. A correct cluster usually keeps one state during a move.
 pub const HANDOVERS_MAX: usize = 64;

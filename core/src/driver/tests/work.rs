@@ -1,10 +1,13 @@
-//! Many entries about one name, child or key, which must not cost quadratic time.
+//! Many entries about one name, child or key, which must not cost quadratic time or leak.
 
 use alloc::collections::BTreeSet;
 
 use super::*;
 use crate::api::Config;
-use crate::types::{Address, NodeId};
+use crate::placement::Ring;
+use crate::quorum::{Domain, Mode};
+use crate::spec::Weight;
+use crate::types::{Address, NodeId, Scope};
 use crate::wire::entry::{ClaimEntry, GivenUpEntry, HandoverEntry, MemberEntry};
 
 /// Writes all `entries` to the attacker's journal, and then sends them in as few deltas as possible.
@@ -67,7 +70,8 @@ const CROWDS: &[Row] = &[
         let key = |node| SharedKey::GivenUp(scope(), child("job"), node);
         let entry = GivenUpEntry { failures: 1, reason: String::new() }.encode();
         write_all(c, invented(5_000).map(|node| shared(key(node), 1, entry.clone())));
-        assert_eq!(c.node("a").given_up_by(scope(), child("job")).count(), MEMBERS_MAX);
+        write_all(c, [shared(key(id("b")), 1, entry.clone())]);
+        assert_eq!(c.node("a").given_up_by(scope(), child("job")).count(), MEMBERS_MAX + 1);
     }),
     ("R-5", "5,000 concurrent writes of one key, which the victim must adopt", Bounded, |c| {
         let key = SharedKey::Meta(scope(), name("color"));
@@ -83,6 +87,59 @@ const CROWDS: &[Row] = &[
         write_all(c, [shared(SharedKey::Members, 1, listed.encode())]);
     }),
 ];
+
+/// Runs `attack` for the numbers 0 to 199, and checks that the second hundred leaves no state.
+fn assert_no_leak(c: &mut Cluster, attack: impl Fn(&mut Cluster, u64)) {
+    let [before, after] = [0..100, 100..200].map(|numbers| {
+        numbers.for_each(|number| attack(c, number));
+        c.run_for(SECOND);
+        crate::codec::encode(c.node("a")).len()
+    });
+    assert!(after < before + 1_000, "the state has grown from {before} to {after} bytes");
+}
+
+/// Writes an entry, deletes it, and drops its tombstone.
+fn write_and_delete(c: &mut Cluster, key: &Key, value: Blob) {
+    c.write(key, value);
+    c.journal.delete(&key.encode(), 0);
+    c.push();
+    c.journal.collect_tombstones(c.journal.head());
+    c.write(&Key::Assigned(scope(), child("none")), bytes(0));
+}
+
+/// Starts a cluster that needs leases in `domain`. The node `b` waits for one lease at a time.
+fn with_leases(domain: Domain) -> Cluster {
+    Cluster::new(|config| {
+        config.modes.insert(domain, Mode::Exclusive);
+        config.starts_at_once = if config.id == id("b") { 1 } else { 1_000 };
+    })
+}
+
+const CHURN: &[Row] = &[
+    ("R-5", "ever new names that need a lease", Bounded, |c| {
+        *c = with_leases(Domain::Registry(Scope::named("locks")));
+        assert_no_leak(c, |c, number| {
+            let key = Key::Name(Scope::named("locks"), name(&format!("{number}")));
+            write_and_delete(c, &key, name_entry(1, 1, bytes(0)).encode());
+        });
+    }),
+    ("R-5", "ever new children that another member does not claim", Bounded, |c| {
+        *c = with_leases(Domain::Supervisor(scope()));
+        let ring: Ring = ["a", "b"].map(|node| (id(node), Weight::DEFAULT)).into_iter().collect();
+        let placement_key = (1..).map(bytes).find(|key| ring.owner(key) == Some(&id("b")));
+        let spec = ChildSpec { placement_key, ..ChildSpec::new("cart", "") };
+        assert_no_leak(c, |c, number| {
+            let (stamp, spec) = (Stamp::default(), spec.clone().into());
+            let key = Key::Spec(scope(), child(&format!("{number}")));
+            write_and_delete(c, &key, SpecEntry { stamp, spec, is_repeatable: true }.encode());
+        });
+    }),
+];
+
+#[test]
+fn churn() {
+    run(CHURN);
+}
 
 #[test]
 fn crowded_keys() {
