@@ -271,7 +271,7 @@ impl Replication {
     ///
     /// This node's journal drops a tombstone when all remembered members have acknowledged it. The
     /// journal does not wait for down members if it is full, or if its tombstones outnumber both
-    /// 1,024 and its live entries.
+    /// 1,024 and the number of entries with a value.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
     }
