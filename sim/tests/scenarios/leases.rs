@@ -427,7 +427,8 @@ fn leases_of_evicted_node_must_expire() {
 #[test]
 fn child_waiting_for_name_starts_on_ring_owner() {
     let (mut waited, mut elsewhere) = (0, Vec::new());
-    for seed in all_seeds(20) {
+    // A child waits with about a fifth of the seeds.
+    for seed in all_seeds(80) {
         let mut world = world(seed, 5);
         let far = Network { delay: Duration::from_millis(70), ..Network::lan() };
         for host in others(&world, N2) {
