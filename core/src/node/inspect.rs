@@ -166,7 +166,8 @@ impl Node {
         self.supervisor.child(&(scope, child))?.active_spec()
     }
 
-    /// Iterates over the members, as users should see them.
+    /// Iterates over the members, this node included, in the order of their ids. Omits members that
+    /// have left or are forgotten.
     pub fn members(&self) -> impl Iterator<Item = (&NodeId, MemberView)> {
         self.membership.members()
     }

@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::types::{Blob, hash64};
 
 impl Node {
-    /// Returns a hash of the whole state. Equal inputs give equal hashes on every machine.
+    /// Returns a hash of the whole state. Equal states have equal hashes on every machine.
     ///
     /// Use this method only in tests and replays, because it reads the whole state.
     pub fn state_hash(&self) -> u64 {

@@ -131,8 +131,9 @@ impl Node {
     /// conflict has merged the loser's state. The record is needed while the loser still claims the
     /// contested child or name.
     ///
-    /// If the winner exits before the loser knows of the merge, the loser restarts and keeps its
-    /// claim. In that case, the record is needed only until the loser's node has acknowledged it.
+    /// There is one exception. If the winner exits before the loser knows of the merge, the loser
+    /// restarts and never gives up its claim. The record is then deleted once the loser's node has
+    /// received the record.
     fn collect_merged_losers(&mut self) {
         let Some(me) = &self.me else { return };
         let (replication, adoption) = (&self.replication, &self.retention.adoption);

@@ -112,7 +112,7 @@ pub(super) struct TestCluster {
     /// The delivery time of the last frame in each direction. Later frames are delivered no
     /// earlier, because a session keeps the order of its frames.
     last_frames: BTreeMap<(usize, usize), Time>,
-    /// The open sessions, by the numbers of both nodes. The lower number is first.
+    /// The id of each open session. The key is the pair of node numbers, in ascending order.
     sessions: BTreeMap<(usize, usize), u64>,
     sessions_made: u64,
     /// The time at which both nodes learn that their last session has ended. No new session opens
