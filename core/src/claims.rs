@@ -119,8 +119,8 @@ impl ClaimIndex {
         Self { claim_keys: Table::new(secret), contested: Set::new(), crowded: Set::new() }
     }
 
-    /// Returns whether [`CLAIMANTS_MAX`] forbids `member_id` to add a claim on `claim_key`. `before`
-    /// is the process of the claim that the new claim replaces.
+    /// Returns whether [`CLAIMANTS_MAX`] forbids `member_id` to add a claim on `claim_key`.
+    /// `before` is the process of the claim that the new claim replaces.
     pub(crate) fn is_full_for(
         &self,
         claim_key: &ClaimKey,

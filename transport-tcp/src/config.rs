@@ -78,9 +78,9 @@ pub struct Limits {
     pub write_stall: Duration,
     /// Maximum number of accepted connections that have not authenticated yet. Default: 64.
     pub unauthenticated: usize,
-    /// Once the transport has sessions with this many peers, it accepts no further peer. A peer with
-    /// the secret could otherwise connect under any number of ids. Default: 2,048, which is twice
-    /// the maximum size of a cluster.
+    /// Once the transport has sessions with this many peers, it accepts no further peer. A peer
+    /// with the secret could otherwise connect under any number of ids. Default: 2,048, which is
+    /// twice the maximum size of a cluster.
     pub sessions: usize,
 }
 

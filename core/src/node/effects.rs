@@ -16,8 +16,8 @@ use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// After this many effects in a row, the node checks that its queues of effects have shrunk. If they
-/// have not, two state machines are triggering each other endlessly.
+/// After this many effects in a row, the node checks that its queues of effects have shrunk. If
+/// they have not, two state machines are triggering each other endlessly.
 const ROUNDS_PER_CHECK: u64 = 10_000_000;
 
 impl Node {

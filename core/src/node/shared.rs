@@ -129,9 +129,9 @@ impl Node {
         self.view.shared_entries.write(me, self.clock.stamp(), key, value);
     }
 
-    /// Returns whether to ignore a record that `node` has given up on the child `key`. Only a faulty
-    /// member reports more nodes than a cluster can have. Real members get a higher limit, so that
-    /// invented ids cannot crowd them out.
+    /// Returns whether to ignore a record that `node` has given up on the child `key`. Only a
+    /// faulty member reports more nodes than a cluster can have. Real members get a higher limit,
+    /// so that invented ids cannot crowd them out.
     fn has_too_many_given_up(&self, key: &ChildKey, node: &NodeId) -> bool {
         let is_member = self.membership.current(node).is_some();
         let max = if is_member { INCARNATIONS_MAX } else { MEMBERS_MAX };

@@ -10,7 +10,7 @@ use crate::spec::Weight;
 use crate::types::{Address, NodeId, Scope};
 use crate::wire::entry::{ClaimEntry, GivenUpEntry, HandoverEntry, MemberEntry};
 
-/// Writes all `entries` to the attacker's journal, and then sends them in as few deltas as possible.
+/// Writes all `entries` to the attacker's journal, and sends them in as few deltas as possible.
 fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {
     for (key, value) in entries {
         c.journal.put(key.encode(), value);
@@ -133,6 +133,15 @@ const CHURN: &[Row] = &[
             let key = Key::Spec(scope(), child(&format!("{number}")));
             write_and_delete(c, &key, SpecEntry { stamp, spec, is_repeatable: true }.encode());
         });
+    }),
+    ("R-5", "ever new incarnations, while the table of journals is full", Bounded, |c| {
+        let earlier = (1..INCARNATIONS_MAX as u64).map(|counter| member("invented", counter));
+        c.send(digest(earlier.map(|of| digest_row(&of, 0, 0)).collect()));
+        let [before, after] = [(); 2].map(|()| {
+            (0..100).for_each(|_| c.reincarnate());
+            crate::codec::encode(c.node("a")).len()
+        });
+        assert!(after < before + 500, "the state has grown from {before} to {after} bytes");
     }),
 ];
 
