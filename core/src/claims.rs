@@ -128,7 +128,8 @@ impl ClaimIndex {
         before: Option<&ProcessId>,
     ) -> bool {
         let theirs = || self.processes(claim_key).filter(|process| process.member_id == *member_id);
-        self.crowded.contains(claim_key)
+        !self.crowded.is_empty()
+            && self.crowded.contains(claim_key)
             && theirs().next().is_some()
             && theirs().all(|process| Some(process) != before)
     }

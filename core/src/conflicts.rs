@@ -122,6 +122,11 @@ impl Conflicts {
         states.flatten().for_each(visit);
     }
 
+    /// Returns whether a process on this node has lost a conflict, or has a notice that says so.
+    pub(crate) fn has_losers(&self) -> bool {
+        !self.notices.is_empty() || !self.frozen.is_empty()
+    }
+
     pub(crate) fn notices(&self) -> usize {
         self.notices.values().map(Map::len).sum()
     }
@@ -154,7 +159,7 @@ impl Conflicts {
         if own.claim_index.contested.contains(claim_key) {
             self.changed.insert(claim_key.clone());
         }
-        if self.notices.is_empty() && self.frozen.is_empty() {
+        if !self.has_losers() {
             return;
         }
         let processes = own.claim_index.processes(claim_key);

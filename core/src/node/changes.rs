@@ -327,7 +327,9 @@ impl Node {
             let change = ViewChange::Name { scope, name, holder, loss };
             self.outputs.push_back(Output::View(change));
         }
-        self.with_conflicts(|conflicts, own| conflicts.handle_claims_changed(own, &claim_key));
+        if !self.view.claims.contested.is_empty() || self.conflicts.has_losers() {
+            self.with_conflicts(|conflicts, own| conflicts.handle_claims_changed(own, &claim_key));
+        }
         if let ClaimKey::Name(scope, name) = claim_key {
             let name = (scope, name);
             for other in self.supervisor.handle_name(&name) {
