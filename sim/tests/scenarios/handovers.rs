@@ -259,11 +259,13 @@ fn last_member_leaves_at_once() {
     }
 }
 
-/// The third member relays the journals, but not the state.
+/// The other members relay the journals, but not the state.
 #[test]
 fn child_avoids_a_target_that_cannot_reach_its_source() {
     for seed in seeds(4) {
-        let leased = run_until_voters_grant(World::builder(seed, 3).exclusive(3));
+        // The source leaves, and the target keeps its grant to the source until that expires. With
+        // three voters, no majority would be left to renew the next lease in time.
+        let leased = run_until_voters_grant(World::builder(seed, 5).exclusive(5));
         for mut world in [World::new(seed, 3), leased] {
             let children = start_counters(&mut world, "counter", 1);
             let (source, target) = begin_move(&mut world, children[0]);
