@@ -102,6 +102,22 @@ describe("live", () => {
     assert.equal(actions.length, 1);
   });
 
+  test("a question that follows a cancelled one waits for its own answer", async () => {
+    const agrees = await page.evaluate(async () => {
+      const main = document.querySelector("script[src]").src;
+      const { confirm } = await import(new URL("dialogs.js", main));
+      const dialog = document.getElementById("confirm");
+      const question = { title: "Restart?", text: "", verb: "Restart" };
+      confirm(question);
+      dialog.close();
+      const answer = confirm(question);
+      await new Promise((resolve) => dialog.addEventListener("close", resolve, { once: true }));
+      dialog.querySelector(".primary").click();
+      return answer;
+    });
+    assert.equal(agrees, true);
+  });
+
   test("markup in names and states stays text", async (t) => {
     t.after(() => page.unrouteAll({ behavior: "wait" }));
     const markup = "<img src=x><b id=injected>";
