@@ -6,7 +6,7 @@ use core::mem;
 use crate::api::{Event, Output, ViewChange};
 use crate::node::Node;
 use crate::node::requests::Wait;
-use crate::placement::candidates::ClusterHealth;
+use crate::placement::candidates::{CandidateChange, ClusterHealth};
 use crate::types::{MemberId, NodeId, Set};
 
 impl Node {
@@ -18,8 +18,11 @@ impl Node {
             self.own.min_members_until = None;
         }
         let had_majority = self.view.candidates.cluster_health().has_majority;
-        if self.update_candidates() {
-            self.supervisor.recheck_placement(self.now);
+        if let Some(change) = self.update_candidates() {
+            match change {
+                CandidateChange::Capacity => self.supervisor.handle_capacity(self.now),
+                CandidateChange::Members => self.supervisor.recheck_placement(self.now),
+            }
             self.with_supervisor(|supervisor, context| supervisor.recheck_requests(context));
         }
         self.supervisor.recheck_copies();
@@ -42,9 +45,9 @@ impl Node {
         }
     }
 
-    /// Updates the candidates, which are the members that can run children. Returns whether the
-    /// candidates or the cluster health have changed.
-    fn update_candidates(&mut self) -> bool {
+    /// Updates the candidates, which are the members that can run children. Returns `None` if
+    /// neither the candidates nor the cluster health have changed.
+    fn update_candidates(&mut self) -> Option<CandidateChange> {
         let members = self.membership.live().collect();
         let is_informed = self.membership.is_informed(self.now);
         let (voters_up, voters) = self.voters_up();

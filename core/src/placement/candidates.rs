@@ -1,6 +1,7 @@
 //! The members that children may be placed on, and what each of them can run.
 
 use alloc::vec::Vec;
+use core::mem;
 
 use serde::{Deserialize, Serialize};
 
@@ -57,8 +58,17 @@ pub(crate) struct ClusterHealth {
     pub(crate) reaches_majority: bool,
 }
 
+/// What an update of a [`CandidateSet`] has changed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum CandidateChange {
+    /// Members have become full, or have room again. Nothing else has changed.
+    Capacity,
+    /// The set of members, another part of their entries, or the cluster health has changed.
+    Members,
+}
+
 impl CandidateSet {
-    /// Replaces the members and the cluster health. Returns whether anything changed.
+    /// Replaces the members and the cluster health. Returns `None` if nothing changed.
     ///
     /// Takes O(m) comparisons for m members. Rebuilds the ring only if a member has joined, has
     /// left, or has changed its weight.
@@ -66,10 +76,17 @@ impl CandidateSet {
         &mut self,
         members: &Map<&NodeId, &MemberEntry>,
         cluster_health: ClusterHealth,
-    ) -> bool {
+    ) -> Option<CandidateChange> {
+        // Copy the capacities first, so that the comparison below finds only other changes.
+        let mut change = None;
+        for (known, entry) in self.members.values_mut().zip(members.values()) {
+            if mem::replace(&mut known.is_full, entry.is_full) != entry.is_full {
+                change = Some(CandidateChange::Capacity);
+            }
+        }
         let entries = members.iter().map(|(node, entry)| (*node, *entry));
         if self.cluster_health == cluster_health && entries.clone().eq(&self.members) {
-            return false;
+            return change;
         }
         self.cluster_health = cluster_health;
         let weights = self.members.iter().map(|(node, entry)| (node, entry.weight));
@@ -77,7 +94,7 @@ impl CandidateSet {
             self.ring = ring(entries.clone());
         }
         self.members = entries.map(|(node, entry)| (node.clone(), entry.clone())).collect();
-        true
+        Some(CandidateChange::Members)
     }
 
     /// Returns whether any member that is up has code for `kind`. Takes O(m) time for m members.
@@ -231,7 +248,7 @@ mod tests {
         candidate_set: &mut CandidateSet,
         rows: Rows<'_>,
         cluster_health: ClusterHealth,
-    ) -> bool {
+    ) -> Option<CandidateChange> {
         let row = |&(node, kinds, zone, is_full): &(&str, &[&str], &str, bool)| {
             let mut labels = Labels::new();
             labels.insert("zone", zone).unwrap();
@@ -255,12 +272,12 @@ mod tests {
     }
 
     fn equals(candidate_set: &CandidateSet, rows: Rows<'_>, cluster_health: ClusterHealth) -> bool {
-        !update(&mut candidate_set.clone(), rows, cluster_health)
+        update(&mut candidate_set.clone(), rows, cluster_health).is_none()
     }
 
     fn candidate_set(rows: Rows<'_>) -> CandidateSet {
         let mut candidate_set = CandidateSet::default();
-        assert!(update(&mut candidate_set, rows, ALL));
+        update(&mut candidate_set, rows, ALL);
         candidate_set
     }
 
@@ -287,11 +304,15 @@ mod tests {
             &[("a", &["cart"], "x", false), c],
             &[("a", &["cart", "till"], "x", false), c],
             &[("a", carts, "y", false), c],
-            &[("a", carts, "x", true), c],
+            &[("a", carts, "y", true), c],
         ];
         for other in others {
-            assert!(!equals(&candidate_set, other, ALL), "{other:?}");
+            let change = update(&mut candidate_set.clone(), other, ALL);
+            assert_eq!(change, Some(CandidateChange::Members), "{other:?}");
         }
+        let (mut candidate_set, full) = (candidate_set, [("a", carts, "x", true), c]);
+        assert_eq!(update(&mut candidate_set, &full, ALL), Some(CandidateChange::Capacity));
+        assert!(equals(&candidate_set, &full, ALL));
     }
 
     fn child(key: &[u8], spec: ChildSpec) -> Child {
@@ -307,12 +328,12 @@ mod tests {
         let b: Rows<'_> = &[("b", &["cart"], "x", false)];
         let mut candidate_set = candidate_set(a);
         assert_eq!(candidate_set.candidate(b"key", 0).map(NodeId::as_str), Some("a"));
-        assert!(update(&mut candidate_set, b, ALL));
+        update(&mut candidate_set, b, ALL);
         assert_eq!(candidate_set.candidate(b"key", 0).map(NodeId::as_str), Some("b"));
         assert_eq!(candidate_set.candidate(b"key", 1).map(NodeId::as_str), Some("b"));
         let decoded: CandidateSet = decode(&encode(&candidate_set)).unwrap();
         assert_eq!(decoded.candidate(b"key", 0).map(NodeId::as_str), Some("b"));
-        assert!(update(&mut candidate_set, &[], ALL));
+        update(&mut candidate_set, &[], ALL);
         assert_eq!(candidate_set.candidate(b"key", 0), None);
     }
 

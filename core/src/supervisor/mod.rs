@@ -130,8 +130,8 @@ pub(crate) struct Supervisor {
     /// The children that have exceeded their restart budget on this incarnation. The value is the
     /// child's new process on another node, and the time when this node first saw that process.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
-    /// The time of the last change that may require children to move from this node, such as the
-    /// arrival of a new member. `None` if all children on this node belong here.
+    /// The start of the wait before children move from this node. A membership change restarts the
+    /// wait. `None` if all children on this node belong here.
     misplaced_since: Option<Time>,
     is_leaving: bool,
     /// For each unclaimed child, the time of its next check and the back-off of its lease requests.
@@ -247,6 +247,12 @@ impl Supervisor {
     pub(crate) fn recheck_placement(&mut self, now: Time) {
         self.misplaced_since = Some(now);
         self.next_recheck = self.children.unclaimed.first().copied();
+    }
+
+    /// Schedules the same check as `recheck_placement`, but does not postpone rebalancing. Called
+    /// when a member becomes full or has room again, which can happen every second without end.
+    pub(crate) fn handle_capacity(&mut self, now: Time) {
+        self.recheck_placement(self.misplaced_since.unwrap_or(now));
     }
 
     /// Returns whether this node has unclaimed children to check, and may start children now.

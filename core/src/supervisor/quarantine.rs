@@ -36,7 +36,7 @@ impl Supervisor {
     /// schedules rebalancing, because the child may belong on that node.
     pub(crate) fn handle_release(&mut self, now: Time, key: &ChildKey) {
         if self.process_of(key).is_some() {
-            self.misplaced_since = Some(now);
+            self.misplaced_since.get_or_insert(now);
         }
     }
 

@@ -170,6 +170,30 @@ fn full_cluster_converges() {
     }
 }
 
+/// A node that is often full and then has room again does not keep other nodes from rebalancing.
+#[test]
+fn changes_of_capacity_do_not_delay_moves() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 4)
+            .configure(|host, config| {
+                config.rebalance = Rebalance::Active { at_once: 100, stable_for: STABLE_FOR };
+                config.kinds = vec![if host == N4 { "echo" } else { "ok" }.to_owned()];
+                config.max_children = (host == N4).then_some(1);
+            })
+            .absent(N3)
+            .joined();
+        start_children(&mut world, "ok", 40);
+        world.start(N3);
+        for _ in 0..5 {
+            let job = world.start_child(N4, spec("echo")).unwrap().child;
+            world.terminate(N4, job).unwrap();
+            world.run_for(STABLE_FOR / 2);
+        }
+        assert!(0 < world.load(N3), "no child has moved; seed {seed}");
+        assert_eq!(world.plan_moves(N1, None), [], "seed {seed}");
+    }
+}
+
 /// Children that lose their names after a partition do not move first. Their state would be lost,
 /// because the winner merges only the state of a process that stops for the conflict.
 #[test]
