@@ -12,8 +12,8 @@ use crate::wire::message::ClaimKey;
 
 /// How much work is in progress on a node, by kind.
 ///
-/// All fields are normally 0 once the cluster has converged. Children that cannot run or that keep
-/// failing can keep a field above 0.
+/// All fields are normally 0 or `false` once the cluster has converged. Children that cannot run or
+/// that keep failing can keep a field above 0.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Tables {
     /// Unanswered requests of users.
@@ -35,6 +35,8 @@ pub struct Tables {
     /// Unfinished transfers of a child's state between nodes. Counts the states that this node is
     /// fetching, and those that it still keeps for children that run again.
     pub handovers: usize,
+    /// Whether this node has room for children, but has not yet told the other members.
+    pub has_unannounced_room: bool,
     /// Journals for which this node has received only part of an update.
     pub staged: usize,
     /// Journal requests that this node has sent to peers, and that are not answered yet.
@@ -202,6 +204,7 @@ impl Node {
             orphans: self.retention.adoption.pending(),
             not_running: self.supervisor.not_running(),
             handovers: self.supervisor.pending_handovers(),
+            has_unannounced_room: self.has_unannounced_room(),
             staged,
             journal_requests,
             queued: self.outputs.len() + self.requests.replies.len() + self.queued_effects(),

@@ -103,6 +103,12 @@ impl Node {
         }
     }
 
+    /// Returns whether this node has room for children, but its member entry still says that it is
+    /// full. The next heartbeat updates the entry, and children may then move to this node.
+    pub(super) fn has_unannounced_room(&self) -> bool {
+        self.own.presence == Presence::Active && self.own.is_full && !self.supervisor.is_full()
+    }
+
     fn collect(&mut self) {
         self.collect_merged_losers();
         // Keep tombstones and the records of ended children while another member has a journal that

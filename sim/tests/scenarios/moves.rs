@@ -170,6 +170,26 @@ fn full_cluster_converges() {
     }
 }
 
+/// A node announces free room only with its next heartbeat. The cluster has not converged until
+/// then, because the announcement can cause more moves.
+#[test]
+fn unannounced_room_delays_convergence() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3)
+            .configure(|host, config| {
+                config.rebalance = Rebalance::Active { at_once: 1, stable_for: STABLE_FOR };
+                config.max_children = (host == N1).then_some(1);
+            })
+            .joined();
+        let children = start_children(&mut world, "ok", 40);
+        world.run_until_converged(LONG);
+        let on_n1 = children.iter().find(|&&child| home(&world, child) == N1);
+        world.terminate(N1, *on_n1.expect("n1 owns a child")).unwrap();
+        world.converged(N1).unwrap();
+        assert_eq!(world.load(N1), 1, "no child has moved to n1; seed {seed}");
+    }
+}
+
 /// A node that is often full and then has room again does not keep other nodes from rebalancing.
 #[test]
 fn changes_of_capacity_do_not_delay_moves() {

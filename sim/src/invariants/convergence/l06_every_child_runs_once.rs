@@ -30,6 +30,11 @@ pub(super) fn check(world: &World, core: &Core) -> CheckResult {
             return Err(format!("{name:?} runs on {twin} and on {}", run.host));
         }
     }
+    // The planned moves are complete only if every node has announced its room.
+    let has_room = |node: &Node| node.tables().has_unannounced_room;
+    if let Some(host) = core.hosts.iter().find(|&&host| world.node(host).is_some_and(has_room)) {
+        return Err(format!("{host} has room for children, but has announced that it is full"));
+    }
     if let Some(node) = core.first().and_then(|host| world.node(host))
         && world.moves_actively()
         && let plan = node.moves(scope(), None)
