@@ -174,7 +174,7 @@ impl Node {
             self.supervisor.has_misplaced(candidates, &self.config, &self.view.shared_entries);
         let pending = self.view.claims.contested.len()
             + usize::from(has_misplaced)
-            + usize::from(self.has_unannounced_room())
+            + usize::from(self.is_announcement_due())
             + self.conflicts.frozen.len()
             + self.retention.adoption.pending()
             + self.view.outdated.len()

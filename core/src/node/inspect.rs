@@ -35,8 +35,8 @@ pub struct Tables {
     /// Unfinished transfers of a child's state between nodes. Counts the states that this node is
     /// fetching, and those that it still keeps for children that run again.
     pub handovers: usize,
-    /// Whether this node has room for children, but has not yet told the other members.
-    pub has_unannounced_room: bool,
+    /// Whether this node has yet to tell the other members that it has room or can get leases.
+    pub is_announcement_due: bool,
     /// Journals for which this node has received only part of an update.
     pub staged: usize,
     /// Journal requests that this node has sent to peers, and that are not answered yet.
@@ -204,7 +204,7 @@ impl Node {
             orphans: self.retention.adoption.pending(),
             not_running: self.supervisor.not_running(),
             handovers: self.supervisor.pending_handovers(),
-            has_unannounced_room: self.has_unannounced_room(),
+            is_announcement_due: self.is_announcement_due(),
             staged,
             journal_requests,
             queued: self.outputs.len() + self.requests.replies.len() + self.queued_effects(),

@@ -103,10 +103,12 @@ impl Node {
         }
     }
 
-    /// Returns whether this node has room for children, but its member entry still says that it is
-    /// full. The next heartbeat updates the entry, and children may then move to this node.
-    pub(super) fn has_unannounced_room(&self) -> bool {
-        self.own.presence == Presence::Active && self.own.is_full && !self.supervisor.is_full()
+    /// Returns whether this node has room for children or can get leases, although its member entry
+    /// says the opposite. The next heartbeat updates the entry, and children may then move here.
+    pub(super) fn is_announcement_due(&self) -> bool {
+        let has_new_room = self.own.is_full && !self.supervisor.is_full();
+        let has_new_majority = !self.own.can_lease && self.reaches_majority();
+        self.own.presence == Presence::Active && (has_new_room || has_new_majority)
     }
 
     fn collect(&mut self) {

@@ -60,7 +60,7 @@ impl Node {
             has_majority: voters < 2 * voters_up,
             reaches_majority: self.reaches_majority(),
         };
-        self.view.candidates.update(&members, cluster_health)
+        self.view.candidates.update(self.now, &members, cluster_health)
     }
 
     /// Returns whether `Config::min_members` members have been up, or `Config::min_members_wait`

@@ -2,28 +2,35 @@
 
 use alloc::vec::Vec;
 use core::mem;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::placement::moves::Cordon;
 use crate::placement::ring::Ring;
 use crate::spec::{ChildSpec, Exclusion, Placement, Weight};
-use crate::types::{Blob, Labels, Map, NodeId, hash64};
+use crate::types::{Blob, Labels, Map, NodeId, Time, hash64};
 use crate::wire::entry::{MemberEntry, SpecEntry};
 
 /// The members that children may be placed on.
 ///
 /// Invariant: the ring contains exactly the nodes in `members`, with their weights.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "(Map<NodeId, MemberEntry>, ClusterHealth, Restrictions)")]
+#[serde(from = "Parts")]
 pub(crate) struct CandidateSet {
     /// The entries that the members have published about themselves.
     members: Map<NodeId, MemberEntry>,
+    /// The time at which each member last became full, or had room again. A
+    /// [`CandidateChange::Members`] clears the map, because it restarts the wait of rebalancing.
+    capacity_changed: Map<NodeId, Time>,
     cluster_health: ClusterHealth,
     pub(crate) restrictions: Restrictions,
     #[serde(skip)]
     pub(crate) ring: Ring,
 }
+
+/// The serialized fields of a [`CandidateSet`].
+type Parts = (Map<NodeId, MemberEntry>, Map<NodeId, Time>, ClusterHealth, Restrictions);
 
 /// The restrictions that operators have put on the placement of children.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -74,13 +81,15 @@ impl CandidateSet {
     /// left, or has changed its weight.
     pub(crate) fn update(
         &mut self,
+        now: Time,
         members: &Map<&NodeId, &MemberEntry>,
         cluster_health: ClusterHealth,
     ) -> Option<CandidateChange> {
         // Copy the capacities first, so that the comparison below finds only other changes.
         let mut change = None;
-        for (known, entry) in self.members.values_mut().zip(members.values()) {
+        for ((node, known), entry) in self.members.iter_mut().zip(members.values()) {
             if mem::replace(&mut known.is_full, entry.is_full) != entry.is_full {
+                self.capacity_changed.insert(node.clone(), now);
                 change = Some(CandidateChange::Capacity);
             }
         }
@@ -89,6 +98,7 @@ impl CandidateSet {
             return change;
         }
         self.cluster_health = cluster_health;
+        self.capacity_changed.clear();
         let weights = self.members.iter().map(|(node, entry)| (node, entry.weight));
         if !entries.clone().map(|(node, entry)| (node, entry.weight)).eq(weights) {
             self.ring = ring(entries.clone());
@@ -114,6 +124,12 @@ impl CandidateSet {
     /// lease.
     pub(crate) fn can_lease(&self, node: &NodeId) -> bool {
         self.members.get(node).is_some_and(|able| able.can_lease)
+    }
+
+    /// Returns whether the member `node` has become full, or has had room again, during the last
+    /// `period`.
+    pub(crate) fn has_changed_capacity(&self, node: &NodeId, now: Time, period: Duration) -> bool {
+        self.capacity_changed.get(node).is_some_and(|since| now.since(*since) < period)
     }
 
     /// Returns the labels and the weight of `node`, which must be one of the members.
@@ -209,10 +225,9 @@ impl CandidateSet {
     }
 }
 
-impl From<(Map<NodeId, MemberEntry>, ClusterHealth, Restrictions)> for CandidateSet {
-    fn from(parts: (Map<NodeId, MemberEntry>, ClusterHealth, Restrictions)) -> Self {
-        let (members, cluster_health, restrictions) = parts;
-        Self { ring: ring(members.iter()), members, cluster_health, restrictions }
+impl From<Parts> for CandidateSet {
+    fn from((members, capacity_changed, cluster_health, restrictions): Parts) -> Self {
+        Self { ring: ring(members.iter()), members, capacity_changed, cluster_health, restrictions }
     }
 }
 
@@ -268,7 +283,7 @@ mod tests {
             (NodeId::new(node).unwrap(), entry)
         };
         let members: Map<NodeId, MemberEntry> = rows.iter().map(row).collect();
-        candidate_set.update(&members.iter().collect(), cluster_health)
+        candidate_set.update(Time::ZERO, &members.iter().collect(), cluster_health)
     }
 
     fn equals(candidate_set: &CandidateSet, rows: Rows<'_>, cluster_health: ClusterHealth) -> bool {

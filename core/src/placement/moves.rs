@@ -20,8 +20,8 @@ pub enum Rebalance {
     Active {
         /// How many children may be stopping, and therefore unavailable, at once.
         at_once: usize,
-        /// How long the set of members must be unchanged before children move. A member that
-        /// becomes full, or has room again, does not restart this wait.
+        /// How long the set of members must be unchanged before children move. A member that was
+        /// full must also have had room for this long before it receives children.
         stable_for: Duration,
     },
 }

@@ -143,10 +143,14 @@ impl Supervisor {
         // Schedule rebalancing if the hash ring prefers another node for the child. Skip children
         // with other placement strategies, because the journal entry that names their preferred
         // node may already be deleted.
-        let is_ours = !self.is_placed_by_ring(&key)
-            || place_of(child, key.1, context.candidate_set, context.me.node()) == Some(0);
-        if is_first && !is_ours {
-            self.misplaced_since = Some(context.now);
+        if is_first && self.is_placed_by_ring(&key) {
+            self.misplaced_since =
+                match place_of(child, key.1, context.candidate_set, context.me.node()) {
+                    Some(0) => self.misplaced_since,
+                    Some(_) => Some(context.now),
+                    // The child may have filled this node. That must not postpone other moves.
+                    None => self.misplaced_since.or(Some(context.now)),
+                };
         }
     }
 

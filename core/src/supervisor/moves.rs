@@ -2,6 +2,7 @@
 //! child on the wrong node is called *misplaced*.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use crate::api::{Config, StopReason};
 use crate::placement::candidates::CandidateSet;
@@ -100,12 +101,11 @@ impl Supervisor {
     pub(crate) fn rebalance(&mut self, context: &Context<'_>) {
         let Some(since) = self.misplaced_since else { return };
         let (candidate_set, config) = (context.candidate_set, context.config);
-        let (mut at_once, is_due) = match config.rebalance {
-            Rebalance::Active { at_once, stable_for } => {
-                (at_once, stable_for <= context.now.since(since))
-            }
-            Rebalance::Passive => (0, false),
+        let (mut at_once, stable_for) = match config.rebalance {
+            Rebalance::Active { at_once, stable_for } => (at_once, stable_for),
+            Rebalance::Passive => (0, Duration::MAX),
         };
+        let is_due = stable_for <= context.now.since(since);
         let has_orders = candidate_set.restrictions.may_end_runs_on(&config.id);
         if self.is_leaving || !(is_due || has_orders) {
             return;
@@ -121,12 +121,15 @@ impl Supervisor {
         let moving = self.instances.values().filter(|instance| is_moving(instance)).count();
         let moving = moving + self.recent_handovers(context);
         let misplaced = self.misplaced(candidate_set, config, context.shared_entries);
+        // A member that was full a moment ago probably has room for few of the children.
+        let has_room =
+            |to: &NodeId| !candidate_set.has_changed_capacity(to, context.now, stable_for);
         // Do not move a child that is starting, stopping or in a conflict. If a child moved during
         // a conflict, its state would be lost instead of merged. The target must have a session
         // with this node, because the target fetches the child's state from here.
         let contested = &context.claim_index.contested;
         let next = misplaced.filter(|(number, to, is_ordered)| {
-            (is_due || *is_ordered)
+            (*is_ordered || is_due && has_room(to))
                 && matches!(
                     self.instances[number].phase,
                     RunPhase::Running | RunPhase::Waiting { .. }

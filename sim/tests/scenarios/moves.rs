@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu_core::placement::{Move, Rebalance};
+use ordu_core::placement::{Move, Rebalance, Requirement};
 use ordu_core::{ChildId, ChildSpec, StartReason, StopReason};
 use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, World, WorldBuilder, named, seeds, spec};
 
-use crate::{CONVERGENCE, LONG, home, start_children};
+use crate::drift::run_until_voters_grant;
+use crate::{CONVERGENCE, LONG, SHORT, home, start_children};
 
 const STABLE_FOR: Duration = Duration::from_secs(5);
 
@@ -19,6 +20,14 @@ fn with_redistribution(seed: u64, hosts: u16, at_once: usize) -> WorldBuilder {
 
 fn homes(world: &World, children: &[ChildId]) -> BTreeMap<ChildId, Host> {
     children.iter().map(|&child| (child, home(world, child))).collect()
+}
+
+/// Starts and terminates a child on `host`, and then waits for less than `STABLE_FOR`.
+fn run_job_on(world: &mut World, host: Host) {
+    let job = ChildSpec { needs: [Requirement::Node(host.id())].into(), ..spec("echo") };
+    let started = world.start_child(host, job).expect("the node has room");
+    world.terminate(host, started.child).expect("the child runs");
+    world.run_for(STABLE_FOR / 2);
 }
 
 /// Returns the children of a plan with their destinations.
@@ -190,6 +199,40 @@ fn unannounced_room_delays_convergence() {
     }
 }
 
+/// A new node also announces only with its next heartbeat that it can get leases.
+#[test]
+fn unannounced_majority_delays_convergence() {
+    for seed in seeds(5) {
+        let builder = with_redistribution(seed, 4, 100).exclusive(3).absent(N4);
+        let mut world = run_until_voters_grant(builder);
+        start_children(&mut world, "ok", 40);
+        world.run_until_converged(LONG);
+        world.start(N4);
+        world.run_for(Duration::from_millis(50));
+        world.converged(N1).unwrap();
+        assert!(0 < world.load(N4), "no child has moved to n4; seed {seed}");
+    }
+}
+
+/// A node that fills up while it waits for the lease of a child still moves its other children.
+#[test]
+fn leases_on_a_full_node_do_not_delay_moves() {
+    for seed in seeds(5) {
+        let builder = World::builder(seed, 4).exclusive(3).absent(N4).configure(|host, config| {
+            config.rebalance = Rebalance::Active { at_once: 100, stable_for: STABLE_FOR };
+            config.max_children = Some(21);
+            config.kinds.retain(|_| host == N1 || host == N4);
+        });
+        let mut world = run_until_voters_grant(builder);
+        start_children(&mut world, "ok", 20);
+        world.start(N4);
+        for _ in 0..5 {
+            run_job_on(&mut world, N1);
+        }
+        assert!(0 < world.load(N4), "no child has moved; seed {seed}");
+    }
+}
+
 /// A node that is often full and then has room again does not keep other nodes from rebalancing.
 #[test]
 fn changes_of_capacity_do_not_delay_moves() {
@@ -205,12 +248,35 @@ fn changes_of_capacity_do_not_delay_moves() {
         start_children(&mut world, "ok", 40);
         world.start(N3);
         for _ in 0..5 {
-            let job = world.start_child(N4, spec("echo")).unwrap().child;
-            world.terminate(N4, job).unwrap();
-            world.run_for(STABLE_FOR / 2);
+            run_job_on(&mut world, N4);
         }
         assert!(0 < world.load(N3), "no child has moved; seed {seed}");
         assert_eq!(world.plan_moves(N1, None), [], "seed {seed}");
+    }
+}
+
+/// Children do not move to a node that is full again and again. Most of them would find it full,
+/// and would restart for nothing.
+#[test]
+fn children_avoid_a_node_that_is_often_full() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3)
+            .configure(|host, config| {
+                config.rebalance = Rebalance::Active { at_once: 100, stable_for: STABLE_FOR };
+                config.max_children = (host == N3).then_some(1);
+            })
+            .absent(N3)
+            .joined();
+        let children = start_children(&mut world, "ok", 40);
+        world.start(N3);
+        world.run_for(SHORT);
+        for _ in 0..10 {
+            run_job_on(&mut world, N3);
+        }
+        let has_moved = |child: &ChildId| 1 < world.runs_of(*child).len();
+        assert!(!children.iter().any(has_moved), "a child has moved; seed {seed}");
+        world.run_for(STABLE_FOR);
+        assert_eq!(world.load(N3), 1, "no child has moved to n3; seed {seed}");
     }
 }
 

@@ -30,10 +30,10 @@ pub(super) fn check(world: &World, core: &Core) -> CheckResult {
             return Err(format!("{name:?} runs on {twin} and on {}", run.host));
         }
     }
-    // The planned moves are complete only if every node has announced its room.
-    let has_room = |node: &Node| node.tables().has_unannounced_room;
-    if let Some(host) = core.hosts.iter().find(|&&host| world.node(host).is_some_and(has_room)) {
-        return Err(format!("{host} has room for children, but has announced that it is full"));
+    // The planned moves are complete only if every node has announced that it takes children.
+    let is_due = |node: &Node| node.tables().is_announcement_due;
+    if let Some(host) = core.hosts.iter().find(|&&host| world.node(host).is_some_and(is_due)) {
+        return Err(format!("{host} has not announced that it has room or can get leases"));
     }
     if let Some(node) = core.first().and_then(|host| world.node(host))
         && world.moves_actively()

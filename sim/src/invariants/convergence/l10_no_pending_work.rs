@@ -44,7 +44,7 @@ fn pending_work(tables: &Tables, has_failing_children: bool, open: usize) -> Tab
         notices: unless_failing(tables.notices),
         merged_losers: unless_failing(tables.merged_losers),
         handovers: unless_failing(tables.handovers),
-        has_unannounced_room: tables.has_unannounced_room && !has_failing_children,
+        is_announcement_due: tables.is_announcement_due && !has_failing_children,
         requests: tables.requests.saturating_sub(open),
         ..*tables
     }
