@@ -31,8 +31,8 @@ pub(crate) struct Claimant {
     /// Whether the process has ever run, even if it now waits for a restart.
     pub(crate) has_run: bool,
     pub(crate) value: Blob,
-    /// The fencing token of the granted or requested lease on a name. `None` if the claim needs no
-    /// lease, or is a claim on a child.
+    /// For a claim on a name: the fencing token of the lease, which may be granted or only
+    /// requested. `None` if the claim needs no lease, or is a claim on a child.
     pub(crate) token: Option<FencingToken>,
 }
 
@@ -119,8 +119,8 @@ impl ClaimIndex {
         Self { claim_keys: Table::new(secret), contested: Set::new(), crowded: Set::new() }
     }
 
-    /// Returns whether [`CLAIMANTS_MAX`] forbids `member_id` to add a claim on `claim_key`.
-    /// `before` is the process of the claim that the new claim replaces.
+    /// Returns whether [`CLAIMANTS_MAX`] forbids `member_id` to add a claim on `claim_key`. If the
+    /// new claim replaces an old claim, `before` is the process of the old claim.
     pub(crate) fn is_full_for(
         &self,
         claim_key: &ClaimKey,
@@ -134,7 +134,7 @@ impl ClaimIndex {
             && theirs().all(|process| Some(process) != before)
     }
 
-    /// Replaces a claim on `claim_key`. `before` is the process of the old claim, and `after` is
+    /// Replaces a claim on `claim_key`. `before` is the process that made the old claim. `after` is
     /// the new claim. If the holder of a name changes, returns a pair: the new holder, and the
     /// reason why the previous holder lost the name. The reason is `LostConflict` if the previous
     /// holder still runs and still claims the name. Otherwise, the reason is `loss`.
@@ -147,7 +147,8 @@ impl ClaimIndex {
         loss: DeletionReason,
     ) -> Option<(Option<Holder>, Option<DeletionReason>)> {
         // Leased names ignore the configured conflict rule, because the latest lease always wins.
-        // The default rule finds the latest lease by comparing ballot numbers.
+        // For such names, the default rule prefers the highest ballot, which belongs to the latest
+        // lease.
         let by_ballot = Rule::default();
         let is_name = matches!(claim_key, ClaimKey::Name(..));
         let rule = if is_name && is_leased(config, claim_key) { &by_ballot } else { &config.rule };
@@ -194,7 +195,8 @@ impl ClaimIndex {
         }
     }
 
-    /// Iterates over the processes that claim `claim_key`, best first.
+    /// Iterates over the processes that claim `claim_key`. The process that would win a conflict
+    /// comes first.
     pub(crate) fn processes(&self, claim_key: &ClaimKey) -> impl Iterator<Item = &ProcessId> {
         let (plain, others): (_, &[Claimant]) = match self.claim_keys.get(claim_key) {
             Some(Claimants::Plain(process, _)) => (Some(process), &[]),
@@ -213,7 +215,8 @@ impl ClaimIndex {
         claimants.iter().find(|claimant| claimant.rank.process == *process).cloned()
     }
 
-    /// Returns the holder that lookups report: the running claimant with the best rank.
+    /// Returns the best-ranked running process that claims `claim_key`. Lookups report this process
+    /// as the holder.
     pub(crate) fn visible_holder(&self, claim_key: &ClaimKey) -> Option<Holder> {
         first_running(&self.claimants(claim_key)).map(Claimant::holder)
     }
@@ -257,8 +260,8 @@ fn replace(
     }
 }
 
-/// If the holder has changed, returns the new holder and the reason why the previous holder lost
-/// the key. `was` is the previous holder.
+/// If the holder of a name has changed, returns the new holder and the reason why the previous
+/// holder lost the name. `was` is the previous holder.
 fn holder_change(
     was: Option<Holder>,
     claimants: &[Claimant],
@@ -308,7 +311,7 @@ pub(crate) fn is_leased(config: &Config, claim_key: &ClaimKey) -> bool {
     }
 }
 
-/// Returns whether only one of `a` and `b` can keep `claim_key`.
+/// Returns whether `a` and `b` conflict, so that only one of them can keep `claim_key`.
 ///
 /// Two processes that run the same child are not rivals for a *name*. Their conflict over the child
 /// already stops one of them.

@@ -10,11 +10,11 @@
 //!     │──── journal ──────────────────────────▶│ sees the record of the merge: is removed
 //! ```
 //!
-//! The loser stops only when it receives a notice from the winner. Seeing a better claim is not
-//! enough, because the process with that claim may not be running. The claim of the winner or of
-//! the loser can disappear before the merge, for example when the winner stops. In that case, the
-//! loser restarts if it is supervised. A process that has lost a conflict sends no notices and
-//! merges no state, so two processes never stop each other.
+//! The loser stops only when it receives a notice from the winner. The loser does not stop merely
+//! because it sees a winning claim, since the process with that claim may not be running. The claim
+//! of the winner or of the loser can disappear before the merge, for example when the winner stops.
+//! In that case, the loser restarts if it is supervised. A process that has lost a conflict sends
+//! no notices and merges no state, so two processes never stop each other.
 
 use alloc::collections::VecDeque;
 use core::cell::RefCell;
@@ -45,8 +45,9 @@ pub(crate) struct Conflicts {
     /// loser's incarnation and process number.
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
     rounds: u64,
-    /// The contested children and names with claims that have changed since the last notices. One
-    /// delta can change many claims on a name, and the losers are then notified only once.
+    /// The contested children and names on which a claim has changed since this node last sent
+    /// conflict notices. This set batches the changes, so each losing process gets only one notice
+    /// even if a delta changes many claims on a name.
     pub(crate) changed: Set<ClaimKey>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -59,9 +60,9 @@ pub(crate) struct FrozenLoser {
     winner: ProcessId,
     /// The outcome to record for the child that the loser runs; `None` if the child continues.
     ///
-    /// A child ends only if the lost name is the name given in the child's specification. If the
-    /// lost name was registered at run time, the child restarts without that name. If two processes
-    /// run the same child, the winner continues to run the child.
+    /// The child ends only if the conflict is about the name in the child's specification. If the
+    /// conflict is about a name registered at run time, the child restarts without that name. If
+    /// the winner and the loser run the same child, the winner continues to run it.
     outcome: Option<Outcome>,
     round: u64,
     /// The state that the loser handed over when it stopped. The outer `None` means that the loser
@@ -69,14 +70,14 @@ pub(crate) struct FrozenLoser {
     state: Option<Option<Blob>>,
 }
 
-/// The record that a winner on this node has merged the state of a loser.
+/// Records that a local process has won a conflict and merged the state of the losing process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MergedLoser {
-    /// The sequence number of the conflict that led to the merge. The loser can restart and lose
-    /// another conflict, which then has a higher sequence number.
+    /// The sequence number of the conflict after which the winner merged the loser's state. The
+    /// loser can restart and lose another conflict, which then has a higher sequence number.
     round: u64,
     pub(crate) winner: u64,
-    /// The journal key of the loser's claim.
+    /// The journal key of the claim of the process that lost the conflict.
     pub(crate) claim: Blob,
 }
 
@@ -122,7 +123,8 @@ impl Conflicts {
         states.flatten().for_each(visit);
     }
 
-    /// Returns whether a process on this node has lost a conflict, or has a notice that says so.
+    /// Returns whether a process on this node has lost a conflict. A process also counts if this
+    /// node has buffered a winner's conflict notice for it.
     pub(crate) fn has_losers(&self) -> bool {
         !self.notices.is_empty() || !self.frozen.is_empty()
     }
@@ -131,11 +133,11 @@ impl Conflicts {
         self.notices.values().map(Map::len).sum()
     }
 
-    /// Resends unanswered messages: conflict notices to losers, and the states of losers to
-    /// winners.
+    /// Resends the unanswered messages of conflicts. A winning process notifies each loser again,
+    /// and a losing process sends its state to the winner again.
     pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>) {
-        // Dropping the buffered notices is safe, because a running winner resends its notice at
-        // each heartbeat.
+        // Dropping the buffered conflict notices is safe. While the winner of a conflict runs, its
+        // node resends the notice at each heartbeat.
         self.notices.clear();
         for claim_key in &own.claim_index.contested {
             self.notify(own, claim_key);
@@ -146,7 +148,7 @@ impl Conflicts {
         }
     }
 
-    /// Notifies the losers of the conflicts in `self.changed`.
+    /// Notifies the processes that have lost a conflict over a child or name in `self.changed`.
     pub(crate) fn notify_changed(&mut self, own: &LocalState<'_>) {
         for claim_key in &mem::take(&mut self.changed) {
             if own.claim_index.contested.contains(claim_key) {
@@ -171,8 +173,8 @@ impl Conflicts {
         }
     }
 
-    /// Handles a conflict notice, and stops the loser on this node. `from` is the member that runs
-    /// the winner.
+    /// Handles a notice that a process on this node has lost a conflict over a name or child, and
+    /// stops that process. `from` is the member that runs the winner.
     pub(crate) fn handle_conflict_notice(
         &mut self,
         own: &LocalState<'_>,
@@ -191,8 +193,8 @@ impl Conflicts {
         let loser = own.claim(&notice.claim_key, own.me, notice.loser);
         let Some(loser) = &loser else { return };
         let Some(winner) = &winner else {
-            // This node still lacks the winner's claim or the specification of the winner's child.
-            // Keep the notice until both have arrived.
+            // This node still lacks the claim of the winning process, or the specification of the
+            // child that this process runs. Keep the notice until both have arrived.
             self.notices.get_or_default(notice.loser).insert(from.clone(), notice);
             return;
         };
@@ -214,8 +216,8 @@ impl Conflicts {
         self.effects.push_back(Effect::event(Event::Conflict(event)));
     }
 
-    /// Records that the loser `number` on this node has stopped, and sends its `state` to the
-    /// winner.
+    /// Records that the local process `number` has stopped after losing a conflict. Sends the
+    /// process's `state` to the winner of the conflict.
     pub(crate) fn handle_frozen(
         &mut self,
         own: &LocalState<'_>,
@@ -232,8 +234,8 @@ impl Conflicts {
         self.offer(own, number);
     }
 
-    /// Merges the state of a stopped loser into the winner on this node. `from` is the member that
-    /// ran the loser.
+    /// Passes the state of a process that lost a conflict and stopped to the winning process, which
+    /// runs on this node and merges the state. `from` is the member that ran the loser.
     pub(crate) fn handle_loser_state(
         &mut self,
         own: &LocalState<'_>,
@@ -267,8 +269,8 @@ impl Conflicts {
         self.effects.push_back(Effect::Merged { number });
     }
 
-    /// Removes the loser `number` from this node, because the winner on `member_id` has merged the
-    /// loser's state.
+    /// Removes the local process `number`, which has lost a conflict. The winning process, on
+    /// `member_id`, has merged the loser's state.
     pub(crate) fn handle_merged(&mut self, member_id: &MemberId, number: u64, entry: MergedEntry) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let winner = ProcessId { member_id: member_id.clone(), number: entry.winner };
@@ -278,15 +280,17 @@ impl Conflicts {
         if !is_ours {
             return;
         }
-        // Use the outcome that was stored when the conflict began. Computing the outcome again
-        // could give a different result, because the winner's claim may have changed.
+        // Use the outcome for the loser that this node stored when the conflict began. Computing
+        // the outcome again could give a different result, because the winner's claim may have
+        // changed.
         let outcome = frozen_loser.outcome.clone();
         self.frozen.remove(&number);
         self.effects.push_back(Effect::Release { number, outcome });
         self.effects.push_back(Effect::event(Event::Merged { winner, loser: number }));
     }
 
-    /// Keeps only the merge records for which `is_needed` returns `true`.
+    /// Removes the records in `merged` for which `is_needed` returns `false`. Each record says that
+    /// a conflict's winner has merged the loser's state.
     pub(crate) fn collect(&mut self, is_needed: impl Fn(MemberKey, u64, &MergedLoser) -> bool) {
         let effects = &mut self.effects;
         self.merged.retain(|&(member_id, number), merged_loser| {
@@ -322,8 +326,8 @@ impl Conflicts {
         }
     }
 
-    /// Sends the state of the loser `number` to the winner, if the loser has stopped and both
-    /// processes still have their claims.
+    /// Sends the state of the process `number`, which has lost a conflict, to the winning process.
+    /// Sends nothing unless the loser has stopped and both processes still have their claims.
     fn offer(&mut self, own: &LocalState<'_>, number: u64) {
         self.resume_if_over(own, number);
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
@@ -336,8 +340,9 @@ impl Conflicts {
         self.effects.push_back(Effect::SendToIncarnation { to, message });
     }
 
-    /// Cancels the merge of the stopped loser `number` if either process no longer claims the
-    /// contested key. A supervised loser then restarts.
+    /// Cancels a pending merge if the winner or the loser of the conflict no longer claims the
+    /// contested key. The loser is the stopped process `number`. If the merge is cancelled, a
+    /// supervised loser restarts.
     fn resume_if_over(&mut self, own: &LocalState<'_>, number: u64) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let FrozenLoser { claim_key, winner, state: Some(state), .. } = frozen_loser else {

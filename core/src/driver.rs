@@ -105,7 +105,8 @@ impl<T: Clone + Ord> Driver<T> {
     ///
     /// # Panics
     ///
-    /// Panics if two pending calls or active monitors have the same tag.
+    /// Panics if two pending calls or active monitors have the same tag (the caller's identifier of
+    /// type `T`).
     pub fn route(&mut self, now: Time, input: RouterInput<T>) {
         self.now = now;
         self.router.handle(now, input);
@@ -119,7 +120,7 @@ impl<T: Clone + Ord> Driver<T> {
         }
         match decode_frame(&frame) {
             Ok(Some(envelope)) => self.handle(now, Input::Message { from, envelope }),
-            // A newer peer has sent an unknown message that is safe to skip.
+            // The peer runs a newer version, and has sent an unknown message that is safe to skip.
             Ok(None) => (),
             Err(_) => self.router.refuse(from),
         }

@@ -36,20 +36,22 @@ pub struct Config {
     /// Whether the node starts a new cluster if no seed answers within `failure_timeout`. Default:
     /// `true`. With `false`, the node waits until a seed answers. Clients never start a cluster.
     pub may_create_cluster: bool,
-    /// The kinds of processes that the node has code for. Maximum: 1,024 kinds.
+    /// The kinds of processes that the node can run. A kind is the name under which nodes register
+    /// the code of a process. Maximum: 1,024 kinds.
     pub kinds: Vec<String>,
     /// Code upgrades, as pairs of an old and a new process kind. The node runs children of the old
-    /// kind with the code of the new kind. [`kinds`](Self::kinds) must contain both kinds. Such a
-    /// child keeps its old specification, so the caller must convert its arguments, state and
-    /// messages between the two kinds.
+    /// kind with the code of the new kind. [`kinds`](Self::kinds) must contain both kinds. These
+    /// children keep their old specifications. The program that drives the node must therefore
+    /// convert their arguments, states and messages between the two kinds.
     pub replaced_kinds: Vec<(String, String)>,
     /// Whether the node has a durable store ([`Output::Store`](crate::Output::Store)). The store
     /// keeps this node's copies of child states. It also keeps cluster-wide data, such as child
     /// specifications and metadata. Default: `false`.
     ///
     /// If a request changes cluster-wide data, the node replies only after it has stored the
-    /// change, even if the timeout has passed. If all members have stopped, a restarted node waits
-    /// up to `min_members_wait` for the other workers. The node then restores the stored entries.
+    /// change, even if the request's timeout has passed. After a restart of the whole cluster, the
+    /// node waits up to `min_members_wait` for the other nodes that run children. The node then
+    /// restores the stored entries.
     pub has_store: bool,
     /// The role of the node. Default: [`Role::Worker`], which runs children.
     pub role: Role,
@@ -63,7 +65,8 @@ pub struct Config {
     /// cluster already has.
     ///
     /// Set this field on one or more members of a new cluster. Do not set it in a running cluster.
-    /// A cluster forgets ended children, so the export could start them again.
+    /// A running cluster may have forgotten children that have ended since the export, so the node
+    /// could start them again.
     pub restore: Export,
     /// The nodes that may be members. The list must include this node. Default: all nodes. Set the
     /// same list on all nodes.
@@ -90,9 +93,9 @@ pub struct Config {
     /// node can only join again as a new incarnation.
     ///
     /// Members keep a record of each ended child until all members have acknowledged it. A silent
-    /// member therefore blocks this cleanup. Each record takes a few hundred bytes. If more than
-    /// two million such records pile up, the cluster immediately forgets the member that has been
-    /// down the longest.
+    /// member therefore prevents the removal of these records. Each record takes a few hundred
+    /// bytes. If more than two million such records pile up, the cluster immediately forgets the
+    /// member that has been down the longest.
     pub forget_after: Duration,
     /// The maximum difference between the wall clocks of two nodes. If the difference is larger,
     /// both nodes report [`Event::ClockDiffers`](crate::Event::ClockDiffers). Default: 500 ms.
@@ -117,22 +120,23 @@ pub struct Config {
     /// How many members must have joined before this node starts children. Clients do not
     /// [count](Role::counts). Default: 1.
     ///
-    /// With a higher value, the first members of a new cluster wait for more members, and do not
+    /// With a value above 1, the first members of a new cluster wait for more members, and do not
     /// take all children themselves. Once the minimum has been reached, the node keeps starting
     /// children even if the number of members drops again.
     pub min_members: usize,
     /// How long a newly started node waits for `min_members` members to join. Default: 30 s.
     ///
-    /// After a restart of the whole cluster, a node with a store also waits up to this long for the
-    /// other workers. If a worker is still missing then, children can start from outdated copies of
-    /// their states.
+    /// After a restart of the whole cluster, a node with a persistent store also waits up to this
+    /// long for the other workers (nodes that run children). Any worker's store can hold the newest
+    /// copy of a child's state. If a worker is still missing after the wait, the child can
+    /// therefore start from an outdated copy.
     pub min_members_wait: Duration,
     /// Whether a membership change moves running children to the members that their placement
     /// strategy now prefers. Default: [`Rebalance::ACTIVE`].
     pub rebalance: Rebalance,
     /// The node leaves the cluster once this many children have failed here but run well on other
-    /// nodes. Such failures suggest that this node is unhealthy. Default: no limit; 0 is treated as
-    /// 1.
+    /// nodes. Such failures suggest that this node is unhealthy. By default there is no limit. A
+    /// limit of 0 is treated as 1.
     ///
     /// A child counts towards this limit if it first exceeded its restart budget on this node, and
     /// then ran on another node for [`Budget::within`](crate::Budget::within) without a failure.
@@ -140,8 +144,8 @@ pub struct Config {
     /// The weight of the node. With ring, random and bounded placement, the node's share of the
     /// children is proportional to its weight. Default: [`Weight::DEFAULT`].
     pub weight: Weight,
-    /// Custom placement strategies. Default: none. A child only runs on nodes that have the code of
-    /// its strategy.
+    /// Custom placement strategies. Default: none. A child with a custom strategy runs only on
+    /// nodes that list the strategy here.
     pub strategies: UserStrategies,
     /// Maximum number of entries in one delta (replication message). Default and upper limit:
     /// 8,192. Smaller deltas delay other messages less, but cost more messages.
@@ -154,19 +158,21 @@ pub struct Config {
     /// same value on all nodes.
     ///
     /// The journal holds all replicated data that the node writes: names, groups, metadata, and the
-    /// records of started and ended children. A full node refuses requests that add to its journal
-    /// ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). To guard against faulty
-    /// members, a node limits its copy of each other journal to four times this size.
+    /// records of started and ended children. If its journal is full, a node refuses requests that
+    /// add to the journal ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). To
+    /// guard against faulty members, a node limits its copy of each other journal to four times
+    /// this size.
     ///
-    /// A node that restores an export or its store writes all children and metadata of the cluster
-    /// to its journal. If they do not fit, the node stops
-    /// ([`ExitReason::RestoreTooLarge`](crate::ExitReason::RestoreTooLarge)).
+    /// A node can restore the cluster's children and metadata from an export or from its durable
+    /// store. The node then writes all of them to its own journal. If they do not fit, the node
+    /// stops ([`ExitReason::RestoreTooLarge`](crate::ExitReason::RestoreTooLarge)).
     pub journal_bytes_max: usize,
     /// Maximum size of this node's copies of all other journals together. Default: 2 GiB.
     ///
-    /// A faulty peer could otherwise exhaust the memory with journals of fake members. At this
-    /// size, the node refuses further entries, even from correct members, and logs the refusal.
-    /// Choose a value well above the total size of all journals, including those of down members.
+    /// Without this limit, a faulty peer could exhaust the memory with journals of fake members. At
+    /// the limit, the node refuses further entries, even from correct members, and logs the
+    /// refusal. Choose a value well above the total size of all journals, including those of down
+    /// members.
     pub all_journals_bytes_max: usize,
     /// Up to this cluster size, a node sends its writes directly to all members. Default: 16. In
     /// larger clusters, members relay the writes. Set the same value on all nodes, or some writes
@@ -186,7 +192,7 @@ pub struct Config {
     pub voter_store: VoterStore,
     /// What happens to the children of each supervisor, and to the names of each registry, when the
     /// network splits. Default: each side of the split runs all children, and registers names
-    /// independently. Nodes with different modes reject each other.
+    /// independently. Two nodes reject each other if their `modes` differ.
     ///
     /// In a registry with [`Mode::Exclusive`], a process holds a name only under a lease. In a
     /// registry with [`Mode::Stopping`], a node without a quorum releases the names that its
@@ -256,7 +262,8 @@ impl Config {
         let registries: Vec<Scope> = self.metadata.keys().map(|(scope, _)| *scope).collect();
         let metadata_keys = registries.chunk_by(|a, b| a == b).map(<[_]>::len).max();
         let metadata_bytes = self.metadata.values().map(|value| value.len().max(1)).max();
-        // The loop below rejects zero, so settings that may be zero use `max(1)`.
+        // The loop below rejects zero. If zero is valid for a setting, `max(1)` lets it pass that
+        // check.
         let settings = [
             ("heartbeat_interval", ms(self.heartbeat_interval), usize::MAX),
             ("digest_interval", ms(self.digest_interval), usize::MAX),
@@ -354,13 +361,13 @@ impl Config {
         self.mode(Domain::Supervisor(scope)).is_exclusive()
     }
 
-    /// Returns whether the names of the registry `scope` are held under leases.
+    /// Returns whether a process needs a lease to hold a name in the registry `scope`.
     pub(crate) fn leases_names(&self, scope: Scope) -> bool {
         self.mode(Domain::Registry(scope)).is_exclusive()
     }
 
-    /// Returns whether the registry `scope` forbids supervised children to hold names. A registry
-    /// forbids this if its mode can take a name away from a running process.
+    /// Returns whether supervised children are forbidden to hold names in the registry `scope`. A
+    /// registry forbids this if its mode can take a name away from a running process.
     pub(crate) fn excludes_children(&self, scope: Scope) -> bool {
         self.mode(Domain::Registry(scope)) != Mode::default()
     }
@@ -393,7 +400,8 @@ pub enum ConfigError {
         /// The setting.
         what: &'static str,
     },
-    /// A setting is above its limit. Store oversized metadata outside the cluster.
+    /// A setting is above its limit. If `Config::metadata` is too large, store the data outside the
+    /// cluster instead.
     #[error("{what} of {value} exceeds the limit of {max}")]
     TooLarge {
         /// The setting.
@@ -426,7 +434,7 @@ pub enum ConfigError {
     /// configured.
     #[error("{domain:?} needs voters for leases or its quorum, but none are configured")]
     NoVoters {
-        /// The supervisor or the registry.
+        /// The supervisor or registry that needs voters.
         domain: Domain,
     },
     /// The stored voter set is neither the configured set nor a later version of it. Change the
@@ -456,13 +464,14 @@ pub enum ConfigError {
     /// The name of a custom conflict rule or placement strategy is invalid, or is a built-in name.
     #[error("invalid {what} name {name:?}; use 1 to 64 bytes, and no built-in name")]
     InvalidName {
-        /// "conflict rule" or "placement strategy".
+        /// The kind of item that has the invalid name: "conflict rule" or "placement strategy".
         what: &'static str,
         /// The name.
         name: String,
     },
-    /// The code of a conflict rule or placement strategy is missing. A serialized configuration
-    /// contains only the names of rules and strategies, so supply the code again.
+    /// The configuration names a conflict rule or placement strategy, but lacks its implementation.
+    /// Serialization keeps only the names of rules and strategies, so set their implementations
+    /// again after deserializing a configuration.
     #[error("the code of the {what} {name:?} is missing; supply it")]
     CodeMissing {
         /// "conflict rule" or "placement strategy".

@@ -21,7 +21,8 @@ pub use crate::api::error::{child::*, node::*};
 pub struct UnknownRegistry {
     /// The requested name.
     pub name: String,
-    /// The declared names, in alphabetical order.
+    /// The names of the registries or group namespaces that this node has declared, in alphabetical
+    /// order.
     pub declared: Vec<String>,
 }
 
@@ -37,9 +38,9 @@ pub enum RequestError {
     /// A part of the request exceeds its limit. Shorten that part, or send a reference to the data.
     #[error("the {what} has {bytes} bytes, over the limit of {max}")]
     TooLarge {
-        /// The part, for example "message".
+        /// The part of the request that is too large, for example "message".
         what: String,
-        /// The size in bytes.
+        /// The size of the oversized part, in bytes.
         bytes: usize,
         /// The limit in bytes.
         max: usize,
@@ -59,7 +60,7 @@ pub enum RequestError {
          raise journal_bytes_max on all nodes"
     )]
     JournalFull {
-        /// The node that would write the change.
+        /// The node that has no room for the change in its journal.
         node: NodeId,
         /// The limit in bytes.
         max: usize,
@@ -100,9 +101,10 @@ pub enum WriteError {
     /// unregister a name or change its value.
     #[error("process {process} is not registered as {name}")]
     NotHolder {
-        /// The name, or the group.
+        /// The requested name, or the name of the requested group.
         name: Name,
-        /// The process that was given as the holder or member.
+        /// The process that the request gave as the holder of the name, or as a member of the
+        /// group.
         process: ProcessId,
     },
     /// The value of the name differs from the expected value. Retry with the current value.
@@ -131,8 +133,8 @@ pub enum WriteError {
         name: Name,
     },
     /// Children cannot hold names in this registry, because the registry's [`Mode`](crate::Mode)
-    /// can take a name away from a running process. Register an unsupervised process, or set the
-    /// mode on the supervisor instead.
+    /// can take a name away from a running process. Register an unsupervised process, or configure
+    /// that mode for the child's supervisor instead of the registry.
     #[error("process {process} runs a child, which cannot hold names of this registry")]
     RunsChild {
         /// The process.
@@ -195,9 +197,9 @@ pub enum WriteError {
         max: usize,
     },
     /// The deadline passed before enough members reported that they had stored the change. The
-    /// change may still take effect. For metadata or the member list, this node has already stored
-    /// the change: repeat the request to keep waiting. An update of a name's value also times out
-    /// if other users keep changing that value.
+    /// change may still take effect. If the request changes metadata or the member list, this node
+    /// has already stored the change. Repeat such a request to keep waiting for the other members.
+    /// An update of a name's value also times out if other users keep changing that value.
     #[error("the deadline passed before {wanted} members confirmed the change")]
     TimedOut {
         /// The required number of members.
@@ -207,7 +209,7 @@ pub enum WriteError {
     /// changed.
     #[error("no process found: the name is free, or the child is not running")]
     NotFound,
-    /// The node did not carry out the request.
+    /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -252,7 +254,7 @@ pub enum CallError {
     /// message was handled.
     #[error("cannot decode the reply: the process replies with another type")]
     MalformedReply,
-    /// The node did not carry out the request.
+    /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
 }

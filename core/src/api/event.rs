@@ -21,8 +21,8 @@ pub enum Event {
         /// The new incarnation of this node.
         member_id: MemberId,
     },
-    /// This node has copied the state of the cluster. The node now starts children and registers
-    /// names.
+    /// This node has received the current state of the cluster from its peers. The node now starts
+    /// children and registers names.
     Ready {
         /// The incarnation of this node.
         member_id: MemberId,
@@ -69,7 +69,7 @@ pub enum Event {
         number: u64,
         /// The node of the new process. This can be the local node, if the child has moved back.
         to: NodeId,
-        /// The length of the state.
+        /// The size of the child's state, in bytes.
         bytes: usize,
         /// The time since the old process stopped.
         duration: Duration,
@@ -80,11 +80,12 @@ pub enum Event {
         child: Option<ChildId>,
         /// Local id of the process.
         number: u64,
-        /// Why no other process receives the state.
+        /// Why the node discarded the state instead of passing it to another process.
         reason: StateLoss,
     },
-    /// A child is moving to this node, but its state did not arrive. Either this node has no
-    /// session with `source`, or no chunk of the state has arrived within the failure timeout.
+    /// A child is moving to this node, but its state did not arrive from the node `source`. Either
+    /// this node has no session with `source`, or no chunk of the state has arrived within the
+    /// failure timeout.
     MoveAborted {
         /// The child.
         child: ChildId,
@@ -100,7 +101,8 @@ pub enum Event {
     StateRecovered {
         /// The child.
         child: ChildId,
-        /// The age of the copy from which the child starts; `None` if no copy was found.
+        /// The age of the saved state from which the child starts, or `None` if no copy of the
+        /// state was found.
         age: Option<Duration>,
         /// The members that are up but did not answer. They may have a newer copy.
         silent: Vec<NodeId>,
@@ -123,11 +125,11 @@ pub enum Event {
         reason: String,
         /// Number of nodes on which the child exceeded its restart budget, including this node.
         given_up_by: usize,
-        /// Whether the child is now in quarantine.
+        /// Whether the child is now in quarantine, so that no node starts it.
         quarantined: bool,
     },
-    /// No member can run a child. Only one node reports this event. That node does not repeat the
-    /// event until the child has run again.
+    /// There is a child that no member can run. Only one node reports this event. That node does
+    /// not repeat the event until the child has run again.
     ChildStranded {
         /// The child.
         child: ChildId,
@@ -148,8 +150,8 @@ pub enum Event {
         seeds: Vec<Address>,
     },
     /// After a restart of the whole cluster, this node has stopped waiting for the missing `nodes`.
-    /// Any newer states of children in their stores are lost. See
-    /// [`Config::min_members_wait`](crate::Config::min_members_wait).
+    /// If those nodes have stored newer states of children than the restarted nodes, the newer
+    /// states are lost. See [`Config::min_members_wait`](crate::Config::min_members_wait).
     StoresMissing {
         /// The worker nodes that have not restarted.
         nodes: Vec<NodeId>,
@@ -160,7 +162,7 @@ pub enum Event {
     ClockDiffers {
         /// The peer.
         peer: NodeId,
-        /// The clock of this node.
+        /// The time on this node's wall clock.
         ours: WallTime,
         /// The clock of the peer.
         theirs: WallTime,
@@ -171,7 +173,7 @@ pub enum Event {
     Incompatible {
         /// The peer.
         peer: NodeId,
-        /// What differs, with the values of both nodes.
+        /// The setting that differs, with its value on this node and on the peer.
         reason: String,
     },
     /// The voter set has changed.
@@ -217,8 +219,8 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateLoss {
-    /// The state exceeds the size limit. The limit is 16 MiB after a move, and 512 KiB after a lost
-    /// conflict.
+    /// The state exceeds the size limit. The limit is 16 MiB if the child moves to another node,
+    /// and 512 KiB if the process has lost a conflict.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The length of the state.
@@ -226,7 +228,7 @@ pub enum StateLoss {
         /// The limit.
         max: usize,
     },
-    /// The child ended during its move.
+    /// The child ended while it was moving to another node.
     #[error("the child has ended")]
     ChildEnded,
     /// The child has already started again under a newer lease, and did not receive this state.

@@ -18,16 +18,17 @@ pub struct GivenUp {
     pub node: NodeId,
     /// Number of failures within the [period](crate::Budget::within) of the budget.
     pub failures: u32,
-    /// The last failure, truncated to 1,024 bytes.
+    /// The error message of the child's last failure, truncated to 1,024 bytes.
     pub reason: String,
 }
 
 /// A child in quarantine. No node starts the child, because the child exceeded its restart budget
 /// on too many nodes.
 ///
-/// [`Command::Release`](crate::Command::Release) ends the quarantine. If the child has exceeded its
-/// budget on fewer than [`Budget::nodes`](crate::Budget::nodes) nodes, the quarantine also ends
-/// when a member joins that can run the child.
+/// [`Command::Release`](crate::Command::Release) ends the quarantine. A child can also be in
+/// quarantine after exceeding its budget on fewer than [`Budget::nodes`](crate::Budget::nodes)
+/// nodes, if no other member can run it. In that case, the quarantine also ends when a new member
+/// can run the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Quarantined {
@@ -81,9 +82,9 @@ pub struct Explanation {
     /// One entry for each node that claims to run the child, even if that node is down. There is
     /// normally one entry, and none during a move.
     pub claims: Vec<ClaimView>,
-    /// The member that starts the child if the child is not running, as chosen by the placement
-    /// strategy. Before that choice, this is the member that calls the strategy: the first in
-    /// `candidates` that can run the child.
+    /// The member that starts the child if the child is not running. The placement strategy chooses
+    /// this member. Until the strategy has chosen, `owner` is the member that must call the
+    /// strategy. That member is the first in `candidates` that can run the child.
     pub owner: Option<NodeId>,
     /// The member on which the child should run, if the child currently runs on a different member.
     /// [`Rebalance`](crate::placement::Rebalance) determines whether the child moves there.
@@ -113,8 +114,8 @@ pub struct ClaimView {
     pub running: bool,
     /// Whether the node of the process is up.
     pub visible: bool,
-    /// The sequence number of this run of the child. The count starts at 1, and continues when the
-    /// child moves to another node.
+    /// The sequence number of this process among all processes that have run the child. The numbers
+    /// start at 1, and do not reset when the child moves to another node.
     pub epoch: u64,
 }
 
@@ -126,7 +127,7 @@ pub enum Delay {
     /// ([`Config::min_members`](crate::Config::min_members)).
     TooFewMembers,
     /// Failovers are paused, for example because more than half of the members went silent at once.
-    /// This node may be cut off from members that still run the child.
+    /// The child may still run on a member that this node cannot reach.
     MaybePartitioned,
     /// Another process holds the child's name.
     NameTaken,

@@ -60,20 +60,22 @@ impl Export {
         self.metadata.len()
     }
 
-    /// Returns the member list, if there is one.
+    /// Returns the list of nodes that are allowed to be members, if the exported cluster had such a
+    /// list.
     pub fn members(&self) -> Option<&BTreeSet<NodeId>> {
         self.members.as_ref()
     }
 
-    /// Encodes the export. The encoding adds about 40 bytes to each specification and each value.
+    /// Encodes the export. The encoding adds about 40 bytes to each child specification and each
+    /// metadata value.
     pub fn encode(&self) -> Vec<u8> {
         Self::FILE_HEADER.prepend_to(&encode(self))
     }
 
     /// Decodes an export.
     ///
-    /// Never panics. Even for invalid input, the allocated memory is proportional to the length of
-    /// `bytes`.
+    /// Never panics. A forged length prefix can make the decoder allocate up to 2 GiB. If `bytes`
+    /// is shorter than 1 MiB, the limit is 16 MiB.
     ///
     /// # Errors
     ///

@@ -53,7 +53,7 @@ pub enum Input {
     Request {
         /// A new id, chosen by the caller.
         request_id: u64,
-        /// How long the user waits.
+        /// The longest time that the user waits for the reply.
         timeout: Duration,
         /// The request.
         command: Command,
@@ -73,7 +73,7 @@ pub enum Input {
     Tick,
     /// The result of an [`Output::Persist`](crate::Output::Persist).
     Persisted {
-        /// The `number` of the output.
+        /// The `number` from the `Output::Persist` that this input answers.
         number: u64,
         /// Whether the record is stored durably.
         is_stored: bool,
@@ -81,9 +81,8 @@ pub enum Input {
     /// The new seed addresses, which replace all earlier ones. The node dials the seeds to which it
     /// has no session.
     Seeds(Vec<Address>),
-    /// A record that an earlier run of this node has [stored](crate::Output::Store). Pass all
-    /// records before any other input. The node ignores a record that arrives after another kind of
-    /// input.
+    /// A record that this node [stored](crate::Output::Store) before it restarted. Pass all records
+    /// before any other input. The node ignores a record that arrives after another kind of input.
     Load {
         /// The key of the record.
         key: Blob,
@@ -93,9 +92,10 @@ pub enum Input {
     /// The combined result of every [`Output::Store`](crate::Output::Store) up to and including the
     /// output `number`.
     Stored {
-        /// The number of the last output.
+        /// The number of the last `Output::Store` that `result` covers.
         number: u64,
-        /// `Ok` if the changes would survive a power loss. After an error, the node stops.
+        /// `Ok` if the changes to the store would survive a power loss. After an error, the node
+        /// stops.
         result: Result<(), String>,
     },
 }
@@ -116,7 +116,7 @@ pub enum Command {
     Ensure {
         /// The supervisor.
         scope: Scope,
-        /// The specification, which must have a name.
+        /// The specification of the child. It must give the child a name.
         spec: ChildSpec,
     },
     /// Start a child idempotently: all requests with the same key get the same child, on any node.
@@ -126,7 +126,7 @@ pub enum Command {
         scope: Scope,
         /// The idempotency key, 1 to 256 bytes.
         key: Blob,
-        /// The specification, which must be the same in all requests with this key.
+        /// The specification, which must be the same in all requests with the same `key`.
         spec: ChildSpec,
     },
     /// Replace the process of a child, and reset the child's restart budget. If the child is
@@ -153,7 +153,7 @@ pub enum Command {
     PauseMoves {
         /// The supervisor.
         scope: Scope,
-        /// Whether the moves are paused.
+        /// `true` pauses the rebalancing, and `false` resumes it.
         is_paused: bool,
     },
     /// End a child, and never start it again.
@@ -165,8 +165,8 @@ pub enum Command {
     },
     /// Assign an id to an unsupervised process on this node.
     Spawn {
-        /// Bytes that a custom conflict rule can compare to choose between two processes. The bytes
-        /// do not change while the process runs.
+        /// Bytes that a custom conflict rule can compare to choose the winner of two conflicting
+        /// processes. The bytes do not change while the process runs.
         precedence: Precedence,
     },
     /// Register a name for a process.
@@ -175,7 +175,7 @@ pub enum Command {
         scope: Scope,
         /// The name.
         name: Name,
-        /// The process, on any node.
+        /// The process to register. It can run on any node.
         process: ProcessId,
         /// Bytes stored with the name.
         value: Blob,
@@ -210,9 +210,9 @@ pub enum Command {
         scope: Scope,
         /// The group.
         group: Name,
-        /// The process, on any node.
+        /// The process that joins the group. It can run on any node.
         process: ProcessId,
-        /// Bytes stored with the membership.
+        /// Bytes to store with the process's entry in the group.
         metadata: Blob,
     },
     /// End the membership of a process in a group.
@@ -221,7 +221,7 @@ pub enum Command {
         scope: Scope,
         /// The group.
         group: Name,
-        /// The process, which must be a member.
+        /// The process, which must be a member of the group.
         process: ProcessId,
     },
     /// Wait until this node has received all writes that a causal token refers to.
@@ -231,9 +231,9 @@ pub enum Command {
     },
     /// Leave the cluster. Other members take over the children of this node, with their states.
     Leave,
-    /// Wait until more than half of the members are up and have finished joining. The total is the
-    /// number of nodes that `SetMembers` has listed. Without such a list, the total includes all
-    /// members, up or down, [except clients](crate::Role::counts).
+    /// Wait until more than half of the members are up and have finished joining. If `SetMembers`
+    /// has set a member list, the majority is computed from the listed nodes. Otherwise, it is
+    /// computed from all members, up or down, [except clients](crate::Role::counts).
     AwaitMajority,
     /// Wait until all live members have the same state, and no work is in progress.
     Converged,
@@ -250,7 +250,7 @@ pub enum Command {
     },
     /// Set the list of nodes that may be members. Members that are not listed leave.
     SetMembers {
-        /// The list; `None` allows all nodes.
+        /// The nodes that may be members. `None` allows all nodes.
         members: Option<BTreeSet<NodeId>>,
         /// How many members must store the list before the node replies.
         replicas: Replicas,
@@ -268,24 +268,25 @@ pub enum Command {
     SaveCopy {
         /// The local id of the child's process.
         number: u64,
-        /// The state. With `None`, the request saves nothing new, and waits until the copies of the
-        /// last saved state are stored.
+        /// The child's state to save. With `None`, the request saves nothing new. It only waits
+        /// until the copies of the last saved state are stored.
         state: Option<Blob>,
     },
     /// Restrict the placement of children on a node.
     SetCordon {
         /// The node.
         node: NodeId,
-        /// The restriction; `None` removes it.
+        /// The restriction on placing children on the node. `None` removes the restriction.
         cordon: Option<Cordon>,
     },
     /// Upgrade `percent` percent of the children of `kind` to [newer
     /// code](crate::Config::replaced_kinds). The other children run the old code. If no member can
-    /// run a child with its assigned version, the child may run the other version.
+    /// run a child with the code (old or newer) selected for it, the child may run the other code.
     SetRollout {
         /// The process kind to upgrade.
         kind: Name,
-        /// The percentage, at most 100. With `None`, each child may run the old or the newer code.
+        /// The percentage of children to upgrade, at most 100. With `None`, each child may run the
+        /// old or the newer code.
         percent: Option<u8>,
     },
 }
@@ -303,8 +304,9 @@ pub enum Replicas {
     /// [counted](crate::Role::counts). A member that is down is counted until the cluster
     /// [forgets](crate::Config::forget_after) it.
     Majority,
-    /// All members must store the change. Clients are not [counted](crate::Role::counts). A member
-    /// that is down is counted until the cluster [forgets](crate::Config::forget_after) it.
+    /// All members must store the change. Members with the client role are not
+    /// [counted](crate::Role::counts). A member that is down is counted until the cluster
+    /// [forgets](crate::Config::forget_after) it.
     All,
 }
 
@@ -325,10 +327,10 @@ pub enum Target {
 
 /// An event of a process on this node.
 ///
-/// For each [`Output::Start`](crate::Output::Start), the caller reports exactly one of `Started`,
-/// `StartFailed` and `Ignored`. If the process is told to stop before it has started, the caller
-/// reports `Stopped` instead. After `Started`, the caller reports exactly one of `Exited` and
-/// `Stopped`.
+/// For each [`Output::Start`](crate::Output::Start), the code that drives the node must report
+/// exactly one of `Started`, `StartFailed` and `Ignored`. If the process is told to stop before it
+/// has started, that code must report `Stopped` instead. After `Started`, that code must report
+/// exactly one of `Exited` and `Stopped`.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum ProcessEvent {
     /// The process runs.
@@ -338,8 +340,8 @@ pub enum ProcessEvent {
         /// The error, panic or timeout of the start function.
         reason: String,
     },
-    /// The start function declined to start a process. The child ends, even if it is
-    /// [permanent](crate::Restart::Permanent).
+    /// The child's start function declined to start a process. The child ends and is not restarted,
+    /// even if it is [permanent](crate::Restart::Permanent).
     Ignored,
     /// The process ended without a request to stop.
     Exited {

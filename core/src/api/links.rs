@@ -20,22 +20,24 @@ pub struct LinkView {
     pub observer: NodeId,
     /// The sending member.
     pub subject: NodeId,
-    /// The state of the observer's session with the subject.
+    /// The state of the session between the members `observer` and `subject`, as `observer` sees
+    /// it.
     pub session: Link,
     /// The time since the observer last received a frame directly from the subject. Heartbeats that
     /// other members relay do not reset this time. If no frame has ever arrived, the value is the
     /// time since the observer learned of the subject.
     pub silence: Duration,
-    /// The age of this report: the time since this node received the observer's last heartbeat. The
-    /// age is zero if the observer is this node.
+    /// The age of this report: the time since this node received the last heartbeat of `observer`.
+    /// The age is zero if `observer` is this node.
     pub age: Duration,
     /// Whether the link looks broken: for half of the failure timeout, the observer has received
     /// only relayed heartbeats from the subject.
     ///
     /// If one direction of a link fails, the receiver ends the session, so the opposite direction
-    /// falls silent too. Only the direction that failed first is reported as broken. Both are
-    /// reported if they failed less than half of the failure timeout apart. A working link can look
-    /// broken for a short time if frames are lost by chance, or if the subject has just failed.
+    /// falls silent too. Only the direction that failed first is reported as broken. If the second
+    /// direction fails within half of the failure timeout after the first, both are reported. A
+    /// working link can look broken for a short time if frames are lost by chance, or if the
+    /// subject has just failed.
     pub broken: bool,
 }
 

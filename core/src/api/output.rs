@@ -64,14 +64,15 @@ pub enum Output {
     /// Extend the leases of all processes on this node, except the processes listed in `except`.
     /// Leases on names are extended too. A lease that has already expired is not extended.
     Renew {
-        /// New expiry time, on the monotonic clock of this node.
+        /// New expiry time of the leases, on the monotonic clock of this node.
         until: Time,
-        /// Local ids of the processes with leases that are not extended.
+        /// Local ids of the processes to skip. Their leases must not be extended.
         except: Vec<u64>,
     },
-    /// Store `record`, this node's votes on changes of the voter set, replacing the previous
-    /// record. Report the result with [`Input::Persisted`](crate::Input::Persisted). When the node
-    /// restarts, pass the stored record in [`Config::voter_store`](crate::Config).
+    /// Store `record` in place of the previous record. The record contains this node's votes on
+    /// changes of the voter set. Report the result with
+    /// [`Input::Persisted`](crate::Input::Persisted). When the node restarts, pass the stored
+    /// record in [`Config::voter_store`](crate::Config).
     Persist {
         /// Id of this output. Pass the same id in [`Input::Persisted`](crate::Input::Persisted).
         number: u64,
@@ -82,7 +83,7 @@ pub enum Output {
     /// [`Input::Stored`](crate::Input::Stored). Apply the changes in order. Several changes can
     /// share one transaction.
     Store {
-        /// The number of this output, counted from 1.
+        /// The sequence number of this `Store` output, counted from 1.
         number: u64,
         /// The key of the record.
         key: Blob,
@@ -92,8 +93,9 @@ pub enum Output {
     /// A process has acquired a lease on a name, or has unregistered a leased name.
     /// [`Output::Renew`] extends an acquired lease.
     ///
-    /// Check the lease against the monotonic clock of this node. If the lease has expired, pass
-    /// [`StopReason::NameLeaseExpired`] to the process before you poll the process again.
+    /// Compare the lease's expiry time with the monotonic clock of this node. If the lease has
+    /// expired, pass [`StopReason::NameLeaseExpired`] to the process before you poll the process
+    /// again.
     Hold {
         /// Local id of the process.
         number: u64,
@@ -105,7 +107,7 @@ pub enum Output {
         lease: Option<Lease>,
     },
     /// Give a running process the final state of another process. The other process either lost a
-    /// conflict, or ran the same child earlier and delivered its state late.
+    /// conflict, or was an earlier process of the same child and its state arrived late.
     Merge {
         /// Local id of the running process.
         number: u64,
@@ -137,7 +139,7 @@ pub enum StopReason {
     Leaving,
     /// The child restarts, because a user requested it or its specification was replaced.
     Restarting,
-    /// A rebalance moves the child to another node, with its state.
+    /// Rebalancing moves the child and its state to another node.
     Moving,
     /// A child of this process has failed too often and is no longer restarted. The failure
     /// [escalates](crate::ChildSpec::escalates), so this process fails too.
@@ -147,7 +149,8 @@ pub enum StopReason {
     Conflict(NameConflict),
     /// The node has stopped, or has restarted as a new incarnation.
     NodeDown,
-    /// The lease that the process ran under has expired. The process is not polled again.
+    /// The lease that the process ran under has expired. The process stops at once: its future is
+    /// not polled again.
     LeaseExpired,
     /// The lease on a name of the process has expired. Another process may hold the name now.
     NameLeaseExpired,
@@ -167,7 +170,8 @@ impl StopReason {
 /// The conflict that a process has lost.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct NameConflict {
-    /// The contested name, or the child if both processes run the same child.
+    /// The subject of the conflict: a name that both processes claim, or a child that both
+    /// processes run.
     pub claim_key: ClaimKey,
     /// The winning process.
     pub winner: ProcessId,
@@ -214,17 +218,17 @@ pub enum Reply {
     /// Answers [`Command::Evict`](crate::Command::Evict).
     Evict(Result<(), EvictError>),
     /// Answers [`Command::SaveCopy`](crate::Command::SaveCopy) with the number of other members
-    /// that keep the copy.
+    /// that keep a copy of the saved state.
     SaveCopy(Result<usize, CopyError>),
 }
 
 /// How many nodes and group members a message was sent to.
 ///
 /// Sending does not guarantee delivery. A group member misses the message if the session with the
-/// member's node breaks, or if the member's mailbox is full. A member also misses the message if it
-/// is not the kind of process that the sender expects, has just stopped, or has just left the
-/// group. A node that drops the message reports [`Event::MessageDropped`]. A new group member can
-/// miss the message if this node has not yet learned of it.
+/// member's node breaks, or if the member's mailbox is full. A member also misses the message if
+/// the member has just stopped or left the group, or is not the kind of process that the sender
+/// expects. A node that drops the message reports [`Event::MessageDropped`]. A new group member can
+/// miss the message if the sending node does not know that member yet.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Published {
@@ -254,7 +258,8 @@ pub struct StartedChild {
     pub token: CausalToken,
 }
 
-/// A change of the local tables in which users look up names and members.
+/// A change to this node's tables of members, names, groups, children and metadata. User lookups
+/// read these tables.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum ViewChange {
     /// A member was added, has changed, or was removed.
@@ -264,7 +269,7 @@ pub enum ViewChange {
         /// The new state of the member; `None` if it was removed.
         view: Option<MemberView>,
     },
-    /// The holder or the value of a name has changed.
+    /// A registered name now belongs to a different process (or to none), or its value has changed.
     Name {
         /// The registry.
         scope: Scope,
@@ -284,7 +289,8 @@ pub enum ViewChange {
         group: Name,
         /// The process.
         process: ProcessId,
-        /// Bytes stored with the membership; `None` if the process has left the group.
+        /// The bytes that are stored with the process's entry in the group; `None` if the process
+        /// has left the group.
         metadata: Option<Blob>,
     },
     /// A child was added, has changed, or has ended.
@@ -295,7 +301,8 @@ pub enum ViewChange {
         child: ChildId,
         /// The new state of the child; `None` if it has ended.
         view: Option<ChildView>,
-        /// If this child lost a conflict over a name: the winning child, which received its state.
+        /// The child that won a name conflict against this child and received this child's state.
+        /// `None` if this child has not lost a name conflict.
         merged_into: Option<ChildId>,
     },
     /// Metadata of a registry was added, changed or deleted.
@@ -309,7 +316,7 @@ pub enum ViewChange {
     },
     /// The list of allowed members has changed.
     MemberList {
-        /// The listed nodes; `None` if every node may be a member.
+        /// The nodes that are allowed to be members. `None` allows every node.
         listed: Option<BTreeSet<NodeId>>,
     },
 }
@@ -328,8 +335,8 @@ pub struct MemberView {
     pub status: MemberStatus,
     /// The role of the member.
     pub role: Role,
-    /// The kinds of processes that the member can run. Empty if members with this role run no
-    /// children.
+    /// The kinds of processes that the member can run. The list is empty if the member's role does
+    /// not allow it to run children.
     pub kinds: Vec<String>,
     /// Labels set by the member's operator.
     pub labels: Labels,
@@ -367,7 +374,7 @@ impl MemberView {
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MemberStatus {
-    /// Heartbeats of the member arrive.
+    /// This node receives the member's heartbeats.
     Alive,
     /// The member has been silent for half of the failure timeout.
     Suspect,
@@ -387,12 +394,13 @@ pub enum MemberStatus {
 pub struct Holder {
     /// The process that holds the name.
     pub process: ProcessId,
-    /// The child that the process runs, if the name is set in the child's specification.
+    /// The id of the child, if the process is a child and gets the name from the child's
+    /// specification.
     pub child: Option<ChildId>,
     /// The value that is stored with the name.
     pub value: Blob,
-    /// The fencing token, if the process holds the name under a lease. A store can use the token to
-    /// reject writes of earlier holders.
+    /// The fencing token, if the process holds the name under a lease. An external database can use
+    /// the token to reject writes from earlier holders of the name.
     pub fencing_token: Option<FencingToken>,
 }
 
@@ -430,13 +438,13 @@ impl ChildView {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Conflict {
-    /// The contested name, or the child if both processes run the same child.
+    /// The name that both processes claim, or the child that both processes run.
     pub claim_key: ClaimKey,
     /// The name and version of the conflict rule.
     pub rule: String,
-    /// Rank of the process that continues.
+    /// Rank of the process that wins the conflict.
     pub winner: Rank,
-    /// Rank of the process that stops.
+    /// The rank of the process that loses the conflict and stops.
     pub loser: Rank,
 }
 
@@ -459,17 +467,19 @@ pub enum ExitReason {
     /// The node is not on the list of members that an operator has set.
     #[error("it is not on the list of members")]
     NotListed,
-    /// The node refused a peer or a peer refused the node, and no other peer admitted the node.
+    /// The node could not join the cluster. Either it refused a peer, or a peer refused it. No
+    /// other peer admitted the node.
     #[error("it could not join the cluster: {reason}")]
     Refused {
-        /// The peer, the cause of the refusal, and how to solve the problem.
+        /// A text that names the peer, gives the cause of the refusal, and says how to solve the
+        /// problem.
         reason: String,
     },
     /// This node seems unhealthy: too many children failed here and then ran on other nodes
     /// ([`Config::unfit_after`](crate::Config::unfit_after)).
     #[error("{children} children failed on it and now run on other nodes")]
     Unfit {
-        /// The number of such children.
+        /// The number of children that failed on this node and then ran on other nodes.
         children: usize,
     },
     /// The node could not write to its store, for example because the disk is full. The store still
@@ -479,14 +489,15 @@ pub enum ExitReason {
         /// The error of the store.
         reason: String,
     },
-    /// The children and metadata in the node's store or export do not fit into its journal. The
-    /// node has restored nothing, and has not changed its store.
+    /// The children and metadata to restore, from the node's store or from an exported backup, do
+    /// not fit into the node's journal. The node has restored nothing, and has not changed its
+    /// store.
     #[error(
         "the state to restore does not fit into its journal of {max} bytes; set journal_bytes_max \
          to at least {bytes} on all nodes"
     )]
     RestoreTooLarge {
-        /// The journal size, in bytes, that the restored entries alone need.
+        /// The size, in bytes, that the journal would have right after the restore.
         bytes: usize,
         /// The value of [`Config::journal_bytes_max`](crate::Config::journal_bytes_max).
         max: usize,

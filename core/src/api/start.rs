@@ -11,7 +11,7 @@ use crate::types::{Blob, ChildId, Scope, Time};
 /// A process to start.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Start {
-    /// Local id of the process. Only a start with the reason `Resumed` reuses an id.
+    /// The id of the process on this node. Each start has a new id, unless `reason` is `Resumed`.
     pub number: u64,
     /// The supervisor.
     pub scope: Scope,
@@ -25,13 +25,13 @@ pub struct Start {
     pub args: Blob,
     /// Why the process starts.
     pub reason: StartReason,
-    /// The final state of the child's previous process, if `reason` is `Moved` or `Resumed`. If the
-    /// child keeps copies of its state, this field holds the newest copy.
+    /// The final state of the child's previous process, if `reason` is `Moved` or `Resumed`. If
+    /// `copies` is set, this field holds the newest available copy of the child's state.
     pub state: Option<Blob>,
-    /// The age of `state`, if the state comes from a copy.
+    /// The age of `state`, if `state` is a copy that an earlier process of the child saved.
     pub copy_age: Option<Duration>,
     /// The settings for copies of the child's state. If set, the process must
-    /// [save](crate::Command::SaveCopy) such copies.
+    /// [save](crate::Command::SaveCopy) copies of its state.
     pub copies: Option<Copies>,
     /// How long the start function may take.
     pub timeout: Duration,
@@ -42,9 +42,9 @@ pub struct Start {
 /// The exclusive right of a process to run a child, or to hold a name
 /// ([`Output::Hold`](crate::Output::Hold)).
 ///
-/// The lease expires when the monotonic clock of the node reaches `until`. Do not poll the process
-/// after that time. Each [`Output::Renew`](crate::Output::Renew) sets a later expiry time. Read the
-/// clock before each poll, because the lease can expire while the machine sleeps.
+/// The lease expires when the monotonic clock of the node reaches `until`. Do not run (poll) the
+/// process after that time. Each [`Output::Renew`](crate::Output::Renew) sets a later expiry time.
+/// Read the clock before each poll, because the lease can expire while the machine sleeps.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Lease {
     /// The fencing token, with which a store can reject writes of earlier holders.
@@ -66,7 +66,7 @@ pub enum StartReason {
     FailedOver,
     /// The child's previous node stopped the child on purpose, for example to move the child here.
     Moved,
-    /// The process was stopped in favour of a duplicate, which has since stopped too. The process
-    /// resumes from its saved state.
+    /// The process was stopped because it lost a conflict over its child or name. The winning
+    /// process has since stopped too. The losing process now resumes from its saved state.
     Resumed,
 }

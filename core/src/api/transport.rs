@@ -16,7 +16,7 @@ pub use crate::wire::message::Lane;
 /// A boxed future that can be sent to another thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The clock, the tasks and the random numbers of a node.
+/// Provides a node with a clock, task spawning and random numbers.
 ///
 /// Implement this trait to run Ordu on a runtime other than tokio, or in a simulation.
 pub trait Runtime: Send + Sync + 'static {
@@ -94,13 +94,13 @@ pub enum TransportEvent {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum RejectionKind {
-    /// The peer has another secret, or only one of the two nodes has a secret.
+    /// The two nodes have different cluster secrets, or only one of them has a secret.
     WrongSecret,
     /// One node has refused the certificate of the other, or only one of them has a certificate.
     WrongCertificate,
     /// The peer belongs to a cluster with another name.
     OtherCluster,
-    /// The peer has the name of this node.
+    /// The peer has the same node name as this node.
     DuplicateName,
     /// The nodes have no version of the handshake or of the protocol in common.
     Incompatible,
@@ -169,8 +169,8 @@ pub enum SendError {
         /// The peer.
         peer: NodeId,
     },
-    /// The peer reads more slowly than this node sends. The node sends missing journal entries
-    /// again later.
+    /// The peer reads more slowly than this node sends. If the peer misses journal entries as a
+    /// result, this node sends them again later.
     #[error("the queue to node {peer} is full")]
     QueueFull {
         /// The peer.

@@ -29,7 +29,7 @@ pub enum DecodeError {
     /// The file has a different format version. Read the file with the program that wrote it.
     #[error("the file has format {format}; this program reads format {ours}")]
     OtherFormat {
-        /// The format of the file.
+        /// The format version of the file.
         format: u16,
         /// The format that this program reads.
         ours: u16,
@@ -52,7 +52,7 @@ pub enum DecodeError {
     /// The length in the header exceeds the maximum length of a file.
     #[error("a file of {bytes} bytes exceeds the limit of {max}")]
     TooLong {
-        /// The length in the header, in bytes.
+        /// The file length that the header states, in bytes.
         bytes: u64,
         /// The maximum length of a file, in bytes.
         max: u64,

@@ -34,8 +34,9 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// Memory use is a small multiple of the length of `bytes`, plus at most 1 MiB for each string or
 /// list. This bound also holds if a length prefix in `bytes` is invalid.
 ///
-/// The frame limit also applies to the decoded value. Small integers grow when they are decoded, so
-/// a short frame with very many of them can exceed the limit. No correct node sends such a frame.
+/// The size limit of a frame, `FRAME_BYTES_MAX`, applies both to `bytes` and to the decoded value.
+/// Small integers grow when they are decoded, so a short frame with very many of them can exceed
+/// the limit. No correct node sends such a frame.
 ///
 /// # Errors
 ///
@@ -107,8 +108,9 @@ pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usiz
     }
 }
 
-/// Like [`decode_first`], but the memory limit is 2 GiB for every input. With a single limit, the
-/// compiler generates only one decoder of `T`.
+/// Like [`decode_first`], but the memory limit is 2 GiB for every input. The compiler generates a
+/// separate decoder of `T` for each memory limit, so this function needs less machine code than
+/// `decode_first`.
 pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
     if FILE_BYTES_MAX < bytes.len() {
         return Err(WireError::TooLong { bytes: bytes.len(), max: FILE_BYTES_MAX });
@@ -116,12 +118,12 @@ pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usiz
     decode_with_limit::<T, 0x7fff_ffff>(bytes)
 }
 
-/// Decodes the text at the start of `bytes` without an allocation. Returns the text and its encoded
-/// length.
+/// Decodes the string at the start of `bytes` without an allocation. Returns the string and its
+/// encoded length.
 ///
 /// # Errors
 ///
-/// Fails if `bytes` do not start with a text.
+/// Fails if `bytes` do not start with an encoded string.
 pub fn decode_first_text(bytes: &[u8]) -> Result<(&str, usize), WireError> {
     bincode::serde::borrow_decode_from_slice(bytes, bincode::config::standard())
         .map_err(|_| WireError::Malformed)
@@ -135,7 +137,7 @@ pub fn decode_first_text(bytes: &[u8]) -> Result<(&str, usize), WireError> {
 /// # Errors
 ///
 /// Fails if `bytes` do not start with a `T`, or if the value has more than `CLAIMED_BYTES_MAX`
-/// bytes. Each integer counts with its decoded size.
+/// bytes. For this limit, an integer has its size in memory, not its encoded size.
 pub(crate) fn decode_with_limit<T: DeserializeOwned, const CLAIMED_BYTES_MAX: usize>(
     bytes: &[u8],
 ) -> Result<(T, usize), WireError> {

@@ -13,12 +13,12 @@ use crate::types::{Blob, Map, Set};
 /// A copy of a journal that another node writes.
 ///
 /// A journal is sent in parts, called deltas. A delta omits overwritten entries, even if the
-/// overwriting entry arrives only in a later delta. Between the two deltas, a copy can therefore be
-/// in a state that the original journal never had. To hide this state, a copy first *stages*
-/// received entries in a buffer that readers do not see. Each delta contains its sender's *head*:
-/// the latest version of the journal that the sender has. Once the copy has all entries up to the
-/// highest of these heads, it *closes*: it shows the staged entries to readers. The node neither
-/// acknowledges nor relays staged entries.
+/// overwriting entry arrives only in a later delta. Until that later delta arrives, a copy can
+/// therefore be in a state that the original journal never had. To hide this state, a copy first
+/// *stages* received entries in a buffer that readers do not see. Each delta contains its sender's
+/// *head*: the latest version of the journal that the sender has. Once the copy has all entries up
+/// to the highest head received so far, the copy *closes*: it shows the staged entries to readers.
+/// The node neither acknowledges nor relays staged entries.
 ///
 /// A sender may have dropped tombstones before the copy received them. The sender then sends the
 /// whole journal as a *replacement*. The replacement is staged too, and replaces the earlier
@@ -42,7 +42,7 @@ pub struct JournalCopy {
 /// Received entries that readers do not see yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Staged {
-    /// Whether `entries` replace the whole content of the copy instead of extending it.
+    /// Whether `entries` replace the whole content of the `JournalCopy` instead of extending it.
     replaces: bool,
     /// The copy has received all entries up to this version.
     to: Version,
@@ -52,13 +52,13 @@ struct Staged {
     /// The lowest [`Delta::until`] received so far.
     until_min: Version,
     floor: Version,
-    /// The staged entries, sorted by version.
+    /// The received entries that readers do not see yet, sorted by version.
     entries: Vec<(Version, Blob, Written)>,
     /// The size of `entries`, counted like [`Journal::size`].
     size: usize,
 }
 
-/// The effect of a delta on a copy.
+/// The result of applying a delta to a copy of a journal.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
 pub enum Applied {
@@ -71,9 +71,9 @@ pub enum Applied {
     /// The delta was not applied, because the copy lacks earlier entries. The sender's next delta
     /// must start at or below the version in this variant.
     Missing(Version),
-    /// Readers now see the received entries. The variant lists the resulting changes. If the whole
-    /// journal was replaced, the list starts with the keys that no longer exist. The other changes
-    /// follow in the order of their versions.
+    /// The received entries are now visible to readers of the journal copy. The variant lists the
+    /// resulting changes. If the whole journal was replaced, the list starts with the keys that no
+    /// longer exist. The other changes follow in the order of their versions.
     Closed(Vec<Change>),
 }
 
@@ -89,7 +89,8 @@ impl JournalCopy {
         &self.closed
     }
 
-    /// Returns the latest version that readers see.
+    /// Returns the latest version that is visible in this copy. Entries of an unfinished transfer
+    /// are not visible yet.
     pub const fn head(&self) -> Version {
         self.closed.head()
     }
@@ -100,8 +101,8 @@ impl JournalCopy {
         self.staged.as_ref().map(|staged| staged.until)
     }
 
-    /// Returns the version that a pending [`refetch`](Self::refetch) must reach, or `None` if no
-    /// refetch is pending.
+    /// Returns the minimum version of the journal that a pending [`refetch`](Self::refetch) must
+    /// fetch, or `None` if no refetch is pending.
     pub const fn refetching(&self) -> Option<Version> {
         self.refetch
     }
@@ -133,8 +134,8 @@ impl JournalCopy {
     }
 
     /// Like [`apply`](Self::apply), but limits the entries that readers see to `size_max` bytes.
-    /// Buffered entries may take another `size_max` bytes, so that a full copy can still receive
-    /// deletions or a replacement.
+    /// Entries that are buffered and not yet visible may take another `size_max` bytes. A copy at
+    /// the size limit can therefore still receive deletions, or a replacement of the whole journal.
     pub(crate) fn apply_within(
         &mut self,
         delta: Delta,
@@ -154,7 +155,8 @@ impl JournalCopy {
             self.extend(delta, size_max)?
         } else if delta.from == 0 {
             // The delta starts a replacement of the whole journal. The sender may have an older
-            // version than this copy, so the replacement must reach a minimum version.
+            // version than this copy. So readers see the replacement only once it reaches the
+            // copy's current version, or the version in `refetch` if that is set.
             self.staged = Some(Staged::new(true, self.refetch.unwrap_or(self.head())));
             self.extend(delta, size_max)?
         } else {
@@ -190,11 +192,13 @@ impl JournalCopy {
     /// Returns two versions. The copy has all entries up to the first version. The second version
     /// is the highest [`Delta::floor`] that the copy accepts in the next delta.
     ///
-    /// A delta omits the tombstones up to its `floor`. If `floor` is above the first version, the
-    /// copy could miss a deletion and keep the deleted entry. There is one exception: while the
-    /// copy receives a replacement of the whole journal, `floor` may be as high as `until_min`.
-    /// Entries deleted up to `until_min` need no tombstones, because every sender had removed them
-    /// before sending its part of the replacement.
+    /// A delta omits the tombstones up to its `floor`. The copy therefore normally refuses a
+    /// `floor` above the first version, because the copy could miss a deletion and keep the deleted
+    /// entry. There is one exception: while the copy receives a replacement of the whole journal,
+    /// `floor` may be as high as `until_min`. That is the oldest journal version from which a
+    /// sender has sent a part of the replacement. Entries deleted up to `until_min` need no
+    /// tombstones, because every sender had removed them before sending its part of the
+    /// replacement.
     fn reach(&self) -> (Version, Version) {
         match &self.staged {
             Some(staged) if staged.replaces => (staged.to, staged.to.max(staged.until_min)),
@@ -205,7 +209,8 @@ impl JournalCopy {
     }
 
     /// Buffers the entries of `delta` that the copy lacks. Shows the buffered entries to readers
-    /// once the copy has reached the latest version of every sender.
+    /// once the copy has received all versions up to the highest `Delta::until` of the buffered
+    /// deltas.
     fn extend(&mut self, delta: Delta, size_max: usize) -> Result<Applied, DeltaError> {
         let (reach, _) = self.reach();
         assert!(delta.from <= reach, "there is no gap before the delta");
@@ -226,8 +231,8 @@ impl JournalCopy {
         staged.floor = staged.floor.max(floor);
         let is_complete = staged.until <= to;
         if size_max < staged.size || is_complete && !self.has_room_for(&staged, size_max) {
-            // Discard `staged`. A full buffer would have no room for later deletions that shrink
-            // the journal.
+            // Discard the entries buffered in `staged`. If they stayed, the buffer would have no
+            // room for later deletions that shrink the journal.
             return Err(DeltaError::JournalFull);
         }
         if !is_complete {
@@ -237,13 +242,15 @@ impl JournalCopy {
         Ok(Applied::Closed(self.close(staged)))
     }
 
-    /// Returns whether the journal takes at most `size_max` bytes after `staged` is applied.
+    /// Returns whether the journal would fit in `size_max` bytes with the received entries in
+    /// `staged` applied.
     fn has_room_for(&self, staged: &Staged, size_max: usize) -> bool {
         if staged.replaces || self.closed.size().saturating_add(staged.size) <= size_max {
             return true;
         }
         let (mut keys, mut size) = (Set::new(), self.closed.size());
-        // Only the last write of a key remains, and it replaces the entry in `self.closed`.
+        // Count only the last write of each key in `staged`. That write replaces the key's current
+        // entry in the journal `self.closed`.
         for (_, key, written) in staged.entries.iter().rev() {
             if keys.insert(key.clone()) {
                 let replaced = self.closed.last_write(key).map_or(0, |(_, old)| old.size(key));
@@ -253,7 +260,7 @@ impl JournalCopy {
         size <= size_max
     }
 
-    /// Applies `staged` to the journal that readers see, and returns the changes.
+    /// Makes the buffered entries in `staged` visible to readers, and returns the changes.
     fn close(&mut self, staged: Staged) -> Vec<Change> {
         assert!(staged.until <= staged.to, "staged data is complete before it closes");
         let mut head_before = self.head();
@@ -267,7 +274,8 @@ impl JournalCopy {
             (self.refetch, head_before) = (None, 0);
         }
         for (version, key, written) in staged.entries {
-            // If the entries contain two writes of a key, readers never see the first write.
+            // If `staged.entries` contains two writes of a key, readers never see the first write,
+            // so do not record it in `seen`.
             if let Some((before, Some(value))) = self.closed.write(version, key.clone(), written)
                 && before <= head_before
             {

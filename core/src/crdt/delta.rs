@@ -25,8 +25,8 @@ pub struct Delta {
     pub to: Version,
     /// The latest version of the journal that the sender has. The delta omits entries that were
     /// overwritten at version `until` or earlier. The overwriting entries may arrive only in a
-    /// later delta. A copy therefore hides this delta from readers until the copy has reached
-    /// version `until`.
+    /// later delta. The receiver therefore hides this delta from readers until its copy of the
+    /// journal has reached version `until`.
     pub until: Version,
     /// The sender has dropped its tombstones up to and including this version.
     pub floor: Version,
@@ -52,7 +52,7 @@ pub struct DeltaEntry {
 /// What a write stores under its key.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Written {
-    /// A tombstone, with a reason byte set by the writer.
+    /// A tombstone. The byte is the writer's code for the reason of the deletion.
     Deleted(u8),
     /// A value.
     Value(Blob),
@@ -71,7 +71,7 @@ impl Written {
 }
 
 impl Delta {
-    /// Checks that the delta can come from a valid journal.
+    /// Checks that a valid journal could have produced this delta.
     ///
     /// Takes O(e) time for e entries and allocates nothing.
     ///
@@ -125,8 +125,8 @@ impl DeltaEntry {
 pub struct DeltaLimits {
     /// The maximum number of entries. Even with a limit of 0, a delta can contain one entry.
     pub entries: usize,
-    /// The maximum of [`Delta::bytes`]. An entry that exceeds this limit is sent in a separate
-    /// delta.
+    /// The maximum total size of the entries, as measured by [`Delta::bytes`]. An entry that
+    /// exceeds this limit is sent alone in a delta.
     pub bytes: usize,
 }
 
@@ -141,19 +141,20 @@ impl Default for DeltaLimits {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     /// The version of the write. A key can also vanish without a write, when a copy of the journal
-    /// is removed or replaced. The field is then the latest version of the journal.
+    /// is removed or replaced. In that case, this field holds the latest version of the journal.
     pub version: Version,
     /// The key.
     pub key: Blob,
     /// The previous value, or `None` if the key did not exist.
     pub before: Option<Blob>,
-    /// The new value or tombstone. If a key vanishes without a tombstone, the reason byte is 0.
+    /// The new value or tombstone. If the key vanishes because a copy of the journal is removed or
+    /// replaced, the field is `Written::Deleted(0)`.
     pub after: Written,
 }
 
 impl Change {
-    /// Returns the deletion of `key` that readers see when a copy of the journal is removed or
-    /// replaced.
+    /// Returns a change that reports `key` as deleted. Used when a key disappears because a copy of
+    /// the journal is removed or replaced.
     pub(crate) fn vanished(version: Version, key: &Blob, value: &Blob) -> Self {
         let (key, before) = (key.clone(), Some(value.clone()));
         Self { version, key, before, after: Written::Deleted(0) }
@@ -164,8 +165,8 @@ impl Change {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeltaError {
-    /// The versions are not in ascending order, or the delta has a tombstone at or below its
-    /// `floor`.
+    /// The versions are not in ascending order, or the delta contains a tombstone that the sender
+    /// should have dropped (one with a version up to `floor`).
     #[error("the versions of the delta are not those of a journal")]
     Malformed,
     /// The delta has more entries or bytes than a node accepts, or an entry is too large to relay.

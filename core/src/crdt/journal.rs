@@ -21,10 +21,10 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// takes O(n) time.
 ///
 /// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most half of the
-/// slots are empty. `places` contains the positions of the non-empty slots, indexed by the hash of
-/// the key. `tombstones` contains the versions of the entries without a value. All these versions
-/// are above `floor`. The two fingerprints are the sums of `entry_hashes` over the entries with a
-/// value.
+/// slots are empty. `places` maps the hash of each key to the index of its entry in `slots`.
+/// `tombstones` contains the versions of the entries without a value. The versions in `tombstones`
+/// are above `floor`. `key_fingerprint` and `fingerprint` each sum one of the two results of
+/// `entry_hashes`, over all entries that have a value.
 #[derive(Clone, Default)]
 pub struct Journal {
     head: Version,
@@ -38,8 +38,8 @@ pub struct Journal {
     secret: TableSecret,
 }
 
-/// A version, and the entry that was written with it. A slot is empty if its entry was replaced or
-/// dropped.
+/// A version, and the entry that was written with it. The entry is `None` if it was later replaced
+/// or dropped.
 type Slot = (Version, Option<(Blob, Written)>);
 
 impl Journal {
@@ -77,8 +77,9 @@ impl Journal {
         self.fingerprint
     }
 
-    /// Returns the checksum that protocol version 1 uses. It omits the values, and is the sum of
-    /// `hash64_seeded(key, version)`, modulo 2⁶⁴. Takes O(1) time.
+    /// Returns the checksum that protocol version 1 uses. The checksum is the sum of
+    /// `hash64_seeded(key, version)` over the entries that are not deleted, modulo 2⁶⁴. It does not
+    /// cover their values. Takes O(1) time.
     pub const fn key_fingerprint(&self) -> u64 {
         self.key_fingerprint
     }
@@ -141,7 +142,8 @@ impl Journal {
 
     /// Iterates over the live entries and tombstones above `from`, in the order of their versions.
     ///
-    /// Takes O(log n) time to find the first slot, and skips empty slots.
+    /// Takes O(log n) time to find the start position. Then scans past the empty slots that
+    /// replaced or dropped entries have left.
     pub fn entries_after(&self, from: Version) -> impl Iterator<Item = (Version, &Blob, &Written)> {
         let first = self.slots.partition_point(|(version, _)| *version <= from);
         self.slots[first..].iter().filter_map(|(version, entry)| {
@@ -194,9 +196,10 @@ impl Journal {
     /// `budget` allows. The first entry is included even if it exceeds `budget`. Returns `None` if
     /// there is no version above `from`.
     ///
-    /// Deltas do not contain the tombstones up to version [`Journal::floor`], which were dropped. A
-    /// receiver below that version could miss deletions, so it needs the journal from version 0.
-    /// Takes O(log n + e) time for e entries in the delta.
+    /// The journal has dropped its tombstones up to version [`Journal::floor`], so no delta
+    /// contains them. If a receiver's copy is older than that version, the receiver could miss
+    /// deletions. Such a receiver needs the journal from version 0. Takes O(log n + e) time for e
+    /// entries in the delta.
     pub fn delta(&self, member_id: &MemberId, from: Version, budget: DeltaLimits) -> Option<Delta> {
         if self.head <= from {
             return None;
@@ -251,9 +254,9 @@ impl Journal {
         replaced
     }
 
-    /// Sets the latest version of a copy to `head`. The copy must have all entries up to that
-    /// version. `head` exceeds the version of the last entry if the latest writes were deletions
-    /// and their tombstones were dropped.
+    /// Sets the latest version of this journal, which is a copy, to `head`. The copy must have all
+    /// entries up to that version. `head` exceeds the version of the last entry if the latest
+    /// writes were deletions and their tombstones were dropped.
     pub(crate) fn advance(&mut self, head: Version) {
         assert!(self.head <= head, "the head never decreases");
         self.head = head;

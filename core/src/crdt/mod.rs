@@ -24,8 +24,8 @@
 //!
 //! Source: the delta-intervals of Almeida, Shoker, Baquero, "Delta State Replicated Data Types",
 //! JPDC 2018. A version number replaces the causal context, because each map has a single writer.
-//! [`JournalCopy`] hides received entries until the copy has reached the sender's latest version.
-//! This hiding replaces the paper's causal delta-merging condition.
+//! [`JournalCopy`] hides received entries from readers until it has all entries up to the sender's
+//! latest version. This hiding replaces the paper's causal delta-merging condition.
 
 mod copy;
 mod delta;

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::types::{Blob, Map, MemberId, MemberKey, Set, Stamp};
 
 /// Maximum length of [`Write::seen`] in a new write. A faulty member can list any number of writers
-/// in its own writes. Without this limit, the superseding write would not fit into a frame.
+/// in its own writes. A write that supersedes them inherits these lists, so without this limit it
+/// might not fit into a frame.
 const SEEN_MAX: usize = 16 << 10;
 
 /// Identifies a write of a shared entry. A member other than the writer can adopt the write, which
@@ -25,16 +26,17 @@ pub struct Dot {
 pub struct Write {
     /// The value, or `None` for a delete.
     pub value: Option<Blob>,
-    /// A version vector with one stamp for each other writer. This write supersedes the writes of a
-    /// listed writer up to and including the listed stamp. Earlier writes by the same writer as
-    /// this write are also superseded, but are not listed.
+    /// A version vector with one stamp for each other writer. For each pair `(writer, stamp)`, this
+    /// write supersedes all writes of `writer` up to and including `stamp`. A write also supersedes
+    /// the earlier writes of its own writer, so the vector omits that writer.
     pub seen: Vec<(MemberKey, Stamp)>,
 }
 
 /// A write, and the journal that contains it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct HeldWrite {
-    /// The owner of the journal: the writer, or a member that has copied (adopted) the write.
+    /// The member that has the write in its own journal. This member either made the write or
+    /// copied it from another journal.
     pub holder: MemberId,
     /// The id of the write.
     pub dot: Dot,
@@ -50,9 +52,9 @@ pub struct HeldWrite {
 /// arrive.
 ///
 /// Cleanup has two steps. First, a superseded write can be removed once every member has the
-/// superseding write. The second step waits until the superseded writes are gone from all journals.
-/// If the superseding write is a delete, it can then be removed. If it is a value, its list of
-/// superseded writes ([`Write::seen`]) can then be removed.
+/// superseding write. Second, the superseding write is cleaned up once the superseded writes are
+/// gone from all journals. A delete is removed entirely. A write of a value loses only its list of
+/// superseded writes ([`Write::seen`]).
 ///
 /// Methods take at most O(w log w) time, where w counts the writes and the items of their `seen`
 /// lists. Usually, a key has one write per concurrent writer.
@@ -67,8 +69,8 @@ pub struct SharedEntry {
 }
 
 impl Write {
-    /// Returns whether this write leaves data to remove later: the write is a delete, or its list
-    /// of superseded writes is not empty.
+    /// Returns whether this write needs a later cleanup. That is the case if the write is a delete,
+    /// or if `seen` still lists the writes that it supersedes.
     pub fn needs_cleanup(&self) -> bool {
         self.value.is_none() || !self.seen.is_empty()
     }
@@ -76,7 +78,7 @@ impl Write {
 
 impl SharedEntry {
     /// Records that the journal of `holder` contains `write`. If `write` is `None`, removes the
-    /// write with this `dot`. Takes O(log w) time.
+    /// write with this `dot`. Takes O(log w) time for w stored writes.
     pub fn set(&mut self, holder: &MemberId, dot: Dot, write: Option<Write>) {
         let key = (holder.clone(), dot);
         match write {
@@ -87,12 +89,14 @@ impl SharedEntry {
         };
     }
 
-    /// Returns the write `dot` in the journal of `holder`. Takes O(log w) time.
+    /// Returns the write with the id `dot` from the journal of `holder`. Takes O(log w) time for w
+    /// writes.
     pub fn get(&self, holder: &MemberId, dot: Dot) -> Option<&Write> {
         self.writes.get(&(holder.clone(), dot)).map(|held| &held.write)
     }
 
-    /// Iterates over the writes, sorted by holder and dot.
+    /// Iterates over the writes, sorted by the owner of the journal that contains the write
+    /// (`holder`), and then by the id of the write (`dot`).
     pub fn writes(&self) -> impl Iterator<Item = &HeldWrite> + Clone {
         self.writes.values()
     }
@@ -110,14 +114,15 @@ impl SharedEntry {
         self.writes().filter(move |held| !superseded.contains(held.dot))
     }
 
-    /// Returns the value that readers see.
+    /// Returns the current value of the entry: the newest value among the writes that no other
+    /// write supersedes.
     pub fn value(&self) -> Option<&Blob> {
         let values = self.latest().filter_map(|held| Some((held.dot, held.write.value.as_ref()?)));
         values.max_by_key(|(dot, _)| *dot).map(|(_, value)| value)
     }
 
-    /// Returns a new write by `writer`, which supersedes all writes of this entry. If `value` is
-    /// `None`, the write is a delete.
+    /// Returns a new write by `writer`. The new write supersedes all existing writes of this entry.
+    /// If `value` is `None`, the write is a delete.
     pub fn write(&self, writer: MemberKey, value: Option<Blob>) -> Write {
         let mut seen: Vec<(MemberKey, Stamp)> = Vec::new();
         for held in self.writes() {
@@ -144,9 +149,9 @@ impl SharedEntry {
     /// * The superseding write is a delete, and the removed write is a value with an empty
     ///   [`Write::seen`].
     ///
-    /// In all other cases, every member must have the superseding write (`is_everywhere`). After an
-    /// earlier removal, a member without the superseding write would briefly see no value or an
-    /// older value.
+    /// In all other cases, every member must have the superseding write (`is_everywhere`). If this
+    /// node removed the write sooner, a member without the superseding write would briefly see no
+    /// value or an older value.
     pub fn outdated<'a>(
         &'a self,
         me: &'a MemberId,
@@ -161,7 +166,8 @@ impl SharedEntry {
         self.of(me).filter(is_outdated).map(|held| held.dot)
     }
 
-    /// Iterates over the writes in the journal of `me` that supersede no remaining write.
+    /// Iterates over the writes in the journal of `me`, except those that supersede a write that is
+    /// still in some journal.
     pub fn outlived<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
         let mut oldest: Map<MemberKey, Stamp> = Map::new();
         for &HeldWrite { dot, .. } in self.writes() {
@@ -176,8 +182,8 @@ impl SharedEntry {
 }
 
 impl HeldWrite {
-    /// Iterates over pairs of a writer and a stamp. This write supersedes the writes of that writer
-    /// up to and including the stamp.
+    /// Iterates over `(writer, stamp)` pairs. For each pair, `self` supersedes all writes of
+    /// `writer` up to and including `stamp`.
     fn supersedes(&self) -> impl Iterator<Item = (MemberKey, Stamp)> {
         let Dot { stamp, writer } = self.dot;
         let own = stamp.as_u64().checked_sub(1).map(|before| (writer, Stamp::from_u64(before)));
@@ -185,7 +191,8 @@ impl HeldWrite {
     }
 }
 
-/// A version vector: the highest superseded stamp of each writer.
+/// A version vector with one timestamp for each writer. Other writes have superseded all of that
+/// writer's writes up to and including the timestamp.
 struct Superseded(Map<MemberKey, Stamp>);
 
 impl Superseded {

@@ -31,7 +31,8 @@ impl CausalToken {
         }
     }
 
-    /// Iterates over the journals in the token, with the last covered version of each.
+    /// Iterates over pairs of a member id and a version. The token identifies the writes in that
+    /// member's journal up to that version.
     pub fn iter(&self) -> impl Iterator<Item = (&MemberId, Version)> {
         self.0.iter().map(|(member_id, version)| (member_id, *version))
     }

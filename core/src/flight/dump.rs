@@ -30,8 +30,8 @@ pub struct Dump {
     /// The number of inputs that the node handled before the first input of the dump. If this
     /// number is 0, the dump starts with the creation of the node.
     pub dropped: u64,
-    /// The encoded state of the node before the first input, without its pending outputs; `None`
-    /// for the state of a new node.
+    /// The encoded state of the node before the first input of the dump, without the node's pending
+    /// outputs. `None` stands for the state of a new node.
     pub(super) state: Option<Blob>,
     /// The encoded inputs: `count` values of type [`RecordedInput`].
     pub(super) inputs: Blob,
@@ -39,8 +39,9 @@ pub struct Dump {
     pub count: u64,
     /// The hash of the state after the last input; `None` if the node panicked.
     ///
-    /// The hash can differ from [`Node::state_hash`](crate::Node::state_hash) of the live node. A
-    /// dump omits pending outputs, and by default replaces the states that processes hand over.
+    /// The hash can differ from [`Node::state_hash`](crate::Node::state_hash) of the live node. The
+    /// reason is that a dump omits pending outputs. By default, a dump also puts placeholders in
+    /// place of the application states that processes hand over.
     pub state_hash: Option<u64>,
 }
 
@@ -71,12 +72,13 @@ impl fmt::Display for DumpReason {
 }
 
 impl Dump {
-    /// The file header of a dump. `format` covers only the file layout, not the encoding of states
-    /// and inputs.
+    /// The file header of a dump. `format` is the version of the file layout. It does not identify
+    /// the encoding of the recorded node states and inputs.
     const FILE_HEADER: FileHeader =
         FileHeader { magic: *b"ordu\0fly", format: 1, kind: "dump of a flight recorder" };
 
-    /// The version of this crate, which determines the encoding of states and inputs.
+    /// The version of this crate. The encoding of the node states and inputs in a dump depends on
+    /// this version.
     const VERSION: &str = env!("CARGO_PKG_VERSION");
 
     /// Iterates over the inputs in order, each with its time. Decodes the inputs one by one. If
@@ -107,9 +109,9 @@ impl Dump {
 
     /// Decodes a dump.
     ///
-    /// Never panics. Even with a forged length prefix, the decoder allocates at most 16 MiB for
-    /// input below 1 MiB, and 2 GiB otherwise. The recorded state is not verified, so the replay of
-    /// a forged dump may panic.
+    /// Never panics. Even with a forged length prefix, the decoder allocates at most 2 GiB. If
+    /// `bytes` is shorter than 1 MiB, the limit is 16 MiB. The recorded state is not verified, so
+    /// the replay of a forged dump may panic.
     ///
     /// # Errors
     ///

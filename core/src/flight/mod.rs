@@ -19,18 +19,19 @@
 //! addresses, error texts, and the specifications of children with their arguments. The recorder
 //! cannot hash this data, because a replay needs the original.
 //!
-//! A dump contains no messages to processes, because they do not enter the state machine. A payload
-//! is the state that a process saves or hands over. Only its length and hash are recorded, unless
-//! [`Payloads::Kept`] is set. A replay replaces each payload by a placeholder of the same length.
-//! Equal payloads have equal placeholders. An attacker that guesses a payload can check the guess
-//! against the recorded hash.
+//! A dump contains no messages to processes, because they do not enter the state machine. The state
+//! that a process saves or hands over does enter the state machine, and is called a *payload*. The
+//! recorder stores only the length and hash of a payload, unless [`Payloads::Kept`] is set. A
+//! replay replaces each payload by a placeholder of the same length. Equal payloads have equal
+//! placeholders. An attacker that guesses a payload can check the guess against the recorded hash.
 //!
 //! # Cost
 //!
 //! * Each input is encoded into the ring buffer. Encoding takes 30 to 150 ns, plus the time to hash
 //!   the payload.
-//! * The state of the node is encoded again once the new inputs take three to four times as many
-//!   bytes as the last recorded state. Encoding a state takes about 3 ms per MiB.
+//! * The recorder encodes the state of the node again after it has recorded enough new inputs:
+//!   three to four times the size of the last recorded state. Encoding a state takes about 3 ms per
+//!   MiB.
 //! * In total, recording adds 7 to 40 % to the time that the state machine takes for an input. The
 //!   overhead is higher if the input has a payload of many KiB.
 //! * Messages to processes are not recorded, and cost nothing.

@@ -1,4 +1,4 @@
-//! Replaces the payloads of recorded inputs by hashes.
+//! Replaces the payloads (process states) in the flight recorder's inputs with hashes.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,8 @@ use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, hash64};
 use crate::wire::message::{CopyOffer, Envelope, LoserState, Message, StateChunk};
 
-/// How a recorder stores payloads: the states that processes hand over.
+/// How a flight recorder stores payloads. A payload is the state that a process hands over or
+/// saves.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Payloads {
@@ -18,7 +19,7 @@ pub enum Payloads {
     Kept,
 }
 
-/// The length and the hash of a payload, which are recorded instead of the payload.
+/// The length and the hash of a payload. The flight recorder stores them instead of the payload.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Token {
     bytes: u64,
@@ -47,7 +48,8 @@ impl Token {
 }
 
 impl Input {
-    /// Returns the payload of the input, if it has one. No input has more than one payload.
+    /// Returns the process state that the input carries, if any. No input carries more than one
+    /// state.
     pub(super) fn payload_mut(&mut self) -> Option<&mut Blob> {
         match self {
             Self::Message { envelope: Envelope { message, .. }, .. } => message.payload_mut(),

@@ -1,4 +1,5 @@
-//! The recorder: keeps the last inputs of a node, and the state before them.
+//! The recorder keeps the most recent inputs of a node, and the state that the node had before
+//! those inputs.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,16 +15,18 @@ use crate::types::{Blob, Time, hash64};
 /// The settings of a [`Recorder`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RecorderSettings {
-    /// Maximum length of all recorded inputs and states, in bytes. Default: 8 MiB. Maximum: 96 MiB.
-    /// Buffers may take up to 64 KiB more for each recorded state.
+    /// Maximum total size of the recorded inputs and the recorded snapshots of the node's state, in
+    /// bytes. Default: 8 MiB. Maximum: 96 MiB. The recorder's buffers may exceed this limit by up
+    /// to 64 KiB for each snapshot.
     ///
-    /// One recorded state may take up to an eighth of this limit. A larger state is not recorded.
-    /// If the state stays too large, new inputs eventually push out the last recorded state. The
-    /// recorder then drops all inputs, because a replay needs that state. Encoding a state blocks
-    /// the node for about 3 ms per MiB, so the limit also bounds this pause.
+    /// One snapshot may take up to an eighth of this limit. A larger snapshot is not recorded. If
+    /// the node's state stays too large, new inputs eventually push out the last snapshot. The
+    /// recorder then drops all inputs, because a replay must start from a snapshot. Encoding a
+    /// snapshot blocks the node for about 3 ms per MiB, so the limit also bounds this pause.
     pub bytes_max: usize,
-    /// How payloads are stored. Default: [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With
-    /// [`Payloads::Kept`], payloads are copied, and count towards `bytes_max`.
+    /// How the recorder stores payloads: the states that processes hand over. Default:
+    /// [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With [`Payloads::Kept`], payloads are
+    /// copied, and count towards `bytes_max`.
     pub payloads: Payloads,
 }
 
@@ -35,8 +38,9 @@ impl Default for RecorderSettings {
 
 /// Records the last inputs of a [`Node`], so that they can be replayed.
 ///
-/// Call [`record`](Self::record) for every input before [`Node::handle`]. A recording starts with
-/// the initial state or a later state of the node, and contains all inputs since that state.
+/// Call [`record`](Self::record) for every input before [`Node::handle`]. The recorder also records
+/// the node's state from time to time. A recording consists of the initial state or a later
+/// recorded state, and all inputs since that state.
 ///
 /// [`RecorderSettings::bytes_max`] limits the memory. When the memory is full, the recorder drops
 /// the oldest recorded state and the inputs up to the next recorded state. If the node's state has
@@ -75,7 +79,7 @@ pub struct Recorder {
     bytes: usize,
     /// The time of the last input.
     last: Time,
-    /// Number of inputs that were dropped, or never stored.
+    /// Number of inputs that the recorder discarded to make room, or never stored.
     dropped: u64,
     /// How many more bytes of input to record before the state of the node is recorded again.
     until_snapshot: usize,
@@ -93,12 +97,12 @@ struct Segment {
 }
 
 impl Segment {
-    /// A segment starts a new chunk when its last chunk has this many bytes. The segment can
-    /// therefore grow without copying its earlier inputs.
+    /// A segment starts a new chunk when its last chunk has this many bytes. Separate chunks let
+    /// the segment grow without copying the inputs that it has already recorded.
     const CHUNK: usize = 32 << 10;
 
-    /// Capacity of a chunk beyond `CHUNK` bytes. The last input of a chunk then usually fits
-    /// without a reallocation.
+    /// Extra bytes to allocate for each chunk, in addition to `CHUNK`. The input that takes a chunk
+    /// past `CHUNK` bytes then usually fits without a reallocation.
     const SPARE: usize = 1 << 10;
 
     /// Appends `input`, which arrived at `now`. Returns its encoded length.
@@ -128,22 +132,24 @@ impl Recorder {
     /// The maximum of [`RecorderSettings::bytes_max`]. Higher values are reduced to this maximum.
     const BYTES_MAX: usize = 96 << 20;
 
-    /// Minimum number of input bytes between two recorded states, if the memory limit allows it.
+    /// Minimum number of input bytes between two snapshots of the node's state. The memory limit
+    /// can shorten this interval.
     const INTERVAL_MIN: usize = 256 << 10;
 
-    /// The input bytes between two recorded states, as a multiple of the earlier state's size. The
-    /// memory limit can shorten this interval.
+    /// After a snapshot of the node's state, the recorder takes the next snapshot once the recorded
+    /// inputs are this many times as large as the last snapshot. The memory limit can shorten this
+    /// interval.
     const INPUTS_PER_STATE: usize = 4;
 
     /// A recorded state may take up to `1 / STATE_DIVISOR` of the memory limit.
     const STATE_DIVISOR: usize = 8;
 
-    /// If a state is too large to be recorded, the recorder waits this many times the usual
-    /// interval before it tries again.
+    /// If a snapshot of the node's state is too large to record, the recorder waits this many
+    /// snapshot intervals before it tries again.
     const RETRY_INTERVALS: usize = 8;
 
-    /// The amount by which each input reduces `until_snapshot` while the recorder is empty. An
-    /// empty recorder encodes no inputs, so their real size is unknown.
+    /// The size that an empty recorder assumes for each input when it counts the bytes until the
+    /// next snapshot. An empty recorder encodes no inputs, so their real size is unknown.
     const UNRECORDED_INPUT_BYTES: usize = 64;
 
     /// Creates the recorder for the node that `Node::new(config, seed, created_at)` creates.
@@ -192,7 +198,8 @@ impl Recorder {
     /// Returns the recorded inputs, the state before them, and a hash of the current state of
     /// `node`. Pass `None` if the node panicked while it handled the last input.
     ///
-    /// Copies all recorded inputs, and encodes the state of the node twice.
+    /// The call is expensive: it copies all recorded inputs, and encodes the state of the node
+    /// twice.
     ///
     /// # Errors
     ///
@@ -221,7 +228,8 @@ impl Recorder {
         self.segments.iter().map(|segment| segment.count).sum()
     }
 
-    /// Returns the number of inputs that were dropped, or never stored.
+    /// Returns the number of inputs that the recorder has discarded or skipped to stay within its
+    /// memory limit.
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
@@ -244,13 +252,14 @@ impl Recorder {
         codec::encode(&node)
     }
 
-    /// Starts a segment with the current state of `node`, unless the state is too large.
+    /// Starts a new segment of the recording with a snapshot of `node`, unless the snapshot is too
+    /// large.
     fn take_snapshot(&mut self, node: &Node) {
         let state_max = self.settings.bytes_max / Self::STATE_DIVISOR;
         match codec::encode_within(node, state_max) {
             Some(state) => self.begin(Some(state)),
-            // Try to record the state again only after several intervals, because encoding takes
-            // time and a state seldom shrinks.
+            // The state is too large. Wait several snapshot intervals before the next attempt,
+            // because encoding takes time and a state seldom shrinks.
             None => self.until_snapshot = Self::RETRY_INTERVALS * self.interval(state_max),
         }
     }
@@ -263,17 +272,17 @@ impl Recorder {
         self.make_room();
     }
 
-    /// Returns how many bytes of input to record before the next state. `state` is the size of the
-    /// last recorded state, in bytes. A long interval reduces the cost of encoding states. But two
-    /// segments (each a state and its inputs) must fit into the memory limit, so that the newer
-    /// segment remains when the older segment is dropped.
+    /// Returns how many bytes of input to record before the next snapshot of the node's state.
+    /// `state` is the size of the last snapshot, in bytes. A long interval reduces the cost of
+    /// encoding states. But two snapshots and their inputs must fit into the memory limit. Then one
+    /// snapshot remains when the recorder drops the older one.
     fn interval(&self, state: usize) -> usize {
         let cheap = (Self::INPUTS_PER_STATE * state).max(Self::INTERVAL_MIN);
         let room = (self.settings.bytes_max / 2).saturating_sub(state);
         cheap.min(room)
     }
 
-    /// Drops the oldest segments until the remaining segments fit into the memory limit.
+    /// Drops the oldest segments of the recording until the rest fits into the memory limit.
     fn make_room(&mut self) {
         while self.settings.bytes_max < self.bytes {
             let oldest = self.segments.pop_front().expect("bytes without a segment");

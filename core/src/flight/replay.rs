@@ -1,4 +1,4 @@
-//! Replays the inputs of a dump.
+//! Replays the node inputs in a `Dump` of the flight recorder.
 
 use alloc::vec::Vec;
 use core::iter;
@@ -100,8 +100,8 @@ impl Dump {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplayError {
-    /// The node did not end in the recorded state. Either the state depends on more than the
-    /// inputs, or the dump was recorded with a different build.
+    /// After the replay, the node's state differs from the recorded state. Either the state depends
+    /// on something other than the inputs, or the dump was recorded with a different build.
     #[error("replay ended in state {actual:016x}, but the node in {expected:016x}")]
     StateMismatch {
         /// The hash of the recorded state.
@@ -112,8 +112,8 @@ pub enum ReplayError {
     /// The node panicked at the last input, but the replay did not.
     #[error("the node panicked at the last input, but the replay did not")]
     PanicNotReproduced,
-    /// The configuration in the dump is invalid. If the code of a conflict rule or a placement
-    /// strategy is missing, supply it in [`Dump::config`].
+    /// The configuration in the dump is invalid. If the implementation of a custom conflict rule or
+    /// placement strategy is missing, supply it in [`Dump::config`].
     #[error("invalid configuration in the dump")]
     Config {
         /// The error in the configuration.

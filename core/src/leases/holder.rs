@@ -25,17 +25,17 @@ const ATTEMPTS_MAX: usize = 32;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseHolder {
     voters: Voters,
-    /// Id of the last request.
+    /// Id of the last lease request that this node has sent.
     attempt: u64,
-    /// The lease requests that voters can still answer, by id. A lease needs a majority among the
-    /// answers to a single request.
+    /// The lease requests that voters can still answer, by id. To get a lease, this node needs
+    /// grants from a majority of the voters, all in answer to the same request.
     attempts: Map<u64, LeaseAttempt>,
     /// The claims of this node. The map key identifies the claimed child or name in a fixed-size
     /// form ([`ClaimKey::wire_key`]).
     claims: Map<ChildKey, HolderClaim>,
     /// The time at which the next lease request is due.
     next: Time,
-    /// Whether there are claims that were made after the last request.
+    /// Whether this node has made a claim since it sent its last lease request.
     has_unsent_claims: bool,
     earliest: Option<Time>,
     /// Outputs for the node to carry out, in order.
@@ -58,8 +58,8 @@ struct VoterReply {
     have: Version,
     /// The refused claims of this node.
     refused: Map<ChildKey, UngrantedClaim>,
-    /// Number of messages into which the answer is split. `parts_received` has one bit set for each
-    /// that has arrived.
+    /// The number of messages that make up the voter's reply. `parts_received` has one bit set for
+    /// each message that has arrived.
     parts: u32,
     parts_received: u64,
 }
@@ -118,15 +118,16 @@ impl VoterReply {
 /// A report or request of a [`LeaseHolder`] to its node. `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum LeaseOutput {
-    /// A majority granted a lease. `until` is the expiry time. The process may now run, or now
-    /// holds the claimed name.
+    /// A majority granted a lease. `until` is the expiry time. If `key` is a child, the process
+    /// `number` may now run. If `key` is a name, the process now holds that name.
     Granted { key: ClaimKey, number: u64, until: Time },
     /// All leases of this node were renewed, apart from the leases of the processes listed in
     /// `except`. `until` is the new expiry time.
     Renewed { until: Time, except: Vec<u64> },
     /// The process has lost its lease.
     LeaseExpired { key: ClaimKey, number: u64 },
-    /// The holder has abandoned the claim, because no majority granted it.
+    /// This node has abandoned its claim on `key`, because no majority of the voters granted the
+    /// lease.
     ///
     /// `ballot` is the highest ballot that voters have reported. The next claim on `key` needs a
     /// higher ballot. If `is_outbid` is true, the claim was refused only because its ballot was too
@@ -205,8 +206,8 @@ impl LeaseHolder {
         *self = Self::new(self.voters.clone(), self.next);
     }
 
-    /// Sends a request if there are new claims. `head` is the latest version of this node's
-    /// journal.
+    /// Sends a lease request to the voters if this node has new claims. `head` is the latest
+    /// version of this node's journal.
     ///
     /// Call this method after sending the changes of the journal, so that voters receive the claims
     /// before the lease request.
@@ -216,7 +217,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Returns whether there are new claims, and the next request may be sent at `now`.
+    /// Returns whether this node has unsent claims and may send its next lease request to the
+    /// voters at `now`.
     pub(crate) fn wants_flush(&self, now: Time) -> bool {
         let is_due = || {
             self.attempts.last_value().is_none_or(|last| {
@@ -227,8 +229,8 @@ impl LeaseHolder {
         self.has_unsent_claims && is_due()
     }
 
-    /// Reports the leases that have expired by `now`. Leases can expire while the node is paused,
-    /// so the node must then call this method before it handles any input.
+    /// Reports the leases that have expired by `now`. The node must call this method before it
+    /// handles an input, because leases may have expired while the node was paused.
     pub(crate) fn expire_leases(&mut self, now: Time) {
         if self.earliest.is_none_or(|at| now < at) {
             return;
@@ -243,8 +245,8 @@ impl LeaseHolder {
         self.earliest = self.claims.values().filter_map(HolderClaim::until).min();
     }
 
-    /// Sends the next request if it is due, and abandons claims that no majority granted in time.
-    /// `head` is the latest version of this node's journal.
+    /// Sends the next lease request if it is due. Abandons each claim for which a majority of the
+    /// voters has not granted a lease in time. `head` is the latest version of this node's journal.
     pub(crate) fn handle_timeout(&mut self, now: Time, head: Version) {
         self.expire_leases(now);
         if !self.has_active_claims() || now < self.next {
@@ -284,7 +286,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Handles a part of a voter's answer.
+    /// Handles a voter's answer to a lease request, or one part of an answer that spans several
+    /// messages.
     pub(crate) fn handle_reply(&mut self, now: Time, from: &NodeId, reply: &LeaseReply) {
         self.expire_leases(now);
         let is_sound = self.voters.nodes.contains(from)
@@ -313,12 +316,12 @@ impl LeaseHolder {
         }
     }
 
-    /// Postpones `give_up_at` for each claim that the voter `from` cannot grant yet, by at most
-    /// about one lease duration. A voter cannot grant a claim shortly after starting, or while it
-    /// has promised the lease to another node.
+    /// Postpones the deadline (`give_up_at`) of each pending claim that the voter `from` cannot
+    /// grant yet. The delay is at most about one lease duration. A voter must wait if it has just
+    /// started, or has promised the lease to another node. Its reply says when the wait ends.
     ///
-    /// If a later answer reports that the wait ends later, the other node has renewed its lease.
-    /// Waiting is then useless, so the claim gets its original deadline back.
+    /// If a further reply moves the end of the wait to a later time, the other node has renewed its
+    /// lease. Waiting is then useless, so the claim gets its original deadline back.
     fn postpone_deadlines(&mut self, now: Time, from: &NodeId, reply: &LeaseReply) {
         let period = self.voters.period();
         let most = self.voters.promise().saturating_add(period.saturating_mul(2));
@@ -353,8 +356,8 @@ impl LeaseHolder {
     }
 
     /// Counts the replies to the lease request `number`, once a majority of the voters has
-    /// answered. Grants or renews the leases that have a majority. Abandons new claims that cannot
-    /// get one because of a low ballot.
+    /// answered. Acquires or renews each lease that a majority has granted. Abandons each new claim
+    /// that can no longer reach a majority because its ballot is too low.
     fn count(&mut self, number: u64) {
         let majority = self.voters.majority();
         let most_lost = self.voters.nodes.len() - majority;

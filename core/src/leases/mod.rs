@@ -12,20 +12,21 @@
 //! ```
 //!
 //! A key identifies a child or a name. A lease request lists no keys, because the voter reads the
-//! holder's claims from its copy of the holder's journal. One lease request per renewal period
-//! renews all leases of a node. A voter ends its promise for a key when it learns that the claim
-//! was deleted.
+//! holder's claims from its copy of the holder's journal. A node renews all its leases with one
+//! periodic lease request. A voter ends its promise for a key when it learns that the claim was
+//! deleted.
 //!
 //! Voters keep their promises only in memory. After a restart, a voter grants no leases until all
 //! promises from before the restart have expired.
 //!
 //! # Safety
 //!
-//! Two leases on one key never overlap in time. Each lease was granted by a majority of the voters,
-//! and two majorities share at least one voter. The holder of the first lease counts the lease time
-//! from before it sent its request. The voter that is in both majorities made its promise after
-//! receiving that request. The promise therefore started later than the first lease. The same voter
-//! promised the key to the second holder only after one of these events:
+//! Two leases on one key never overlap in time. Consider two successive leases on one key. A
+//! majority of the voters granted each lease, and two majorities share at least one voter. The
+//! holder of the first lease started the lease's timer before it sent its request. The voter that
+//! is in both majorities made its promise after receiving that request. The promise therefore
+//! started later than the first lease. The same voter promised the key to the second holder only
+//! after one of these events:
 //!
 //! * The first promise expired. A promise lasts longer than a lease, even if the clocks of the two
 //!   nodes run at different rates ([`Voters::rate_error_ppm`](crate::Voters::rate_error_ppm)).
@@ -34,8 +35,8 @@
 //! * The voter restarted, lost its promises, and granted no leases for as long as a promise lasts.
 //!
 //! Sources: leases are from Gray and Cheriton, SOSP 1989. The idea that a majority grants a lease
-//! is from Trencseni et al., "PaxosLease", arXiv:1209.4187. In contrast to PaxosLease, a request
-//! covers all claims of a journal instead of a single key.
+//! is from Trencseni et al., "PaxosLease", arXiv:1209.4187. In contrast to PaxosLease, a lease
+//! request in Ordu covers all claims in the holder's journal instead of a single key.
 
 mod holder;
 pub(crate) mod retries;
@@ -64,7 +65,8 @@ impl ClaimKey {
         }
     }
 
-    /// Returns the key in the fixed-size form that voters' answers use: a name becomes its hash.
+    /// Returns the key in the fixed-size form that voters use in their answers. In this form, a
+    /// hash replaces the name.
     pub(crate) fn wire_key(&self) -> ChildKey {
         match self {
             Self::Child(scope, child) => (*scope, *child),
@@ -78,8 +80,8 @@ impl ClaimKey {
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
     pub(crate) ballot: u64,
-    /// Whether the process already runs the child or holds the name, which proves that the lease
-    /// was granted.
+    /// Whether the claim's process already runs the child or holds the name. If so, the lease has
+    /// been granted.
     pub(crate) has_run: bool,
 }
 

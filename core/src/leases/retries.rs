@@ -10,7 +10,8 @@ use crate::api::Replicas;
 use crate::spec::Voters;
 use crate::types::{Blob, Map, Name, Random, Scope, Set, Stamp, Time};
 
-/// The first back-off, before jitter, if a claim was refused only because its ballot was too low.
+/// The initial retry delay for a claim that voters refused only because its ballot was too low.
+/// Jitter is applied to this delay.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 
 /// The back-offs of lease requests, and the time of the next request for each lease.
@@ -18,8 +19,9 @@ const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 /// Invariant: `timers` has one element for each entry of `keys` that has a `timer`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRetries<K: Ord> {
-    /// The interval at which leases are renewed. Also the first back-off, except where
-    /// `BACK_OFF_MIN` applies.
+    /// The interval at which leases are renewed. The back-off after a refused request also starts
+    /// at this duration. If the request was refused only because its ballot was too low, the
+    /// back-off starts at `BACK_OFF_MIN` instead.
     pub(crate) period: Duration,
     /// The longest back-off, before jitter.
     back_off_max: Duration,
@@ -63,8 +65,8 @@ impl<K: Clone + Ord> LeaseRetries<K> {
     /// doubles with each refusal. Random jitter makes competing nodes retry at different times, so
     /// that one of them can get a majority.
     ///
-    /// `ballot` is the highest ballot that voters have reported. `is_outbid` tells whether the
-    /// claim was refused only because its ballot was too low.
+    /// `ballot` is the highest ballot that voters have reported. `is_outbid` tells whether voters
+    /// refused this node's claim on `key` only because the claim's ballot was too low.
     pub(crate) fn back_off(
         &mut self,
         now: Time,
@@ -95,7 +97,8 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         *self.keys.get_or_default(key).waits_since.get_or_insert(now)
     }
 
-    /// Stops waiting for the lease on `key`, but keeps the number of refusals.
+    /// Stops waiting for this node's turn to request the lease on `key`. Keeps the count of refused
+    /// requests.
     pub(crate) fn stop_waiting(&mut self, key: &K) {
         self.cancel_timer(key);
         if let Some(retry) = self.keys.get_mut(key) {
@@ -146,7 +149,7 @@ pub(crate) struct LeaseRequests {
     /// The highest ballot that this node has used.
     ballot: u64,
     requests: Map<(Scope, Name), NameRequest>,
-    /// The back-offs of requests that were not granted.
+    /// The retry state for each name on which a lease was not granted.
     pub(crate) retries: LeaseRetries<(Scope, Name)>,
 }
 

@@ -12,25 +12,26 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{Map, MemberId, Set, Time, millis};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, UngrantedClaim};
 
-/// How long a voter keeps the ballot of a key after the last claim on the key was removed. This
-/// limit applies only to the keys of names and of unknown children.
+/// How long a voter remembers the highest ballot for a name or child after the last claim on it was
+/// removed. For a child, this limit applies only if this node does not know the child.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
-/// The promises that this node has made as a voter.
+/// The promises that this node has made as a voter. A promise reserves the lease on a key (a child
+/// or a name) for one incarnation.
 ///
 /// If a key is promised to one incarnation, the voter promises the key to another incarnation only
 /// after one of these events:
 ///
 /// * The promise has expired. Every lease request of the incarnation renews the promise.
-/// * The incarnation has deleted the claim from its journal.
+/// * The incarnation has deleted its claim on the key from its journal.
 ///
 /// Invariant: a key is in [`IncarnationClaims::open`] if and only if the incarnation claims the key
 /// and has no promise for that claim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Voter {
     promise: Duration,
-    /// The earliest time at which the voter grants leases. Promises from before its restart have
-    /// expired by this time.
+    /// The earliest time at which the voter grants leases. By this time, all leases that the voter
+    /// granted before it restarted have expired.
     abstains_until: Time,
     incarnations: Map<MemberId, IncarnationClaims>,
     key_states: Map<ClaimKey, KeyState>,
@@ -38,7 +39,8 @@ pub(crate) struct Voter {
     idle: Map<ClaimKey, Time>,
 }
 
-/// The claims of an incarnation, and the expiry time of the promises made to it.
+/// The claims of an incarnation, and the expiry time of the leases that this voter has promised to
+/// that incarnation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct IncarnationClaims {
     until: Time,
@@ -48,15 +50,15 @@ struct IncarnationClaims {
     has_stopped: bool,
 }
 
-/// The claims on one child or name, and the promise of the voter.
+/// The claims on one child or name, and the incarnation to which this voter has promised the lease.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct KeyState {
-    /// The highest ballot for which the voter has promised the key. `promised` is the incarnation
-    /// that used this ballot.
+    /// The highest ballot with which an incarnation has obtained this voter's promise (its vote for
+    /// a lease) on the key. `promised` is that incarnation.
     ballot: u64,
     promised: Option<MemberId>,
-    /// The incarnation that holds the promise for the key. The promise expires at the time
-    /// [`IncarnationClaims::until`] of that incarnation.
+    /// The incarnation to which this voter has promised the lease on the key. The promise expires
+    /// at that incarnation's [`IncarnationClaims::until`].
     holder: Option<MemberId>,
     /// The claims on the key, by incarnation. A claim is `None` if this node cannot decode it, for
     /// example because a later version of Ordu wrote it. A claim that cannot be decoded is never
@@ -100,8 +102,9 @@ impl Voter {
         }
     }
 
-    /// Ends the promise for `key`, because the incarnation `session` has deleted its claim on the
-    /// key. Does nothing if `session` is marked as stopped: its promises must expire instead.
+    /// Ends this voter's promise of the lease on `key` to the incarnation `session`, because
+    /// `session` has deleted its claim on the key. Does nothing if `session` is marked as stopped.
+    /// Promises to a stopped incarnation stay valid until they expire.
     pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ClaimKey) {
         let own = self.incarnations.get_mut(session).filter(|own| !own.has_stopped);
         let (Some(own), Some(key_state)) = (own, self.key_states.get_mut(key)) else { return };
@@ -111,7 +114,8 @@ impl Voter {
             key_state.holder = None;
         }
         if key_state.claims.is_empty() && key_state.promised.is_none() {
-            // The voter has never promised the key, so it has no ballot to remember.
+            // The voter has never granted a lease on the key, so it has no ballot number to
+            // remember.
             self.key_states.remove(key);
             self.idle.remove(key);
         } else if key_state.claims.is_empty() {
@@ -119,9 +123,11 @@ impl Voter {
         }
     }
 
-    /// Records that the incarnation `session` has stopped or was forgotten. `keys` lists the keys
-    /// that the incarnation claims. Promises to the incarnation stay valid until they expire,
-    /// because an incarnation that seems stopped may still run on the other side of a partition.
+    /// Records that the incarnation `session` has stopped, or that this node no longer tracks it.
+    /// `keys` lists the children and names that the incarnation claims. With each grant, this voter
+    /// promised to refuse the lease to other nodes for a while. These promises stay valid until
+    /// they expire, because an incarnation that seems stopped may still run on the other side of a
+    /// partition.
     pub(crate) fn handle_incarnation_stopped(
         &mut self,
         now: Time,
@@ -142,8 +148,8 @@ impl Voter {
     /// Answers a lease request of the incarnation `session`. A long answer is split into several
     /// messages. `have` is the version up to which this node has copied the journal of `session`.
     ///
-    /// The running time is proportional to the number of claims that have no promise yet. Renewing
-    /// the existing promises takes constant time.
+    /// The running time is proportional to the number of leases that `session` requests and this
+    /// voter has not granted yet. Renewing the granted leases takes constant time.
     pub(crate) fn handle_request(
         &mut self,
         now: Time,
@@ -151,7 +157,8 @@ impl Voter {
         request: LeaseRequest,
         have: Version,
     ) -> Vec<LeaseReply> {
-        // An answer covers the claims up to the journal version `have`, so 0 grants nothing.
+        // A reply grants leases only for claims up to version `have` of the requester's journal. A
+        // reply with `have: 0` therefore grants nothing.
         let nothing = LeaseReply {
             session: session.key(),
             epoch: request.epoch,
@@ -172,7 +179,8 @@ impl Voter {
             open.filter_map(|key| self.promise(now, session, key)).collect();
         let parts = refused.len().div_ceil(REFUSALS_MAX).max(1);
         let Some(parts) = u32::try_from(parts).ok().filter(|parts| *parts <= u64::BITS) else {
-            // The refusals need more parts than an answer can have.
+            // A reply is split into at most 64 messages, and the refused claims do not fit into
+            // them.
             return Vec::from([nothing]);
         };
         let mut rows = refused.chunks(REFUSALS_MAX).map(<[UngrantedClaim]>::to_vec);
@@ -183,7 +191,8 @@ impl Voter {
         (0..parts).map(part).collect()
     }
 
-    /// Promises `key` to `session`, or returns the refusal.
+    /// Promises the lease on `key` to the incarnation `session`. Returns `None` on success, and a
+    /// refusal otherwise.
     fn promise(&mut self, now: Time, session: &MemberId, key: ClaimKey) -> Option<UngrantedClaim> {
         let key_state = self.key_states.get_mut(&key).expect("a claimed key has a state");
         let claim = key_state.claims[session];
@@ -203,9 +212,9 @@ impl Voter {
         };
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
-        // Accept a low ballot if the claim's process is running, because that process already holds
-        // the lease. Leases never overlap, so no majority has granted the competing claim with the
-        // higher ballot.
+        // A competing claim may have a higher ballot. Accept this claim anyway if its process is
+        // running, because that process already holds the lease. Leases never overlap, so the
+        // competing claim cannot have won a majority.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }
@@ -225,12 +234,13 @@ impl Voter {
         None
     }
 
-    /// Removes stopped incarnations and the keys of ended children, once the promises for them have
-    /// expired. Called once per heartbeat interval.
+    /// Removes the records of stopped incarnations and the claim keys of ended children. Keeps each
+    /// one until the leases that this voter has promised for it have expired. Called once per
+    /// heartbeat interval.
     ///
-    /// `has_ended` returns whether the child of a key has ended. For a name or an unknown child,
-    /// `has_ended` returns `None`. Such a key is removed after `UNCLAIMED_KEY_RETENTION` has passed
-    /// without a claim on the key.
+    /// A claim key identifies a child or a name. `has_ended` returns whether that child has ended,
+    /// or `None` for a name or an unknown child. With `None`, the key is removed after
+    /// `UNCLAIMED_KEY_RETENTION` has passed without a claim on the key.
     pub(crate) fn clean_up(&mut self, now: Time, has_ended: impl Fn(&ClaimKey) -> Option<bool>) {
         self.incarnations.retain(|_, own| now < own.until || !own.has_stopped);
         self.idle.retain(|key, since| {

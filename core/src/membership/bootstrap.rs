@@ -21,7 +21,8 @@ use crate::types::{Map, MemberId, Time};
 /// The journals that a bootstrapping node still lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Bootstrap {
-    /// The time of the last progress: the arrival of missing data, or of a member's first digest.
+    /// The last time that the bootstrap made progress. Progress means that this node receives
+    /// journal entries that it lacks, or the first digest from a member.
     progressed: Time,
     /// One entry for each member that has sent a digest. The entry lists the journals that this
     /// node must still copy, each with the version to reach.
@@ -33,13 +34,13 @@ impl Bootstrap {
         Self { progressed: now, missing: Map::new() }
     }
 
-    /// Handles a digest of `member`. The iterator `ahead` yields the journals for which the digest
-    /// is ahead of this node's copy, each with its latest version. The function `names` returns
-    /// whether the digest lists a journal.
+    /// Handles a digest of `member`. The iterator `ahead` yields each journal that has a higher
+    /// version in the digest than on this node, together with that version. The function `names`
+    /// returns whether the digest lists a journal.
     ///
-    /// The first digest of a member determines the versions that this node waits for. A later
-    /// digest has only one effect: if it no longer lists a journal, this node stops waiting for
-    /// that journal.
+    /// The first digest of a member determines the journal versions that this node must receive to
+    /// complete its bootstrap. A later digest has only one effect: if it no longer lists a journal,
+    /// this node stops waiting for that journal.
     pub(crate) fn handle_digest(
         &mut self,
         now: Time,
@@ -84,12 +85,13 @@ impl Bootstrap {
         self.missing.contains_key(member)
     }
 
-    /// Returns whether `member` has sent a digest and all journals in the digest are copied.
+    /// Returns whether this node has received a digest from `member`, and has copied all journals
+    /// that the digest lists.
     pub(crate) fn has_all_from(&self, member: &MemberId) -> bool {
         self.missing.get(member).is_some_and(Map::is_empty)
     }
 
-    /// Returns whether all journals in the received digests are copied.
+    /// Returns whether this node has copied all journals that the received digests list.
     pub(crate) fn has_all(&self) -> bool {
         self.missing.values().all(Map::is_empty)
     }

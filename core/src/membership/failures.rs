@@ -20,15 +20,17 @@ const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 const LATENESS_MAX: u32 = 8;
 
-/// The value of `Membership::lateness` at which timeouts are doubled. At `LATENESS_MAX`, timeouts
-/// are tripled.
+/// A node that sends its own heartbeats late extends its timeouts for other members. The timeouts
+/// double when the score `Membership::lateness` reaches this value. At `LATENESS_MAX`, timeouts are
+/// tripled.
 const LATENESS_STEP: u32 = 4;
 
 impl Membership {
-    /// Extends `duration` if this node has recently sent its own heartbeats late.
+    /// Returns the timeout `duration`, extended if this node has recently sent its own heartbeats
+    /// late.
     ///
-    /// Each late heartbeat of this node extends the timeouts further. Each punctual heartbeat
-    /// shortens them again. The result is at most three times `duration`.
+    /// Each late heartbeat of this node increases the extension. Each punctual heartbeat reduces it
+    /// again. The result is at most three times `duration`.
     pub(super) fn extended(&self, duration: Duration) -> Duration {
         duration.saturating_mul(LATENESS_STEP.saturating_add(self.lateness)) / LATENESS_STEP
     }
@@ -88,8 +90,8 @@ impl Membership {
     ///
     /// An incarnation is isolated if two conditions hold. First, it has refused a connection from
     /// this node. Second, every other live member has reported in its last heartbeat that it has no
-    /// open session with the incarnation. The second condition ignores members that also refuse
-    /// connections, because they may have failed as well.
+    /// open session with the incarnation. The second condition ignores members that have also
+    /// refused a connection from this node, because they may have failed as well.
     pub(super) fn update_isolated(&mut self) {
         let up = self.incarnations.values().filter(|record| record.state.is_up());
         let (unreachable, others): (Vec<_>, Vec<_>) = up.partition(|record| record.is_unreachable);
@@ -122,7 +124,8 @@ impl Membership {
             before.saturating_add(if late < interval { 1 } else { 2 }).min(LATENESS_MAX)
         };
         if self.lateness < before {
-            // A lower lateness shortens the timeouts, so check for silent members again now.
+            // The failure timeouts shrink with `self.lateness`, so check for silent members again
+            // now.
             self.next_check = self.now;
         }
         assert!(self.lateness <= LATENESS_MAX, "the lateness is bounded");
@@ -173,7 +176,7 @@ impl Membership {
         (record.state, record.since) = (Liveness::Down, now);
         (record.link_reports, record.is_unreachable) = (None, false);
         let (member_id, silent) = (record.member_id.clone(), now.since(record.heard));
-        // The journal of a `Returning` member is still hidden from its previous failure.
+        // A `Returning` member was already down, so lookups still ignore its journal.
         if was_up {
             self.hide(member_id, silent);
         }
@@ -184,7 +187,8 @@ impl Membership {
     /// members still run their children.
     fn delay_takeovers(&mut self) {
         let now = self.now;
-        // A refused connection shows that the member has failed, not that this node is cut off.
+        // An `isolated` member has refused a connection, so it does not count as timed out. The
+        // refusal shows that the member has failed, not that this node is cut off.
         let has_timed_out = |record: &IncarnationRecord| {
             let is_recent = now.since(record.since) < self.settings.failure_timeout;
             is_recent && record.isolated.is_none()
@@ -202,7 +206,8 @@ impl Membership {
         }
     }
 
-    /// Returns the shorter failure timeout for an incarnation that no member can reach.
+    /// Returns the timeout that replaces the normal failure timeout for an incarnation that no
+    /// member can reach.
     fn unreachable_timeout(&self) -> Duration {
         let slowest = self.nodes.values().filter_map(|known| known.round_trip).max();
         let round_trips = slowest.unwrap_or(Duration::ZERO).saturating_mul(2);
@@ -227,15 +232,15 @@ impl Membership {
 
     /// Makes room for one more node, and returns whether there is room.
     ///
-    /// If the node table is full, forgets the node that has been silent for longest. Never forgets
-    /// a node that has a session with this node. Nodes that are not members are forgotten first,
-    /// and then members that are down.
+    /// If the node table is full, forgets one node: preferably a node that is not a member,
+    /// otherwise a member that is down. Within each group, forgets the node that has been silent
+    /// for longest. Never forgets a node that has a session with this node.
     ///
     /// `is_connected` tells whether the new node has a session with this node. If so, this node may
     /// also forget a live member that it knows only from reports of other members. A faulty peer
     /// therefore cannot keep real nodes out by reporting false members. `silence` is how long the
-    /// new node has been silent. If `is_connected` is false, only a node with a longer silence is
-    /// forgotten.
+    /// new node has been silent. If `is_connected` is false, this node forgets only a node that has
+    /// been silent for longer than `silence`.
     pub(super) fn free_node_slot(&mut self, silence: Duration, is_connected: bool) -> bool {
         if self.nodes.len() < MEMBERS_MAX {
             return true;
@@ -262,7 +267,7 @@ impl Membership {
         true
     }
 
-    /// Forgets a node without a session.
+    /// Removes `node` from the membership table. This node must have no session with `node`.
     fn forget_node(&mut self, node: &NodeId) {
         let known = self.nodes.remove(node).expect("the caller has looked it up");
         if let Some(address) = known.address {
@@ -270,8 +275,9 @@ impl Membership {
         }
         let record = known.current.and_then(|key| self.incarnations.remove(&key));
         let Some(IncarnationRecord { member_id, state, .. }) = record else { return };
-        // A member that was down may return, and must then use a higher incarnation counter than
-        // the one in `forgotten`. A `Retired` incarnation never returns, so it needs no entry.
+        // A member that was down may return. Record its incarnation counter in `forgotten`, so that
+        // this node accepts the member again only with a higher counter. A `Retired` incarnation
+        // never returns, so it needs no entry.
         if state != Liveness::Retired {
             self.forgotten.insert(node.clone(), member_id.incarnation().counter);
             if self.forgotten.len() > MEMBERS_MAX {

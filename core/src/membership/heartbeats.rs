@@ -92,8 +92,9 @@ impl Membership {
         self.raise_direct_counter(key, heartbeat);
         let record = self.incarnations.get_mut(&key).expect("it was found or admitted");
         record.session_since = Some(session_since);
-        // Forged reports can move the stored counter more than `JUMP_MAX` from the real one. No
-        // heartbeat could then correct it, so trust the sender's value.
+        // Forged reports from other peers can move the stored heartbeat counter more than
+        // `JUMP_MAX` away from the real counter. `raise_counter` cannot correct such a gap, so take
+        // the counter that the sender reports for itself.
         if JUMP_MAX < record.counter.abs_diff(heartbeat) {
             record.counter = heartbeat;
         }
@@ -117,7 +118,7 @@ impl Membership {
         for row in heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX) {
             let age = Duration::from_millis(row.age_ms);
             if self.own == Some(row.member_id) {
-                // The peer may have stored a counter for this node that is too high. The peer would
+                // The peer's copy of this node's heartbeat counter may be too high. The peer would
                 // then ignore this node's heartbeats, so continue counting from the peer's value.
                 if row.counter.saturating_sub(self.heartbeat) <= JUMP_MAX {
                     self.heartbeat = self.heartbeat.max(row.counter);
@@ -142,8 +143,9 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a report that another member knows `member_id`. `silence` is the time since the last
-    /// heartbeat of `member_id`. Returns whether to keep the journal of `member_id`.
+    /// Handles another member's report that the incarnation `member_id` exists. `silence` is the
+    /// time since the last heartbeat of `member_id`. Returns whether to keep the journal of
+    /// `member_id`.
     ///
     /// This node refuses an unknown incarnation if `silence` is at least half of `forget_after`.
     /// Other members may already have forgotten that incarnation, and this node must not
@@ -164,7 +166,8 @@ impl Membership {
             Ordering::Greater => return is_fresh && self.admit(member_id, silence).is_ok(),
         };
         // A stopped incarnation's journal can contain entries that must outlive it, such as child
-        // specifications. Keep the journal until other members have copied them into their own.
+        // specifications. Keep the journal until other members have copied these entries into their
+        // own journals.
         let is_kept = has_stopped && is_fresh;
         if is_kept {
             self.outputs.push_back(MembershipOutput::Retired { member_id: member_id.clone() });
@@ -234,9 +237,10 @@ impl Membership {
     /// Returns a heartbeat with one row for each incarnation that is alive, suspect or down. The
     /// first row is that of this node.
     ///
-    /// A member that is returning after it was down has no row. The row would have to contain the
-    /// latest version of the member's journal. This node does not know that version until its own
-    /// copy has caught up.
+    /// A member in the state `Returning` (it was down and sends heartbeats again) has no row. A row
+    /// contains the version up to which this node has copied the member's journal, and that copy
+    /// may still be outdated. A receiver would mark the member as up too early, after catching up
+    /// only to that version.
     pub(super) fn heartbeat_rows(&self) -> Heartbeat {
         let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let row = |&member_id: &MemberKey| {
@@ -255,8 +259,9 @@ impl Membership {
         Heartbeat { heartbeat_rows: self.own.iter().chain(others).filter_map(row).collect() }
     }
 
-    /// Raises the heartbeat counter of an incarnation to `counter`. `age` is the time since that
-    /// heartbeat. Ignores `counter` if it is not higher than the known counter, or jumps too far.
+    /// Raises the heartbeat counter of an incarnation to `counter`. `age` is the age of the
+    /// heartbeat with that counter. Ignores `counter` if it is not higher than the known counter,
+    /// or exceeds it by more than `JUMP_MAX`.
     fn raise_counter(&mut self, key: MemberKey, counter: u64, age: Duration) {
         let now = self.now;
         let Some(record) = self.incarnations.get_mut(&key) else { return };
@@ -273,8 +278,9 @@ impl Membership {
 
     /// Handles a heartbeat counter that the incarnation `key` has sent directly to this node.
     ///
-    /// A faulty peer can report counters that stay ahead of the real ones. A rising direct counter
-    /// therefore keeps the incarnation up, even if a higher counter is already known.
+    /// Peers also relay counters. A faulty peer can relay a counter that is too high, so that the
+    /// real heartbeats look old. A directly sent counter is therefore compared only with earlier
+    /// directly sent counters. Each increase keeps the incarnation up.
     fn raise_direct_counter(&mut self, key: MemberKey, counter: u64) {
         let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");
         if record.direct_counter < counter {
@@ -307,7 +313,7 @@ impl Membership {
     }
 
     /// Changes the state of an incarnation from `Returning` to `Alive`, once this node has copied
-    /// the incarnation's journal up to the reported version.
+    /// the incarnation's journal up to the version that a heartbeat has reported.
     fn complete_return(&mut self, key: MemberKey) {
         let suspect_after = self.suspect_after();
         let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");

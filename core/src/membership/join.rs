@@ -1,4 +1,5 @@
-//! Joining: a node takes an incarnation that is higher than all its earlier ones.
+//! Joining a cluster. A joining node chooses an incarnation number that is higher than all its
+//! earlier ones.
 
 use core::time::Duration;
 
@@ -11,9 +12,9 @@ use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Stamp, Time, quotient};
 use crate::wire::message::{Excluded, Message, Welcome};
 
-/// How many times the heartbeat counter of a rival must rise before the rival is considered alive.
-/// A rival is a higher incarnation of this node. Heartbeats of a stopped rival can still arrive
-/// late. They usually arrive out of order, so only a few of them raise the highest known counter.
+/// How many times the heartbeat counter of a rival (a higher incarnation of this node) must rise
+/// before the rival is considered alive. Heartbeats of a stopped rival can still arrive late. They
+/// usually arrive out of order, so only a few of them raise the highest known counter.
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 impl Membership {
@@ -81,17 +82,18 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a peer's report of `member_id`, a higher incarnation of this node. `silence` is the
-    /// time since its last heartbeat. Returns whether to treat `member_id` as stopped. The result
-    /// is `true` only while this node is joining, because the join replaces `member_id` with an
-    /// even higher incarnation.
+    /// Handles a peer's report that a higher incarnation of this node exists. `member_id` is that
+    /// incarnation, and `silence` is the time since its last heartbeat. Returns whether to treat
+    /// `member_id` as stopped. The result is `true` only while this node is joining, because the
+    /// join replaces `member_id` with an even higher incarnation.
     ///
-    /// After this node has joined, a higher incarnation is a rival. If the rival is alive, this
-    /// node stops. If the rival has stopped, this node takes an even higher incarnation.
+    /// After this node has joined, it treats a higher incarnation as a rival: another instance that
+    /// may be running under the same node id. If the rival is alive, this node stops. If the rival
+    /// has stopped, this node takes an even higher incarnation.
     ///
     /// This node keeps each incarnation for at least `rival_pause`. Each new incarnation restarts
-    /// the node's processes. The pause limits how often a faulty peer can cause such restarts by
-    /// reporting false rivals.
+    /// the node's processes. `rival_pause` thus limits how often a faulty peer can cause such
+    /// restarts by reporting false rivals.
     pub(super) fn handle_rival(&mut self, member_id: &MemberId, silence: Duration) -> bool {
         let theirs = member_id.incarnation();
         if theirs.counter > self.incarnation().counter.saturating_add(JUMP_MAX) {
@@ -130,8 +132,8 @@ impl Membership {
         rival.until = rival.until.max(now + timeout);
         rival.heartbeats = Some((first, counter));
         rival.heard = rival.heard.saturating_add(1);
-        // The rival is considered alive only if it sent this heartbeat at least a failure timeout
-        // after this node first learned of the rival.
+        // The rival (a higher incarnation of this node) counts as alive only if this node had known
+        // of it for at least a failure timeout when the heartbeat was sent.
         let lasts = timeout <= watched.saturating_sub(age);
         let heartbeats = quotient(timeout, self.settings.heartbeat_interval);
         let is_steady = RIVAL_HEARTBEATS_MIN <= rival.heard
@@ -152,16 +154,17 @@ impl Membership {
 
     /// Handles the case that this node and the peer `from` refuse each other's incarnations.
     ///
-    /// After a partition that lasted longer than `forget_after`, two nodes have forgotten each
-    /// other, and refuse each other's incarnations. Both nodes take new incarnations.
+    /// This case arises if a partition lasts longer than `forget_after`, so that the two nodes
+    /// forget each other. A forgotten node can only rejoin as a new incarnation, so both nodes take
+    /// new incarnations.
     pub(crate) fn handle_mutual_refusal(&mut self, from: &NodeId, welcome: &Welcome) {
         if self.forgotten.contains_key(from) && self.is_joined() {
             self.handle_refused_incarnation(from, welcome.counter);
         }
     }
 
-    /// Takes an incarnation above `counter`, because the peer `from` has forgotten this node and
-    /// refuses lower incarnations of this node.
+    /// Gives this node a new incarnation with a counter above `counter`. The peer `from` has
+    /// forgotten this node, and refuses its incarnations with lower counters.
     ///
     /// Each peer can force only one new incarnation per `forget_after`, so that a faulty peer
     /// cannot make this node restart endlessly.
@@ -199,8 +202,10 @@ impl Membership {
     /// Returns the time at which a joining node stops waiting for answers, or `None` if it waits
     /// without a limit.
     ///
-    /// The node waits for one failure timeout. The wait starts again when the first session opens,
-    /// so that the peer has time to answer the join request.
+    /// A node that may create a cluster, or that a peer has refused, waits for one failure timeout.
+    /// This wait starts again when the first session opens, so that the connected peer has time to
+    /// answer the join request. After the first `Welcome`, any node waits for at most one more
+    /// heartbeat interval.
     pub(super) fn join_deadline(&self, joining: &Joining) -> Option<Time> {
         let gives_up = self.settings.may_create_cluster || joining.refusal.is_some();
         let silent = gives_up.then(|| joining.since + self.settings.failure_timeout);
@@ -208,7 +213,8 @@ impl Membership {
         silent.into_iter().chain(welcomed).min()
     }
 
-    /// Joins a cluster, starts a cluster, or exits, once no more answers are expected.
+    /// Joins a cluster, starts a cluster, or exits, once the node expects no more answers to its
+    /// `Join` messages.
     ///
     /// * After the first `Welcome`, the node joins as soon as all connected peers have answered. It
     ///   waits at most one heartbeat interval for these answers.
@@ -243,7 +249,8 @@ impl Membership {
         let member_id = self.create_incarnation(highest);
         self.outputs.push_back(MembershipOutput::Joined { member_id, stamp_floor });
         // An operator may already have evicted this node, or removed it from the member list. The
-        // node could not leave while it was still joining, so apply these decisions now.
+        // node could not leave while it was still joining, so apply the evictions and the member
+        // list now.
         self.apply_policy();
         self.is_alone = has_seeds && !is_welcome;
         if self.is_alone {

@@ -19,7 +19,7 @@ use crate::wire::message::{Heartbeat, Link};
 /// The state of a member's direct links, from its last heartbeat.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LinkReports {
-    /// The time at which the heartbeat arrived.
+    /// The arrival time of the heartbeat that carried these reports.
     at: Time,
     heard: Map<MemberKey, LinkReport>,
 }
@@ -33,7 +33,8 @@ struct LinkReport {
 }
 
 impl LinkReports {
-    /// Extracts the links from `heartbeat`. `at` is the arrival time of the heartbeat.
+    /// Extracts from `heartbeat` the state of the sender's direct links to other members. `at` is
+    /// the arrival time of the heartbeat.
     pub(super) fn of(heartbeat: &Heartbeat, at: Time) -> Self {
         let rows = heartbeat.heartbeat_rows.iter().take(INCARNATIONS_MAX);
         let heard = rows.map(|row| {
@@ -53,7 +54,8 @@ impl Membership {
     /// Returns the links between all members that are up. Takes O(n² log n) time for n members.
     ///
     /// If both directions of a link are broken, only the direction that failed first is reported as
-    /// broken. Both are reported if they failed less than half of the failure timeout apart.
+    /// broken. If the second direction fails within half of the failure timeout after the first,
+    /// both are reported.
     pub(crate) fn links(&self) -> Vec<LinkView> {
         let present = self.nodes.keys().filter_map(|node| self.present(node));
         let up: Vec<&IncarnationRecord> = present.filter(|record| record.state.is_up()).collect();

@@ -2,17 +2,17 @@
 //!
 //! Each node counts the heartbeats that it sends, and sends this counter with each message. Members
 //! relay the counters of other members, so heartbeats also travel around a broken link. A node
-//! considers a member down when the known counter of that member has not risen within the failure
+//! considers a member down when it has seen no rise of that member's counter within the failure
 //! timeout. Only the member itself raises its counter, so relayed counters cannot make a dead
 //! member look alive. Each node decides for itself which members are down, and does not replicate
 //! the decision. An incarnation is one run of a node. A node *retires* an incarnation that has
-//! left, was evicted, or was replaced by a later incarnation. Unlike a member that is down, a
-//! retired incarnation never returns.
+//! left, was evicted, or was replaced by a later incarnation. A member that is down can come back,
+//! but a retired incarnation cannot.
 //!
 //! Sources: the heartbeats follow van Renesse et al., "A Gossip-Style Failure Detection Service",
-//! Middleware '98, but each counter also carries the time since it last rose. The longer timeouts
-//! of a slow node follow Dadgar et al., "Lifeguard: Local Health Awareness for More Accurate
-//! Failure Detection", DSN-W 2018.
+//! Middleware '98, but each counter also carries the time since it last rose. A node that sends its
+//! own heartbeats late extends its timeouts, as in Dadgar et al., "Lifeguard: Local Health
+//! Awareness for More Accurate Failure Detection", DSN-W 2018.
 
 pub(crate) mod bootstrap;
 mod failures;
@@ -79,11 +79,12 @@ pub(crate) enum SenderStatus {
     /// The peer has not answered this node's [`Message::Hello`] yet. Only [`Message::Hello`] is
     /// accepted.
     Unverified,
-    /// The sender's incarnation was replaced, evicted or refused. Only [`Message::Hello`] and
-    /// messages about this node's incarnations are accepted.
+    /// The sender's incarnation was replaced, evicted or refused. This node accepts only
+    /// [`Message::Hello`] and messages that may force this node to take a new incarnation. It also
+    /// answers heartbeats.
     Stale,
-    /// The sender has left. Updates of its own journal are ignored, but its copies of other
-    /// journals are accepted.
+    /// The sender has left. This node ignores updates of the sender's own journal, but accepts the
+    /// sender's copies of other journals.
     Left(MemberId),
     /// The sender has not joined yet. Only [`Message::Hello`], [`Message::Join`] and
     /// [`Message::Welcome`] are accepted.
@@ -143,25 +144,27 @@ pub(crate) struct Membership {
     /// The latest known incarnation of each node.
     incarnations: Map<MemberKey, IncarnationRecord>,
     rival: Option<Rival>,
-    /// How long this node keeps its incarnation before a reported `Rival` can force a new one. The
-    /// time doubles with each forced incarnation, from the failure timeout up to `forget_after`.
+    /// The minimum time that this node keeps an incarnation. After that time, a peer's report of a
+    /// higher incarnation of this node can force a new one. The time doubles with each forced
+    /// incarnation, from the failure timeout up to `forget_after`.
     rival_pause: Duration,
-    /// The last incarnation counter of each forgotten node. A forgotten node must use a higher
-    /// counter to connect as a member again.
+    /// The last incarnation counter of each node that was down and that this node has since
+    /// forgotten. A forgotten node must use a higher counter to connect as a member again.
     forgotten: Map<NodeId, u64>,
     /// The time of the next check for silent members.
     next_check: Time,
-    /// The earliest time at which this node marks a member as down.
+    /// This node marks no member as down before this time.
     grace_until: Time,
     /// The earliest time at which this node takes over children of failed members.
     takeover_after: Time,
     /// The earliest time at which this node assigns children to members. If this node replaces a
-    /// running node with the same id, the delay lets that node stop its children.
+    /// running node with the same id, this node waits so that the old node has time to stop its
+    /// children.
     pub(crate) place_after: Time,
     /// Whether this node started a cluster because no seed answered, and has had no session since.
     pub(crate) is_alone: bool,
-    /// A score for how late this node sent its recent heartbeats. A higher value extends the
-    /// timeouts for other members.
+    /// A score for how late this node sent its recent heartbeats. With a higher value, this node
+    /// waits longer before it considers a silent member failed.
     lateness: u32,
     policy: Policy,
     /// Outputs for the node to carry out, in order.
@@ -176,7 +179,7 @@ struct MembershipSettings {
     role: Role,
     /// Whether the node starts a cluster when no seed answers.
     may_create_cluster: bool,
-    /// Whether a node with no configured seeds expects some later, and delays starting a cluster.
+    /// Whether a node with no configured seeds waits for `Input::Seeds` before it starts a cluster.
     awaits_seeds: bool,
     rule: String,
     shared_settings: SharedSettings,
@@ -215,10 +218,11 @@ struct Joining {
 struct Rival {
     member_id: MemberId,
     since: Time,
-    /// The time at which the rival is considered stopped. New heartbeats of the rival postpone this
-    /// time.
+    /// The time from which this node assumes that the incarnation `member_id` has stopped. New
+    /// heartbeats of that incarnation postpone this time.
     until: Time,
-    /// The counters of the first and the latest heartbeat that the rival sent after `since`.
+    /// The counters of the first and the latest heartbeat that the incarnation `member_id` sent
+    /// after `since`.
     heartbeats: Option<(u64, u64)>,
     /// How many times a higher heartbeat counter of the rival was reported.
     heard: u32,
@@ -236,14 +240,16 @@ struct NodeRecord {
     /// The time at which the last frame from the node arrived on a direct session.
     heard: Option<Time>,
     current: Option<MemberKey>,
-    /// The last time at which the peer connected, or another member reported the peer.
+    /// The last time at which the peer connected, or this node learned of the peer's address or of
+    /// a new incarnation of the peer.
     since: Time,
-    /// The last time at which a refusal by this peer made this node take a new incarnation.
+    /// The last time that this peer refused this node's incarnation, and so forced this node to
+    /// take a new one.
     denied: Option<Time>,
     /// Set when a new incarnation of the peer joins while the old incarnation is still up. Holds
-    /// the old incarnation, and a time by which the old incarnation had started.
+    /// the old incarnation and an upper bound on its start time.
     superseded: Option<(Incarnation, Time)>,
-    /// Limits the events about invalid messages, settings and clocks of the peer.
+    /// Limits the rate of events that report a problem with the peer's messages, settings or clock.
     complaints: TokenBucket,
 }
 
@@ -254,7 +260,7 @@ struct PeerSession {
     heard: Time,
     /// Whether the peer has answered a [`Message::Hello`] and uses the same settings.
     verified: bool,
-    /// Whether a difference between the wall clocks was reported to the user.
+    /// Whether this node has reported to the user that the peer's wall clock differs from its own.
     clock_reported: bool,
     /// Whether this node refused the peer because of different settings. A refused peer is dialled
     /// again after the failure timeout.
@@ -274,34 +280,37 @@ struct PeerSession {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct IncarnationRecord {
     member_id: MemberId,
-    /// The highest known heartbeat counter of the incarnation, including relayed counters.
+    /// The highest heartbeat counter of the incarnation that this node has received, directly or
+    /// through other members.
     counter: u64,
     /// The highest heartbeat counter that the incarnation itself has sent to this node.
     direct_counter: u64,
-    /// The time at which the heartbeat counter last rose. For a relayed counter, this is the
-    /// arrival time minus the reported age.
+    /// The time at which the heartbeat counter last rose. If another member relayed the counter,
+    /// this time is the arrival time minus the counter's age, as reported by that member.
     heard: Time,
     /// The start time of the session that delivered the incarnation's last frame to this node.
     /// `None` if no frame has arrived directly.
     session_since: Option<Time>,
     /// The time of the latest of these events: this node learned of the incarnation, marked it as
-    /// down, or saw it return. For an incarnation that was already down when first reported, the
-    /// field starts at the time of the last heartbeat.
+    /// down, or saw it return. If the incarnation was already down when this node learned of it,
+    /// the initial value is the time of the incarnation's last heartbeat.
     since: Time,
-    /// The time from which failure detection measures the incarnation's silence. This is the last
-    /// rise of `counter` or `direct_counter`. Later pauses of this node are added to it.
+    /// The time from which failure detection measures the incarnation's silence. This is the time
+    /// at which `counter` or `direct_counter` last increased. If this node is paused afterwards,
+    /// the time moves forward by the length of the pause.
     silent_since: Time,
     /// This node has copied the incarnation's journal without gaps up to this version.
     closed: Version,
     state: Liveness,
-    /// The role from `entry`, or the default role until an entry arrives.
+    /// The role that the incarnation has published in its journal (see the field `entry`). Holds
+    /// the default role until that entry arrives.
     role: Role,
     /// The incarnation's description of itself, from its journal. An undecodable update is ignored.
     entry: Option<MemberEntry>,
     /// Whether a `MemberEntry` has arrived, even an undecodable one.
     has_published: bool,
-    /// The direct links of the incarnation, from its last heartbeat. `None` if the incarnation is
-    /// not up, or has sent no heartbeat yet.
+    /// The state of the incarnation's direct links to other members, as reported in its last
+    /// heartbeat. `None` if the incarnation is not up, or has sent no heartbeat yet.
     link_reports: Option<LinkReports>,
     /// Whether the incarnation is up, but refused the last connection attempt of this node.
     is_unreachable: bool,
@@ -313,9 +322,9 @@ struct IncarnationRecord {
 
 /// The state of an incarnation, as seen by this node.
 ///
-/// A `Returning` incarnation was down and sends heartbeats again. This node ignores the entries of
-/// a returning incarnation until it has copied the incarnation's journal up to the version `head`.
-/// `head` is `None` until a heartbeat reports the latest version of the journal.
+/// A `Returning` incarnation was marked as down, but now sends heartbeats again. This node ignores
+/// the entries of a returning incarnation until it has copied the incarnation's journal up to the
+/// version `head`. `head` is `None` until a heartbeat reports the latest version of the journal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 enum Liveness {
     Alive,
@@ -326,7 +335,8 @@ enum Liveness {
 }
 
 impl Liveness {
-    /// Returns whether the incarnation is up. Lookups use its journal only while it is up.
+    /// Returns whether the incarnation is up. Name and group lookups ignore the journal of an
+    /// incarnation that is not up.
     fn is_up(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
@@ -334,7 +344,7 @@ impl Liveness {
 
 impl Membership {
     /// Creates the state machine of a node, dials its seeds and starts to join. A node without
-    /// seeds can start a cluster at once, unless `awaits_seeds` is set.
+    /// seeds can start a cluster at once, unless `config.awaits_seeds` is set.
     pub(crate) fn new(config: &Config, rule: &str, mut random: Random, now: Time) -> Self {
         let settings = MembershipSettings {
             id: config.id.clone(),
@@ -406,8 +416,9 @@ impl Membership {
         if matches!(self.phase, JoinPhase::Stopped) {
             return;
         }
-        // A rival is a higher incarnation of this node. At `rival.until`, the rival is considered
-        // stopped, and this node takes an even higher incarnation.
+        // A rival has this node's id and a higher incarnation, and may still be running. At
+        // `rival.until`, this node considers the rival stopped, and takes an even higher
+        // incarnation.
         if let Some(Rival { member_id, .. }) = self.rival.take_if(|rival| rival.until <= now) {
             let pause = self.rival_pause.saturating_mul(2).max(self.settings.failure_timeout);
             self.rival_pause = pause.min(self.settings.forget_after);
@@ -471,8 +482,8 @@ impl Membership {
         self.wall = Some((self.now, wall));
     }
 
-    /// Advances the time to `now`. If this node was paused, failure detection does not add the
-    /// pause to the time for which other members have been silent.
+    /// Advances the time to `now`. If this node was paused, failure detection does not count the
+    /// pause as silence of the other members.
     pub(crate) fn advance(&mut self, now: Time) {
         assert!(self.now <= now, "time went backwards: {} is before {}", now, self.now);
         let asked = self.poll_timeout().map_or(now, |at| at.max(self.now));

@@ -1,9 +1,9 @@
-//! Decisions of operators about the membership: the list of permitted members, and evictions.
+//! Applies evictions and the list of permitted members. Operators set both.
 //!
 //! The member list and the evictions are replicated to all members. Each member applies them
 //! independently. A node that is evicted or missing from the list leaves gracefully, and the other
-//! members wait until it has left. If the node is down, or if the eviction is marked as immediate,
-//! the other members remove the node without waiting. A node that is missing from the list cannot
+//! members wait until it has left. The other members remove such a node without waiting if it is
+//! down, or if its eviction is marked as immediate. A node that is missing from the list cannot
 //! join.
 
 use alloc::collections::BTreeSet;
@@ -74,7 +74,8 @@ impl Membership {
         let reason = exit_reason(excluded);
         match excluded {
             Excluded::NotListed => self.handle_join_refusal(Some(from), reason),
-            // A correct peer excludes only incarnations that it has heard from.
+            // A correct peer excludes only incarnations that it has heard from. If `last` is later
+            // than this node's incarnation, the peer is faulty.
             Excluded::Evicted(last) | Excluded::Delisted(last) => {
                 if self.is_joined() && self.incarnation() == *last {
                     self.exit_with(reason);
@@ -85,8 +86,9 @@ impl Membership {
         }
     }
 
-    /// Returns whether `incarnation` of `node` may still return. The result is `false` if `node` is
-    /// unknown, or if a later incarnation replaced `incarnation` at least `forget_after` ago.
+    /// Returns whether `incarnation` of `node` could still reappear in the cluster. The result is
+    /// `false` if `node` is unknown, or if a later incarnation replaced `incarnation` at least
+    /// `forget_after` ago.
     pub(crate) fn remembers(&self, node: &NodeId, incarnation: Incarnation) -> bool {
         self.present(node).is_some_and(|record| {
             record.member_id.incarnation() <= incarnation
@@ -97,8 +99,8 @@ impl Membership {
     /// Refuses a message from an `incarnation` of `peer` that was removed from the cluster, and
     /// tells `peer` the reason.
     ///
-    /// Operators may have permitted `peer` again since the removal. `peer` must then take a new
-    /// incarnation, because a removed incarnation never returns.
+    /// An operator may have put `peer` back on the member list since the removal. `peer` must then
+    /// take a new incarnation, because a removed incarnation can never rejoin.
     pub(super) fn refuse_excluded(&mut self, peer: &NodeId, incarnation: Incarnation) {
         match self.policy.exclusion(peer, incarnation) {
             Some(excluded) => self.send_refusal(peer, Message::Excluded(excluded)),
@@ -106,7 +108,7 @@ impl Membership {
         }
     }
 
-    /// Applies the decisions of operators to all members, including this node.
+    /// Applies the evictions and the list of permitted nodes to all members, including this node.
     pub(super) fn apply_policy(&mut self) {
         for key in self.incarnations.keys().copied().collect::<Vec<MemberKey>>() {
             let record = &self.incarnations[&key];

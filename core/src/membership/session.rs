@@ -25,7 +25,7 @@ const HEARTBEAT_GAP_MIN: Duration = Duration::from_millis(10);
 const REDIAL_MIN: Duration = Duration::from_millis(10);
 
 impl Membership {
-    /// Handles a new session with `peer`, and sends a greeting.
+    /// Handles a new session with `peer`, and sends it a `Hello` message.
     pub(crate) fn handle_connected(&mut self, peer: &NodeId) {
         let now = self.now;
         assert!(*peer != self.settings.id, "the transport connected the node with itself");
@@ -149,12 +149,12 @@ impl Membership {
                 self.compare_clocks(peer, echo, hello.wall);
                 self.open(peer);
             }
-            // The peer has answered a greeting of an earlier session.
+            // The peer has answered a `Hello` from an earlier session.
             Some(_) => (),
         }
     }
 
-    /// Sets the voter set that this node sends in its greetings.
+    /// Sets the voter set that this node sends in the `Hello` message at the start of each session.
     pub(crate) fn handle_voter_set(&mut self, voter_set: &VoterSet) {
         self.settings.shared_settings.voter_set = Some(voter_set.clone());
     }
@@ -179,7 +179,8 @@ impl Membership {
         self.nodes.get(node).is_some_and(NodeRecord::is_open)
     }
 
-    /// Repeats unanswered greetings and join requests, and ends silent sessions.
+    /// Resends unanswered `Hello` and `Join` messages. Ends each session in which the peer has been
+    /// silent for too long.
     pub(super) fn check_sessions(&mut self) {
         let (now, patience) = (self.now, self.extended(self.settings.failure_timeout));
         let is_joining = matches!(self.phase, JoinPhase::Joining(_));
@@ -236,8 +237,8 @@ impl Membership {
     /// Replaces the seeds with `addresses`. Dials each seed that is not the address of a connected
     /// peer, and stops dialling removed seeds.
     ///
-    /// This node still remembers which of the remaining seeds have refused it. Takes O(n log m)
-    /// time for n addresses and m members.
+    /// If an address was already a seed, this node still remembers whether that seed has refused a
+    /// connection or a handshake. Takes O(n log m) time for n addresses and m members.
     pub(crate) fn handle_seeds(&mut self, addresses: &[Address]) {
         if matches!(self.phase, JoinPhase::Stopped) {
             return;
@@ -266,7 +267,8 @@ impl Membership {
         self.outputs.extend(dials.map(MembershipOutput::Emit));
     }
 
-    /// Sends the next heartbeat early, so that peers soon learn of a changed link.
+    /// Sends the next heartbeat early, so that peers soon learn that this node has opened a session
+    /// or that a connection was refused.
     fn hasten_heartbeat(&mut self) {
         let earliest = self.now.max(self.last_heartbeat + HEARTBEAT_GAP_MIN);
         self.next_heartbeat = self.next_heartbeat.min(earliest);
@@ -300,7 +302,8 @@ impl Membership {
     }
 
     fn send_hello(&mut self, to: &NodeId, echo: Option<Time>) {
-        // Greetings contain the wall clock, so the node sends none before the first reading.
+        // A `Hello` contains the wall time, so the node sends none until it has a reading of the
+        // wall clock.
         let Some(wall) = self.wall_at(self.now) else { return };
         let (sent, rule) = (self.now, self.settings.rule.clone());
         let shared_settings = self.settings.shared_settings.clone();
@@ -310,12 +313,13 @@ impl Membership {
         self.send(to, Message::Hello(hello));
     }
 
-    /// Returns an earlier and the latest incarnation of `node`, if the earlier incarnation was
-    /// still up when it was replaced. A greeting with this pair makes the earlier incarnation stop.
+    /// Returns the pair `(earlier, latest)` if the latest incarnation of `node` replaced an earlier
+    /// one that was still up. A `Hello` message with this pair makes the earlier incarnation stop.
     ///
-    /// Returns `None` unless the latest incarnation has used a session with this node that began
-    /// after the earlier incarnation started. Reports of other members and delayed frames could
-    /// describe an incarnation that has already stopped.
+    /// The latest incarnation must have sent a frame directly to this node, over a session that
+    /// began after the earlier incarnation started. Otherwise, the result is `None`, because the
+    /// latest incarnation may have stopped long ago. Reports of other members and delayed frames do
+    /// not rule this out.
     fn succession(&self, node: &NodeId) -> Option<(Incarnation, Incarnation)> {
         let known = self.nodes.get(node)?;
         let later = &self.incarnations[&known.current?];
@@ -331,8 +335,8 @@ impl Membership {
         Some(WallTime::from_millis(ahead.saturating_sub(ms(read.since(time)))))
     }
 
-    /// Compares this node's wall clock with the peer's. `theirs` is the peer's reading, taken
-    /// between the time `sent` and now.
+    /// Compares this node's wall clock with the peer's. `theirs` is the time that the peer's clock
+    /// showed at some moment between `sent` and now.
     ///
     /// Reports a clock difference only if the round-trip time cannot explain it. A second report
     /// follows only if the clocks first agree and then differ again.
@@ -357,7 +361,8 @@ impl Membership {
         }
     }
 
-    /// Opens the session with `peer`, which has answered a greeting.
+    /// Marks the session with `peer` as open, after `peer` has answered this node's `Hello`
+    /// message.
     fn open(&mut self, peer: &NodeId) {
         let session = self.session_mut(peer).filter(|session| !session.verified);
         let Some(session) = session else { return };

@@ -28,12 +28,13 @@ impl Membership {
     }
 
     /// Iterates over the members, this node included, in the order of their ids. Omits members that
-    /// have left or are forgotten.
+    /// have left, and down members that this node has removed from its membership table.
     pub(crate) fn members(&self) -> impl Iterator<Item = (&NodeId, MemberView)> {
         self.nodes.keys().filter_map(|node| Some((node, self.member(node)?)))
     }
 
-    /// Returns the member `node`, or `None` if it has not joined, has left or is forgotten.
+    /// Returns a view of the member `node`. Returns `None` if `node` has not joined, has left, or
+    /// was dropped from this node's records after a long silence.
     pub(crate) fn member(&self, node: &NodeId) -> Option<MemberView> {
         let record = self.present(node)?;
         let entry = record.entry.as_ref();
@@ -93,8 +94,9 @@ impl Membership {
         self.record(member_id).is_some_and(|record| record.state.is_up())
     }
 
-    /// Iterates over the members that can take over from a stopped member, this node included,
-    /// ordered by id. Omits clients, and members that are down, still joining or leaving.
+    /// Iterates over the members that can take over from a stopped member, ordered by id. The
+    /// result can include this node. Omits clients, and members that are down, still joining or
+    /// leaving.
     pub(crate) fn live(&self) -> impl Iterator<Item = (&NodeId, &MemberEntry)> {
         self.nodes.keys().filter_map(|node| {
             let record = self.present(node)?;
@@ -117,23 +119,24 @@ impl Membership {
         self.incarnations.values().filter(stays).map(|record| &record.member_id)
     }
 
-    /// Iterates over the incarnations that are up or may return, including this node.
+    /// Iterates over the incarnations that are up, or that are down but may come back. Includes
+    /// this node.
     pub(crate) fn not_forgotten(&self) -> impl Iterator<Item = &MemberId> {
         let lasts = |record: &&IncarnationRecord| record.state != Liveness::Retired;
         self.incarnations.values().filter(lasts).map(|record| &record.member_id)
     }
 
-    /// Iterates over the incarnations from which a majority is computed, including this node and
-    /// down members. Omits clients, and incarnations that have left or were removed. Includes
-    /// incarnations with an unknown role.
+    /// Iterates over the incarnations that count towards the cluster size when a majority is
+    /// computed. Includes this node and the members that are down. Omits clients, and incarnations
+    /// that have left or were removed. Includes incarnations with an unknown role.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &MemberId> {
         let counts =
             |record: &&IncarnationRecord| record.state != Liveness::Retired && record.role.counts();
         self.incarnations.values().filter(counts).map(|record| &record.member_id)
     }
 
-    /// Returns whether `member_id` counts toward a majority. Clients do not count. Also returns
-    /// `true` if `member_id` is not the current incarnation of its node.
+    /// Returns whether `member_id` counts toward a majority. Members with the client role do not
+    /// count. Also returns `true` if `member_id` is not the current incarnation of its node.
     pub(crate) fn counts(&self, member_id: &MemberId) -> bool {
         self.record(member_id).is_none_or(|record| record.role.counts())
     }
@@ -179,8 +182,8 @@ impl Membership {
     }
 
     /// Returns `true` if no known member can be running on the other side of a network partition.
-    /// For that, each known incarnation must be up, permanently removed, or down with an address
-    /// that refuses connections.
+    /// This holds if each known incarnation is up, is permanently removed, or is down and its
+    /// address refuses connections.
     pub(crate) fn is_complete(&self) -> bool {
         self.incarnations.values().all(|record| match record.state {
             Liveness::Alive | Liveness::Suspect | Liveness::Retired => true,

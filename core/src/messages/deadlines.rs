@@ -56,7 +56,8 @@ impl<T> Deadlines<T> {
         self.entries.remove(key).map(|(_, tag)| tag)
     }
 
-    /// Returns the tag of a deadline, for example to replace the waker of a task.
+    /// Returns the value that was inserted with the deadline `key`. If the value holds a task's
+    /// waker, for example, the caller can replace the waker.
     pub fn get_mut(&mut self, key: u64) -> Option<&mut T> {
         self.entries.get_mut(key).map(|(_, tag)| tag)
     }

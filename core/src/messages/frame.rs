@@ -1,4 +1,4 @@
-//! The frames of the data plane.
+//! The frames of the data plane, which carries messages to processes, their replies, and monitors.
 //!
 //! A frame consists of a type byte, a flags byte, a sequence number, the fields of its [`Header`],
 //! and a payload. The payload has no length prefix: it fills the rest of the frame. The receiver
@@ -58,8 +58,9 @@ pub enum EndReason {
     /// The node of the process is down, has left, or runs as another incarnation. After a network
     /// partition, the process may still be running.
     NodeDown,
-    /// The process had ended before the monitor reached its node. Also reported if a peer refuses
-    /// the monitor, because this node already has 65,536 calls and monitors open there.
+    /// The process had ended before the monitor reached its node. A peer also reports this reason
+    /// when it refuses a monitor because this node already has 65,536 calls and monitors open on
+    /// that peer.
     Unknown,
 }
 
@@ -187,7 +188,7 @@ headers! {
     67 Publish { to: MemberKey, scope: Scope, group: Name, }
     /// A request to report when a process ends. The fields `to` and `number` identify the process.
     68 Monitor { to: MemberKey, key: CallKey, number: u64, }
-    /// The answer to a monitor.
+    /// The answer to a `Monitor` frame. Reports that the monitored process has ended.
     69 Ended { key: CallKey, reason: EndReason, }
     /// The caller has dropped a call or monitor.
     70 Forget { key: CallKey, }

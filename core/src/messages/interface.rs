@@ -12,7 +12,7 @@ pub enum RouterInput<T> {
     /// This node has joined the cluster as a new incarnation
     /// ([`Event::Joined`](crate::Event::Joined)).
     Joined(MemberId),
-    /// The members, names, children or groups that this node knows have changed
+    /// This node's view of the members, names, children or groups has changed
     /// ([`Output::View`](crate::Output::View)).
     View(ViewChange),
     /// A session with `peer` is open.
@@ -35,7 +35,7 @@ pub enum RouterInput<T> {
     /// A user calls a process. [`RouterOutput::Reply`] answers the call, at the latest when the
     /// call times out.
     Call {
-        /// The tag of the call.
+        /// The id that the caller gave the call in `RouterInput::Call`.
         tag: T,
         /// The process.
         to: Target,
@@ -47,7 +47,7 @@ pub enum RouterInput<T> {
     /// A user sends a message to a process, and expects no reply. [`RouterOutput::Sent`] answers
     /// the request at once.
     Send {
-        /// The tag of the request.
+        /// The tag that the user gave to the request to identify it.
         tag: T,
         /// The process.
         to: Target,
@@ -68,7 +68,7 @@ pub enum RouterInput<T> {
     },
     /// A user waits for a process to end. [`RouterOutput::Ended`] answers the request.
     Monitor {
-        /// The tag of the monitor.
+        /// The tag that identifies this request and its answer.
         tag: T,
         /// The process, on any node.
         process: ProcessId,
@@ -76,7 +76,7 @@ pub enum RouterInput<T> {
     /// A user no longer waits for a call or monitor. If the deadline of the call has already
     /// passed, the router still reports the timeout.
     Cancel {
-        /// The tag of the call or monitor.
+        /// The tag that the user gave to the call or monitor to identify it.
         tag: T,
     },
     /// A process of this node has started, and can receive messages.
@@ -90,7 +90,8 @@ pub enum RouterInput<T> {
         /// Local id of the process.
         number: u64,
     },
-    /// A process of this node has ended. Its open calls fail with [`CallFailure::Ended`].
+    /// A process of this node has ended. Unanswered calls to the process fail with
+    /// [`CallFailure::Ended`].
     Ended {
         /// Local id of the process.
         number: u64,
@@ -136,7 +137,7 @@ pub enum RouterOutput<T> {
     },
     /// The result of a call.
     Reply {
-        /// The tag of the call.
+        /// An id that the caller chooses. `RouterOutput::Reply` carries the same id.
         tag: T,
         /// The reply, or why there is none.
         result: Result<Payload, CallError>,

@@ -1,12 +1,12 @@
 //! The data plane: messages to processes, their replies, and monitors.
 //!
 //! The sender looks up a process in its local copy of the cluster state. The address of a message
-//! names one process on one incarnation of a node. The receiving node only checks that this process
-//! exists, and needs no cluster state for the check. Messages therefore bypass the state machine of
-//! the [`Node`](crate::Node).
+//! names one process on one incarnation of a node. The receiving node only checks that the
+//! addressed process exists, and needs no cluster state for the check. Messages therefore bypass
+//! the state machine of the [`Node`](crate::Node).
 //!
-//! * [`Peer`] contains the calls and monitors between this node and one peer. Peers share no state,
-//!   so several threads can use different peers at the same time.
+//! * [`Peer`] contains the calls and monitors between this node and one peer. `Peer` values share
+//!   no state, so several threads can use different `Peer` values at the same time.
 //! * [`Deadlines`] finds the calls that have timed out.
 //! * [`Router`] is the data plane of a whole node. It is intended for simulations, and for programs
 //!   that use this crate with their own I/O.

@@ -13,14 +13,15 @@ use crate::wire::message::CallFailure;
 
 /// Maximum calls and monitors that a peer can have open on this node.
 const SERVED_MAX: usize = 1 << 16;
-/// Maximum remaining time of a call, in milliseconds: a day. A longer time in a received call is
-/// capped at this value.
+/// Maximum time until the deadline of a received call, in milliseconds (one day). The node reduces
+/// a longer time to this value.
 const REMAINING_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// The metadata of a call.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct CallInfo {
-    /// How long the caller still waits for the reply. Rounded up to milliseconds in a frame.
+    /// How long the caller still waits for the reply. A frame carries this time rounded up to whole
+    /// milliseconds.
     pub remaining: Duration,
     /// The chain of processes that wait for this call, starting with the first caller. A call to a
     /// process in this chain would deadlock. A frame contains only the last 16 processes.
@@ -39,8 +40,8 @@ pub struct RemoteCall {
 
 /// The calls, messages and monitors between this node and one peer, in both directions.
 ///
-/// `T` is the type of the tag that identifies a call or monitor of this node. Each tag is returned
-/// exactly once, with the result of its call or monitor.
+/// `T` is the type of the tag that identifies a call or monitor of this node. The `Peer` hands each
+/// tag back exactly once, with the result of the call or monitor.
 ///
 /// The methods return the frames to send. Send them in one [`Lane`](crate::wire::message::Lane), in
 /// the order in which they were created. The receiver drops a frame that arrives after a newer
@@ -50,11 +51,13 @@ pub struct RemoteCall {
 ///
 /// Calls fail when the session with the peer ends. Monitors continue in the next session. The
 /// transport may switch to a new session before [`Peer::handle_connected`] is called. A call sent
-/// in between fails with the old session, although the peer may receive and handle it.
+/// between these two events still counts as part of the old session. The call therefore fails,
+/// although the peer may receive and handle it.
 #[derive(Debug)]
 pub struct Peer<T> {
     is_connected: bool,
-    /// The number of sessions so far.
+    /// Counts the sessions that have started with the peer. The count identifies the current
+    /// session.
     session: u32,
     /// The sequence number of the last sent frame. A new session does not reset the number.
     sent: u64,
@@ -70,7 +73,7 @@ pub struct Peer<T> {
 #[derive(Debug)]
 struct Open<T> {
     tag: T,
-    /// The incarnation that runs the process.
+    /// The incarnation that runs the called or monitored process.
     to: MemberKey,
     /// The local id of the monitored process; `None` for a call.
     monitored: Option<u64>,
@@ -102,27 +105,27 @@ pub enum Arrival<T> {
     Monitor {
         /// The local id of the process.
         number: u64,
-        /// The monitor to answer with [`Peer::ended`] when the process ends. If the process is not
-        /// running, answer at once.
+        /// The peer's request. Answer it with [`Peer::ended`] when the process ends. If the process
+        /// is not running, answer at once.
         monitor: RemoteCall,
     },
     /// The peer has canceled a call or monitor, and no longer expects an answer.
     Forget {
         /// The local id of the process.
         number: u64,
-        /// The call or monitor.
+        /// The call or monitor that the peer has canceled.
         dropped: RemoteCall,
     },
     /// The result of a call.
     Reply {
-        /// The tag of the call.
+        /// The value that the caller passed to identify the call.
         tag: T,
         /// The reply of the process, or why there is none.
         result: Result<Payload, CallFailure>,
     },
     /// The end of a monitored process.
     Ended {
-        /// The tag of the monitor.
+        /// The tag that the caller passed when it created the monitor.
         tag: T,
         /// Why the process ended.
         reason: EndReason,
@@ -215,7 +218,7 @@ impl<T> Peer<T> {
         (key, self.encode(&header, payload))
     }
 
-    /// Sends a one-way message to a process. Returns the frame to send. `payload` has the same
+    /// Sends a one-way message to a process. Returns the frame to send. `payload` has the same size
     /// limit as in [`Peer::call`].
     pub fn send(&mut self, to: &ProcessId, payload: &[u8]) -> Blob {
         self.encode(&Header::Send { to: to.member_id.key(), number: to.number }, payload)
@@ -242,8 +245,8 @@ impl<T> Peer<T> {
 
     /// Drops a call or monitor, because its deadline has passed or its caller no longer waits.
     ///
-    /// Returns the tag and, if a session is open, the frame to send. Returns `None` if the call or
-    /// monitor has already ended.
+    /// Returns the tag of the call or monitor. If a session is open, also returns a frame that
+    /// tells the peer of the cancellation. Returns `None` if the call or monitor has already ended.
     pub fn cancel(&mut self, key: CallKey) -> Option<(T, Option<Blob>)> {
         let tag = self.open.remove(key.0)?.tag;
         Some((tag, self.is_connected.then(|| self.encode(&Header::Forget { key }, &[]))))
@@ -258,8 +261,9 @@ impl<T> Peer<T> {
         Some(self.encode_reply(call.key, result))
     }
 
-    /// Reports the end of a process that the peer monitors. Returns the frame to send, or `None` if
-    /// the monitor was answered or dropped before, or its session has ended.
+    /// Reports the end of a process that the peer monitors. Returns the frame to send. Returns
+    /// `None` if the end was already reported, the peer has cancelled the monitor, or the monitor's
+    /// session has ended.
     pub fn ended(&mut self, monitor: RemoteCall, reason: &EndReason) -> Option<Blob> {
         self.finish(monitor)?;
         Some(self.encode_ended(monitor.key, reason.clone()))
@@ -297,8 +301,9 @@ impl<T> Peer<T> {
                     Err(failure) => Arrival::Refuse(self.encode_reply(key, Err(failure))),
                 }
             }
-            // Ignore a duplicate. The peer resends all open monitors when it learns of a new
-            // session, even those that its transport already sent in that session.
+            // Ignore a duplicate. When the peer learns of a new session, the peer resends the
+            // requests for all its open monitors. Its transport may already have sent some of these
+            // requests in the new session.
             Header::Monitor { key, number, .. } if self.served.get(&key) == Some(&number) => {
                 Arrival::Nothing
             }
@@ -325,10 +330,12 @@ impl<T> Peer<T> {
         })
     }
 
-    /// Records a call or monitor of the peer, or returns why this node refuses it.
+    /// Records a call or monitor request from the peer, or returns why this node refuses the
+    /// request.
     ///
     /// The outer error means that `key` already identifies an open call or monitor. If duplicate
-    /// ids were allowed, a peer could bypass `SERVED_MAX` by opening many monitors with one id.
+    /// keys were allowed, a peer could open many monitors with one key, and they would count only
+    /// once toward the limit `SERVED_MAX`.
     fn serve(
         &mut self,
         is_to_me: bool,
@@ -351,7 +358,8 @@ impl<T> Peer<T> {
         RemoteCall { key, session: self.session }
     }
 
-    /// Removes a call or monitor of the peer. Returns `None` if it is not open in this session.
+    /// Removes a call or monitor that the peer has opened on this node. Returns `None` if it is not
+    /// open in this session.
     fn finish(&mut self, call: RemoteCall) -> Option<u64> {
         if call.session != self.session {
             return None;
@@ -359,7 +367,8 @@ impl<T> Peer<T> {
         self.served.remove(&call.key)
     }
 
-    /// Removes a call or monitor of this node, and returns its tag.
+    /// Removes a call or monitor that this node started, and returns the tag that identifies the
+    /// request.
     fn complete(&mut self, key: CallKey, is_monitor: bool) -> Option<T> {
         if self.open.get(key.0)?.monitored.is_some() != is_monitor {
             return None;

@@ -57,8 +57,9 @@ impl ReadView {
         }
     }
 
-    /// Returns the process that `target` refers to, or `None` if the name is free or the child does
-    /// not run. A [`Target::Process`] is returned without a check.
+    /// Returns the process that `target` refers to, or `None` if `target` is an unregistered name
+    /// or a child that is not running. For a [`Target::Process`], the method does not check that
+    /// the process exists.
     pub fn process(&self, target: &Target) -> Option<ProcessId> {
         match target {
             Target::Process(process) => Some(process.clone()),

@@ -1,4 +1,4 @@
-//! The data plane of a whole node, as one state machine.
+//! The state machine that routes all of a node's messages to and from processes (the data plane).
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -66,13 +66,13 @@ pub struct Router<T> {
     served: Map<CallId, Served>,
     /// The total number of calls and monitors ever added to `served`.
     last_served: u64,
-    /// The open calls and monitors of users of this node.
+    /// The calls and monitors that were started on this node and have not ended, by tag.
     waits: Map<T, OpenCall>,
     deadlines: Deadlines<T>,
     outputs: VecDeque<RouterOutput<T>>,
 }
 
-/// An open call or monitor of a user of this node.
+/// A call or monitor that a caller on this node has started, and that has not ended yet.
 #[derive(Debug)]
 struct OpenCall {
     process: ProcessId,
@@ -110,8 +110,9 @@ impl<T: Clone + Ord> Router<T> {
         self.outputs.pop_front()
     }
 
-    /// Returns the time at which to pass [`RouterInput::Tick`]. Any other input can change this
-    /// time. The time can be earlier than the first deadline.
+    /// Returns the time at which the caller must pass [`RouterInput::Tick`] to the router. Any
+    /// other input can change this time. The returned time can be earlier than the earliest
+    /// deadline of an open call.
     pub fn poll_timeout(&self) -> Option<Time> {
         self.deadlines.next()
     }
@@ -121,7 +122,7 @@ impl<T: Clone + Ord> Router<T> {
         &self.view
     }
 
-    /// Returns the number of open calls and monitors of users of this node.
+    /// Returns how many calls and monitors this node's users have open.
     pub fn open(&self) -> usize {
         self.waits.len()
     }
@@ -234,7 +235,8 @@ impl<T: Clone + Ord> Router<T> {
         }
         let peer = self.peers.get_or_default(node.clone());
         let (key, frame) = peer.monitor(&process, tag.clone());
-        // Without a session, the router sends the monitor when the next session starts.
+        // If the peer is not connected, the router sends the monitor request when the next session
+        // starts.
         let frame = peer.is_connected().then_some(frame);
         self.wait(tag, OpenCall { process, key, deadline: None });
         self.send_frames(&node, frame);
@@ -328,9 +330,9 @@ impl<T: Clone + Ord> Router<T> {
 
     /// Removes the state of a peer that is not a member and has no open session, call or monitor.
     ///
-    /// A member keeps its entry in `peers` even without a session, because it may still be reading
-    /// frames of the last session. A new entry would reuse the sequence numbers and call ids of
-    /// those frames.
+    /// The router keeps a member's entry in `peers` even without a session, because that member may
+    /// still be reading frames of the last session. A new entry would reuse the sequence numbers
+    /// and call ids of those frames.
     fn prune(&mut self, peer: &NodeId) {
         let is_member = self.view.members.contains_key(peer);
         if !is_member && self.peers.get(peer).is_some_and(Peer::is_idle) {
@@ -426,7 +428,7 @@ impl<T: Clone + Ord> Router<T> {
         self.send_frames(to, frame);
     }
 
-    /// Returns the result of a call to the user.
+    /// Ends the call `tag`, and queues its result as a `Reply` output for the user.
     fn finish_call(&mut self, tag: T, result: Result<Payload, CallFailure>) {
         if let Some(wait) = self.remove_wait(&tag) {
             let result = result.map_err(|failure| failure.at(wait.process));

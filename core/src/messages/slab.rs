@@ -4,8 +4,9 @@ use alloc::vec::Vec;
 
 /// A table of values. Insertions, lookups and removals take constant time.
 ///
-/// The lower half of a key is the index of a slot, and the upper half is an insertion counter. A
-/// reused slot gets a new key. A key can repeat only after 2³² insertions.
+/// Each insertion returns a 64-bit key. The lower 32 bits are the index of a slot, and the upper 32
+/// bits are an insertion counter. A reused slot gets a new key. A key can repeat only after 2³²
+/// insertions.
 ///
 /// Invariant: `free` contains the indices of exactly the empty slots.
 #[derive(Clone, Debug)]

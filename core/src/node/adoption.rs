@@ -2,9 +2,9 @@
 //! When that member stops, live members *adopt* these *shared entries* by copying them.
 //!
 //! For each entry, consistent hashing puts the live members in an order. The first member writes an
-//! unchanged copy of the entry to its own journal. If no copy appears, the next member copies the
-//! entry after a delay. Once every member has the copies, the members delete the journal of the
-//! stopped writer.
+//! unchanged copy of the entry to its own journal. If no member has copied the entry after a delay,
+//! the next member in the order copies it. Once every member has the copies, the members delete the
+//! journal of the stopped writer.
 //!
 //! A node also adopts entries in newer formats that it cannot decode. The node cannot tell when
 //! such an entry is obsolete, and so never deletes its copy.
@@ -24,17 +24,20 @@ use crate::node::limits::entry_bytes;
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::{Key, SharedKey};
 
-/// How long a member has to copy a stopped member's entry before the next member tries.
+/// Live members take turns to copy a stopped member's entry into their own journal. If no copy
+/// appears within this delay, the next member tries.
 const ADOPTION_DELAY: Duration = Duration::from_secs(2);
 
 /// The maximum total size of undecodable entries that a node copies from stopped members. Users
-/// cannot delete such entries, so a faulty member could otherwise fill the journal for good.
+/// cannot delete such entries. Without this limit, a faulty member could permanently fill this
+/// node's journal.
 const UNKNOWN_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Adoption {
     writers: Map<MemberId, InactiveWriter>,
-    /// The keys and total size of the undecodable entries that this node has copied.
+    /// The keys and total size of the undecodable entries that this node has copied from the
+    /// journals of stopped or silent members.
     unknown_keys: Set<Blob>,
     unknown_bytes: usize,
     /// Effects that the node has not carried out yet, in order.
@@ -45,24 +48,30 @@ pub(super) struct Adoption {
 struct InactiveWriter {
     since: Time,
     has_stopped: bool,
-    /// Whether the writer's journal has ever had an entry to copy.
+    /// Whether the writer's journal has ever had an entry that a live member must copy to preserve
+    /// it.
     had_entries: bool,
-    /// Whether this node has reported that its journal is too full to copy the entries.
+    /// Whether this node has reported that its own journal has no room for copies of the writer's
+    /// entries.
     is_reported: bool,
-    /// Keys of the writer's entries that a live member must still copy to its own journal.
+    /// The keys of the entries in the inactive member's journal that a live member must still copy
+    /// to its own journal.
     orphans: Set<Blob>,
-    /// The version that each live member's journal had when `orphans` became empty. Up to these
-    /// versions, the journals contain all the copies. Empty while `orphans` has entries.
+    /// The version that each live member's journal had when `orphans` became empty. At these
+    /// versions, the journals together contain all entries that were copied from the inactive
+    /// writer. The list is empty while `orphans` has entries.
     adopted_at: Vec<(MemberId, Version)>,
 }
 
 impl Adoption {
-    /// Returns how many entries live members must still copy.
+    /// Returns the number of entries that still need to be copied from the journals of stopped or
+    /// silent members to the journal of a live member.
     pub(super) fn pending(&self) -> usize {
         self.writers.values().map(|writer| writer.orphans.len()).sum()
     }
 
-    /// Records that live members must copy the entries `keys` of a stopped or silent member.
+    /// Records that `member_id` has stopped or gone silent. Live members must copy its entries
+    /// under `keys` to their own journals.
     pub(super) fn handle_inactive(
         &mut self,
         now: Time,
@@ -78,7 +87,8 @@ impl Adoption {
         writer.adopted_at.clear();
     }
 
-    /// Copies an entry to this node's journal, unless [`UNKNOWN_BYTES_MAX`] forbids that.
+    /// Copies an entry to this node's journal. Skips an undecodable entry if the copies of
+    /// undecodable entries have reached [`UNKNOWN_BYTES_MAX`].
     fn copy(&mut self, key: &Blob, value: &Blob) {
         if Key::is_unknown_shared(key, value) {
             // Count each key once, although several stopped members can have the same entry.
@@ -95,7 +105,8 @@ impl Adoption {
         (self.unknown_keys, self.unknown_bytes) = (Set::new(), 0);
     }
 
-    /// Stops copying the entries of `member_id`, which was silent and is up again.
+    /// Stops copying the entries of `member_id` to this node's journal. Called when that member is
+    /// up again after a silence.
     pub(super) fn handle_recovered(&mut self, member_id: &MemberId) {
         if self.writers.get(member_id).is_some_and(|writer| !writer.has_stopped) {
             self.writers.remove(member_id);
@@ -111,17 +122,17 @@ impl Adoption {
         self.writers.remove(member_id);
     }
 
-    /// Returns whether live members must still copy entries of `member_id`. Returns `None` if
-    /// `member_id` is not marked as stopped or silent.
+    /// Returns whether live members must still copy entries from the journal of `member_id` to
+    /// their own journals. Returns `None` if `member_id` is not marked as stopped or silent.
     pub(super) fn is_open(&self, member_id: &MemberId) -> Option<bool> {
         self.writers.get(member_id).map(|writer| !writer.orphans.is_empty())
     }
 }
 
 impl Node {
-    /// Copies entries of stopped or silent members to this node's journal, so that they survive.
-    /// Deletes the journal of a stopped member once the journal is no longer needed. Runs at every
-    /// heartbeat.
+    /// Copies entries that must outlive their writer, such as child specifications, from the
+    /// journals of stopped or silent members to this node's journal. Deletes the journal of a
+    /// stopped member once the journal is no longer needed. Runs at every heartbeat.
     pub(super) fn adopt(&mut self) {
         let Some(me) = self.me.clone() else { return };
         self.adopt_from_silent();
@@ -137,7 +148,8 @@ impl Node {
                 let is_ours = (0..=turn.min(8))
                     .any(|turn| self.view.candidates.candidate(key, turn) == Some(me.node()));
                 if is_ours && let Some(value) = self.replication.value(member_id, key) {
-                    // An entry that does not fit stays in the journal of its writer.
+                    // If this node's journal has no room for an entry, the entry stays in the
+                    // journal of `member_id`.
                     let bytes = entry_bytes(key, value);
                     if room < bytes {
                         lacks_room = true;
@@ -156,15 +168,16 @@ impl Node {
                 && self.is_adopted_everywhere(writer)
                 // Keep the journal until the other members know that the writer has stopped.
                 && self.is_known_stopped(member_id);
-            // If a journal has nothing to copy, delete it at once, because a node that restarts
-            // often leaves many journals behind. Keep the latest journal of each node, because the
-            // other members learn from that journal that the node has left.
+            // Delete a stopped member's journal at once if it has no entries that other members
+            // must take over. Frequent restarts of a node would otherwise leave many journals
+            // behind. Keep the latest journal of each node, because the other members learn from
+            // that journal that the node has left.
             let is_unused = writer.has_stopped
                 && !writer.had_entries
                 && self.membership.is_superseded(member_id)
                 && self.replication.is_complete(member_id);
-            // Keep the journal until this node has removed its entries from `self.view`. Deleting
-            // the journal would remove them too, but would not report `NodeLost` as the reason.
+            // Keep the journal until its entries are removed from `self.view`. Deleting the journal
+            // would also remove them from the view, but would not report `NodeLost` as the reason.
             let is_outdated = self.view.outdated.contains_key(member_id);
             // Keep the journal while this node is joining. This node still needs the journal to
             // learn which children ran on the stopped member.
@@ -177,8 +190,9 @@ impl Node {
         self.retention.adoption.writers = writers;
     }
 
-    /// Removes undecodable entries from `writer.orphans` once this node has copied
-    /// [`UNKNOWN_BYTES_MAX`] bytes of such entries.
+    /// Removes the undecodable entries from `writer.orphans`, the entries that live members must
+    /// still copy from `member_id`. Does nothing until this node has copied [`UNKNOWN_BYTES_MAX`]
+    /// bytes of undecodable entries.
     fn abandon_unknown(&mut self, member_id: &MemberId, writer: &mut InactiveWriter) {
         if self.retention.adoption.unknown_bytes < UNKNOWN_BYTES_MAX {
             return;
@@ -198,7 +212,8 @@ impl Node {
         }
     }
 
-    /// Starts to copy the entries of members that have been silent for a quarter of `forget_after`.
+    /// Finds the members that have been silent for a quarter of `forget_after`. Starts to copy the
+    /// entries that must outlive those members, such as child specifications.
     fn adopt_from_silent(&mut self) {
         let long = self.config.forget_after / 4;
         let silent = self.membership.not_forgotten().filter(|member_id| {
@@ -213,10 +228,12 @@ impl Node {
         }
     }
 
-    /// Returns whether the copies of the entries of `writer` have reached all members.
+    /// Returns whether all members have received the entries that live members copied from the
+    /// journal of `writer`.
     fn is_adopted_everywhere(&self, writer: &mut InactiveWriter) -> bool {
-        // If a member in `adopted_at` goes down, its journal may never reach all members. Rebuild
-        // the list from the live members in that case.
+        // `adopted_at` lists the members that may hold copies of the entries, each with a version
+        // of its journal. If a listed member goes down, its journal may never reach all members.
+        // Rebuild the list from the live members in that case.
         let is_up = |(journal, _): &(MemberId, Version)| {
             self.membership.is_visible(journal) && self.replication.journal(journal).is_some()
         };
@@ -228,8 +245,9 @@ impl Node {
         writer.adopted_at.iter().all(|(journal, head)| self.is_everywhere(journal, *head))
     }
 
-    /// Returns whether the entry `key` of `writer` is obsolete, or already in the journal of a live
-    /// member. `orphaned` caches the results of `SharedEntries::orphans`.
+    /// Returns whether the entry `key` in the journal of `writer` needs no copying. An entry needs
+    /// no copying if it is obsolete, or already in the journal of a live member. `orphaned` caches
+    /// the results of `SharedEntries::orphans`.
     fn is_held(
         &self,
         writer: &MemberId,

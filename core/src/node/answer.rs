@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    /// Answers each request about the child `key` that has a result.
+    /// Answers the pending requests about the child `key` that are now complete.
     pub(super) fn check_child_requests(&mut self, key: ChildKey) {
         self.check_requests(self.requests.open.of_child(key));
     }
@@ -99,7 +99,8 @@ impl Node {
         self.check_requests(self.requests.open.of_journals(held));
     }
 
-    /// Answers the requests that are complete now that `from` has acknowledged more entries.
+    /// Answers the requests that were waiting for the journal entries that `from` has just
+    /// acknowledged.
     pub(super) fn check_replicated_requests(&mut self, from: &MemberId) {
         let held = |journal: &MemberId| self.replication.acked(journal, from);
         self.check_requests(self.requests.open.of_journals(held));
@@ -120,7 +121,8 @@ impl Node {
                     return None;
                 }
                 if reply.is_none() && has_spread && entry.is_some() {
-                    // Enough members hold the specification, so stop checking acknowledgements.
+                    // Two members now store the child's specification, so stop checking for
+                    // acknowledgements of it.
                     let (key, retry_spec) = (*key, retry_spec.clone());
                     let wait = Wait::Start { key, entry: None, retry_spec };
                     self.requests.open.wait_for(request_id, wait);
@@ -158,7 +160,7 @@ impl Node {
                 Some(Reply::CatchUp(Ok(())))
             }
             Wait::Evict { member_id } => {
-                // Requests to evict this node are answered in `exit`.
+                // If the request evicts this node itself, `Node::exit` sends the reply.
                 let has_stopped = self.retention.adoption.has_stopped(member_id);
                 let is_evicted = self.me.as_ref() != Some(member_id) && has_stopped;
                 is_evicted.then_some(Reply::Evict(Ok(())))
@@ -182,8 +184,9 @@ impl Node {
     /// child of the same supervisor runs under that name. `reply` is the reply to the start request
     /// for `key`, or `None` if that request is still waiting.
     ///
-    /// A child that cannot start may end only after the failure timeout. Checking the name's holder
-    /// spares the request that wait.
+    /// If the name is taken, the supervisor can wait for a failure timeout before it ends the
+    /// child. This method checks the name's holder directly, so that the request need not wait that
+    /// long.
     fn has_lost(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
         if let Some(result) = reply {
             return result.as_ref().is_err_and(is_name_conflict);
@@ -195,7 +198,8 @@ impl Node {
     }
 
     /// Returns the reply to a write request, or `None` if the write is incomplete. The write is
-    /// complete once this node and `replicas` members hold `journal` up to `version`.
+    /// complete once as many members as `replicas` requires hold `journal` up to `version`. This
+    /// node must also hold that version.
     pub(super) fn written_reply(
         &self,
         journal: &MemberId,
@@ -208,7 +212,8 @@ impl Node {
         is_done.then(|| Reply::Write(Ok(CausalToken::of(journal.clone(), version))))
     }
 
-    /// Ends the child of the start request `request_id` if the first start of the child has failed.
+    /// Ends the child that the request `request_id` tries to start, if the child's first start has
+    /// failed.
     ///
     /// Only the node that received the start request may end the child. During a network partition,
     /// the child can start successfully on that node's side, and fail to start on the other side.
@@ -259,8 +264,8 @@ impl Node {
         })
     }
 
-    /// Returns an error if `child` has failed too often to restart, or if no member has code for
-    /// its kind.
+    /// Returns an error if `child` has failed too often to restart, or if no member supports the
+    /// child's process kind.
     fn permanent_start_error(&self, key: ChildKey, child: &Child) -> Option<StartChildError> {
         let candidates = &self.view.candidates;
         if child.is_in_quarantine(key.1, candidates) {
@@ -274,9 +279,10 @@ impl Node {
         is_unknown.then(|| self.not_started_error(key))
     }
 
-    /// Returns the reply to a request that has looked up the existing child `key` by name. Returns
-    /// `None` while the request waits for the child to run. The request fails if no node can start
-    /// the child, or if the child's kind differs from the `expected` kind.
+    /// Returns the reply to a start request that has found the existing child `key` under the
+    /// requested name. Returns `None` while the request waits for the child to run. The request
+    /// fails if no node can start the child, or if the child's kind differs from the `expected`
+    /// kind.
     fn found_reply(&self, key: ChildKey, expected: &str) -> Option<StartResult> {
         let child = self.supervisor.child(&key)?;
         let kind = child.spec.as_ref().map(|entry| &entry.spec.kind);
@@ -316,14 +322,16 @@ impl Node {
         self.replication.journal(member_id)?.version(&key.encode())
     }
 
-    /// Returns a causal token for the start of the child `key`. `process` is the child's process.
+    /// Returns a token that identifies the journal writes that started the child `key`. `process`
+    /// is the child's process.
     fn start_token(&self, key: ChildKey, process: &ProcessId) -> CausalToken {
         let other = Some(&process.member_id).filter(|_| !self.is_own(process));
         self.token_of(key, Key::Spec, self.me.iter().chain(other))
     }
 
-    /// Returns a causal token for the last writes to two keys of the child `key` in each of
-    /// `journals`: `Key::Claim`, and the key that `other` builds.
+    /// Returns a causal token that covers the last writes to two entries in each of `journals`. The
+    /// first entry is the claim on the child `key`. `other` builds the journal key of the second
+    /// entry for the same child.
     fn token_of<'a>(
         &self,
         key: ChildKey,
@@ -392,8 +400,9 @@ impl Node {
         }
         let holds = |by: &&MemberId| self.holds(by, journal, version);
         let holders = self.membership.counting().filter(holds).count();
-        // `holders` omits nodes with the client role. If a client wrote the entry, one other holder
-        // satisfies `Replicas::Two`, because the entry then survives the client's failure.
+        // `holders` omits nodes with the client role. If a client wrote the entry, `Replicas::Two`
+        // still counts the client's own copy. One more copy lets the entry survive the client's
+        // failure.
         let client = replicas == Replicas::Two && !self.membership.counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
     }

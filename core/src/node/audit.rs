@@ -1,4 +1,4 @@
-//! Checks that the derived state of a node matches its journals.
+//! Checks that the state that a node derives from its journals still matches those journals.
 
 use alloc::format;
 use alloc::string::String;
@@ -77,7 +77,7 @@ impl Node {
         self.view.shared_entries.audit(&shared_entries)
     }
 
-    /// Checks the children against all journals on this node.
+    /// Checks that the supervisor's records of children match the journals stored on this node.
     ///
     /// Before a node has joined, it ignores child specifications, so its set of children must be
     /// empty.

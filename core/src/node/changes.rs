@@ -34,8 +34,8 @@ impl Node {
         self.mark_for_store(&key, &change.key);
         if self.retention.adoption.has_stopped(member_id) {
             if !Key::is_shared_key(&change.key) {
-                // Treat the entry as deleted, because its writer has stopped. `self.view` may still
-                // contain the previous value, which must be removed.
+                // Treat the entry as deleted, because the member that wrote it has stopped.
+                // `self.view` may still contain the previous value, which must be removed.
                 let entries = (change.before.as_ref(), None);
                 return self.handle_owned(member_id, key, entries, DeletionReason::NodeLost);
             }
@@ -146,8 +146,8 @@ impl Node {
                     }
                 }
                 if let Some(entry) = &entry {
-                    // Advance the clock, so that this node's next handover entry gets a greater
-                    // timestamp than `entry`.
+                    // Advance the clock, so that the next `HandoverEntry` that this node writes
+                    // gets a greater timestamp than `entry`.
                     self.clock.handle_stamp(entry.stamp);
                 }
                 self.update_child((scope, child), |child| {
@@ -199,8 +199,9 @@ impl Node {
         }
     }
 
-    /// Schedules adding the claims, names and groups of `member_id` to `self.view`, or removing
-    /// them. Cluster-wide entries, such as metadata, are unaffected.
+    /// Schedules an update of `self.view`. The update adds the claims, names and groups of
+    /// `member_id` if `is_visible` is `true`, and removes them otherwise. Cluster-wide entries,
+    /// such as metadata, are unaffected.
     pub(super) fn set_visible(&mut self, member_id: &MemberId, is_visible: bool) {
         self.view.members_changed = true;
         let changes = if is_visible {
@@ -217,9 +218,9 @@ impl Node {
         self.view.outdated.insert(member_id.clone(), 0);
     }
 
-    /// Updates `self.view` by one journal entry. Adds the entry if its writer has come up, and
-    /// removes the entry if its writer is down or has stopped. Returns `false` if the view is up to
-    /// date.
+    /// Processes the next journal entry of an incarnation in `self.view.outdated`. Adds the entry
+    /// to the view if that incarnation has come up. Removes the entry from the view if that
+    /// incarnation is down or has stopped. Returns `false` if the view was already up to date.
     pub(super) fn update_next_entry(&mut self) -> bool {
         let Some((member_id, done)) = self.view.outdated.pop_first() else { return false };
         let journal = self.replication.journal(&member_id);
@@ -244,8 +245,8 @@ impl Node {
             return;
         }
         if self.replication.has_no_room_for(member_id) {
-            // This node has no entries of the member, and must not keep a record for each of the
-            // incarnations that a faulty member can invent.
+            // This node is at its limit of journals and has none for `member_id`. Keep no record of
+            // this incarnation, because a faulty member can invent any number of incarnations.
             self.replication.remove(member_id);
         } else {
             let keys = self.shared_keys(member_id);
@@ -261,8 +262,8 @@ impl Node {
         self.check_journal_requests(member_id);
     }
 
-    /// Returns the keys of the entries that must outlive their writer `member_id`. Skips malformed
-    /// keys.
+    /// Returns the keys of the entries in `member_id`'s journal that must remain after that member
+    /// has stopped. Skips malformed keys.
     pub(super) fn shared_keys(&self, member_id: &MemberId) -> Vec<Blob> {
         let shared = self.replication.entries(member_id).filter(|(key, _, value)| {
             Key::is_shared_key(key) && Key::decode(key).is_some()
@@ -334,8 +335,8 @@ impl Node {
             let name = (scope, name);
             for other in self.supervisor.handle_name(&name) {
                 if child != Some(other) {
-                    // The child `other` needs this name too. A request that waits for `other` to
-                    // start may now be answered with the child that holds the name.
+                    // The child `other` needs this name too. If a different child now holds the
+                    // name, a pending request to start `other` may get that child as its reply.
                     self.check_child_requests(other);
                 }
             }
@@ -346,8 +347,8 @@ impl Node {
     }
 }
 
-/// Returns whether a specification is too large to run. Running it would copy parts of it into a
-/// `ClaimEntry`, which must fit into a network frame.
+/// Returns whether a child's specification is so large that no node may start the child. A start
+/// copies parts of the specification into a `ClaimEntry`, which must fit into a network frame.
 pub(super) fn is_oversized_spec(entry: &Blob) -> bool {
     SPEC_ENTRY_BYTES_MAX < entry.len()
 }
@@ -356,8 +357,8 @@ pub(super) fn decode<E: Entry>(entry: Option<&Blob>) -> Option<E> {
     entry.and_then(|bytes| E::decode(bytes))
 }
 
-/// Returns the children and names that an entry of `member_id` claims, each with the claiming
-/// process.
+/// Returns the claims in one entry of `member_id`'s journal. Each claim is a child or name, paired
+/// with the process that claims it.
 pub(super) fn claims(member_id: &MemberId, key: &Key, value: &Blob) -> Vec<(ClaimKey, Claimant)> {
     if let Key::Name(scope, name) = key {
         let claimant = NameEntry::decode(value).map(|entry| name_claimant(member_id, entry));
@@ -389,7 +390,8 @@ fn claims_of_child(
     core::iter::once(on_child).chain(on_name).collect()
 }
 
-/// Returns the process that holds a registered name, or waits for a lease on it.
+/// Returns the `Claimant` for the process in `entry`. That process either holds a registered name
+/// or is waiting for a lease on the name.
 fn name_claimant(member_id: &MemberId, entry: NameEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
     let token = entry.granted.and(entry.rank_inputs.ballot).map(FencingToken::from_u64);

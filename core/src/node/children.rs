@@ -72,7 +72,8 @@ impl Node {
         MovePlan { paused: self.are_moves_paused(scope), moves }
     }
 
-    /// Returns whether an operator has paused the moves of the supervisor `scope`.
+    /// Returns whether an operator has paused the moves of children between nodes for the
+    /// supervisor `scope`.
     pub fn are_moves_paused(&self, scope: Scope) -> bool {
         self.view.shared_entries.has_value(&SharedKey::MovesPaused(scope))
     }
@@ -169,7 +170,7 @@ impl Node {
     }
 
     /// Returns the children of the supervisor `scope` that no member can run, sorted by id. Omits
-    /// the children that `quarantined` returns.
+    /// quarantined children, which the method `quarantined` lists.
     pub fn stranded(&self, scope: Scope) -> Vec<ChildId> {
         self.supervisor.stranded(scope, &self.view.candidates)
     }

@@ -315,8 +315,8 @@ impl Node {
     }
 
     /// Applies `operation` if `process` runs on this node, or forwards `operation` to the node of
-    /// `process`. `name` is the affected name or group. Returns the condition that the request
-    /// waits for.
+    /// `process`. `name` is the affected name or group. Returns the condition that must hold before
+    /// the node replies to the request `request_id`.
     fn change(
         &mut self,
         request_id: u64,
@@ -396,14 +396,15 @@ impl Node {
         if !self.requests.forwards_seen.is_new(from, forward.id) {
             return;
         }
-        // A registry that can revoke names, for instance after losing its quorum, accepts no
-        // forwarded registrations.
+        // Some registries can take a name away from a running process, for example when the node
+        // loses its quorum. In these registries, a peer must not register a name for a process of
+        // this node.
         let is_excluded = matches!(
             forward.operation,
             Operation::Register { scope, .. } if self.config.excludes_children(scope)
         );
-        // Only a faulty peer still forwards additions when this journal is so far above its size
-        // limit.
+        // Refuse to add entries once this node's journal has reached 1.5 times its size limit. A
+        // correct peer stops forwarding additions when the journal reaches the limit.
         let is_too_much = self.reserve_bytes() == 0 && is_addition(&forward.operation);
         let result = if self.me.is_none() || is_excluded || is_too_much {
             Err(Refusal::NoProcess)
@@ -425,7 +426,8 @@ impl Node {
             (Some(Wait::Restarted { key, at: Some(at), after: None }), result) if at == *from => {
                 Wait::Restarted { key, at: Some(at), after: result.ok() }
             }
-            // Only the node that has received the operation can answer it.
+            // The operation was forwarded to the node of `process`, so ignore answers from other
+            // nodes.
             (Some(Wait::Forwarded { process, .. }), _) if process.node() != from.node() => return,
             (Some(Wait::Forwarded { replicas, .. }), Ok(version)) => {
                 Wait::Written { journal: from.clone(), version, replicas }

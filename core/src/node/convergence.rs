@@ -19,7 +19,7 @@ use crate::node::requests::Wait;
 use crate::types::{MemberId, NodeId, Time, hash64};
 use crate::wire::message::{Condition, Message, Probe};
 
-/// The time limit of a round of probes.
+/// How long one round of the convergence check waits for the answers of the members.
 const ROUND: Duration = Duration::from_secs(1);
 /// The delay before the next round of probes if the cluster has not converged.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -30,13 +30,16 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct ConvergenceCheck {
     /// The number of the last round of probes.
     pub(super) round: u64,
-    /// The hash of this node's state at the start of the round. All members must report this hash.
+    /// The hash of this node's state at the start of the current round of probes. All members must
+    /// report this hash.
     view: u64,
-    /// The hash that the previous round found on all members, if that round succeeded.
+    /// The state hash that all members reported in the previous round of probes, if that round
+    /// succeeded.
     before: Option<u64>,
     /// The members that have not answered the probe of this round.
     missing: BTreeSet<NodeId>,
-    /// The time at which the next round of probes starts; `None` if no request waits.
+    /// The time at which the next round of probes starts; `None` if no request waits for the
+    /// cluster to converge.
     pub(super) next: Option<Time>,
     /// Why the cluster has not converged yet. A request that times out fails with this reason.
     pub(super) reason: String,
@@ -63,8 +66,9 @@ struct ProbeState {
 }
 
 impl Node {
-    /// If the next round is due, sends a probe to every member. A round fails immediately if this
-    /// node has operations in progress, or lacks a session with a member.
+    /// Starts the next round of the convergence check, if that round is due. A round sends a probe
+    /// to every member. A round fails immediately if this node has operations in progress, or lacks
+    /// a session with a member.
     pub(super) fn handle_convergence_timeout(&mut self) {
         let now = self.now;
         if self.requests.convergence.next.is_none_or(|next| now < next) {
@@ -102,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Handles a member's answer to a probe.
+    /// Handles a member's answer to a probe, which checks whether the cluster has converged.
     pub(super) fn handle_condition(&mut self, from: &NodeId, condition: &Condition) {
         let (now, check) = (self.now, &mut self.requests.convergence);
         if condition.id != check.round || !check.missing.remove(from) {
@@ -132,7 +136,8 @@ impl Node {
     }
 
     /// Returns the requests that wait for convergence, filtered by `is_wanted`. For each request,
-    /// `is_wanted` receives the number of the last round that started before the request arrived.
+    /// `is_wanted` receives the number of the last round of convergence probes that started before
+    /// the request arrived.
     pub(super) fn converging(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<u64> {
         self.requests
             .open

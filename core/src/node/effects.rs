@@ -1,4 +1,4 @@
-//! Carries out the effects that the inner state machines return.
+//! Carries out the actions (effects) that the components of a node request.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
@@ -16,8 +16,9 @@ use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// After this many effects in a row, the node checks that its queues of effects have shrunk. If
-/// they have not, two state machines are triggering each other endlessly.
+/// How many effects (actions that the node's state machines request) the node carries out between
+/// two checks for an endless loop. If the queues of effects have not shrunk since the last check,
+/// two state machines are triggering each other endlessly.
 const ROUNDS_PER_CHECK: u64 = 10_000_000;
 
 impl Node {
@@ -33,8 +34,8 @@ impl Node {
             self.check_bootstrap();
             self.carry_out_effects();
         }
-        // Check these conditions even without a membership change. For instance, `may_take_over`
-        // becomes true when a delay expires, and no event reports that.
+        // Check `may_take_over` and `reaches_majority` even without a membership change. For
+        // instance, `may_take_over` becomes true when a delay expires, and no event reports that.
         let may_take_over = self.membership.may_take_over(self.now);
         let cluster_health = self.view.candidates.cluster_health();
         if self.view.members_changed
@@ -56,7 +57,8 @@ impl Node {
     }
 
     pub(super) fn carry_out_effects(&mut self) {
-        // One transfer of a journal can queue any number of effects.
+        // A received journal can queue any number of effects, so their total has no limit. Instead,
+        // detect an endless loop by checking that the queues keep shrinking.
         let mut before = usize::MAX;
         while !self.carry_out_up_to(ROUNDS_PER_CHECK) {
             let queued = self.queued_effects();
@@ -74,12 +76,14 @@ impl Node {
             + self.view.shared_entries.effects.len()
     }
 
-    /// Carries out at most `rounds` effects. Returns whether the work for this input is done.
+    /// Carries out at most `rounds` effects. Returns whether the node has finished the work for its
+    /// current `Input`.
     fn carry_out_up_to(&mut self, rounds: u64) -> bool {
         for _ in 0..rounds {
             if self.carry_out_next() || self.handle_shared_change() {
-                // Run `handle_shared_change` before assigning children to nodes. It reveals on
-                // which nodes a child has failed too often, and placement must skip those nodes.
+                // Run `handle_shared_change` before assigning children to nodes. Placement must
+                // skip the nodes on which a child has exceeded its restart budget, and that call
+                // updates the list of those nodes.
             } else if self.own.steps == STEPS_MAX {
                 return true;
             } else if self.update_next_entry() {
@@ -155,7 +159,8 @@ impl Node {
             Effect::Running { number } => {
                 self.registry.handle_running(number);
                 // A nested child that has failed too often can make its parent fail. The parent has
-                // just started, so clear those failure records, or it would fail again.
+                // just started, so clear the failure records of such children. Otherwise, the
+                // parent would fail again.
                 for key in self.supervisor.escalating(number, &self.view.candidates) {
                     self.clear_given_up(key);
                 }
@@ -264,9 +269,9 @@ impl Node {
             MembershipOutput::Send { to, message } => self.send(&to, message),
             MembershipOutput::Joined { member_id, stamp_floor } => {
                 self.clock.handle_stamp(stamp_floor);
-                // Apply the queued journal changes first. `Self::begin` applies the current content
-                // of the journals. A queued change could later overwrite that content with an older
-                // value.
+                // Apply the queued journal changes before `Self::begin` applies the current content
+                // of the journals. Otherwise, a queued change could overwrite that content with an
+                // older value.
                 while let Some(output) = self.replication.outputs.pop_front() {
                     self.carry_out_replication(output);
                 }
@@ -276,12 +281,13 @@ impl Node {
             MembershipOutput::Exit(reason) => self.exit(reason),
             MembershipOutput::Up { member_id } => {
                 // Create an empty copy of the member's journal now, because peers learn of members
-                // from the journals that this node lists. If the member failed before its first
-                // entry arrived, the peers could otherwise underestimate the size of the cluster.
+                // from the list of journals in this node's digests. Without the copy, the peers
+                // could miss a member that fails before its first entry arrives. They would then
+                // underestimate the size of the cluster.
                 self.replication.admit(self.now, &member_id, Duration::ZERO);
                 self.retention.adoption.handle_recovered(&member_id);
                 self.set_visible(&member_id, true);
-                // Users must see the member before they see its names.
+                // Users must see the member before they see the names that it has registered.
                 self.show_member(member_id.node());
             }
             MembershipOutput::Down { member_id } => {

@@ -21,10 +21,11 @@ pub struct Tables {
     /// Processes on this node that have lost a conflict and wait for the winner to merge their
     /// state.
     pub unmerged_losers: usize,
-    /// Messages that a local process has lost a conflict. Each waits until this node has received
-    /// the winner's journal entry.
+    /// Buffered conflict notices. A notice tells this node that one of its processes has lost a
+    /// conflict. The node buffers the notice until the winner's journal entry arrives.
     pub notices: usize,
-    /// Processes that have lost a conflict to a local process, and are merged but not yet removed.
+    /// Records that a local process has won a conflict and merged the loser's state. Each record
+    /// normally remains until the loser's claim is removed.
     pub merged_losers: usize,
     /// Names and children with conflicting claims.
     pub contested: usize,
@@ -33,13 +34,14 @@ pub struct Tables {
     /// Processes of children that are starting, stopping or waiting for a restart.
     pub not_running: usize,
     /// Unfinished transfers of a child's state between nodes. Counts the states that this node is
-    /// fetching, and those that it still keeps for children that run again.
+    /// fetching. Also counts the states of stopped processes that this node still keeps although
+    /// the child is already running again.
     pub handovers: usize,
     /// Whether this node has yet to tell the other members that it has room or can get leases.
     pub is_announcement_due: bool,
     /// Journals for which this node has received only part of an update.
     pub staged: usize,
-    /// Journal requests that this node has sent to peers, and that are not answered yet.
+    /// The number of unanswered requests for journal entries that this node has sent to peers.
     pub journal_requests: usize,
     /// Pending effects and outputs. The number is 0 once the caller has taken all outputs.
     pub queued: usize,
@@ -58,8 +60,8 @@ impl Node {
         replicas.filter_map(|member_id| Some((member_id, self.replication.journal(member_id)?)))
     }
 
-    /// Iterates over the children that this node has released since its journal was at `version`.
-    /// Releasing a child also releases the lease on it.
+    /// Iterates over the children on which this node has withdrawn its claim since its journal was
+    /// at `version`. Withdrawing the claim on a child also releases the lease on that child.
     pub fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)> {
         let own = self.me.as_ref().and_then(|me| self.replication.journal(me));
         let written = own.into_iter().flat_map(move |own| own.entries_after(version));
@@ -87,8 +89,8 @@ impl Node {
         self.clock.last()
     }
 
-    /// Iterates over the names and their holders, as users should see them. Takes O(n) time for n
-    /// names.
+    /// Iterates over the names and their holders. If several processes claim a name, the holder is
+    /// the running process with the best rank. Takes O(n) time for n names.
     ///
     /// To follow changes, read the [`ViewChange`](crate::ViewChange)s in the outputs instead.
     pub fn names(&self) -> impl Iterator<Item = (Scope, &Name, Holder)> {
@@ -104,8 +106,8 @@ impl Node {
         })
     }
 
-    /// Iterates over the members of all groups with their metadata, as users should see them. Takes
-    /// O(n) time for n journal entries of live members.
+    /// Iterates over the processes in all groups, with their metadata. Includes only the processes
+    /// on live members. Takes O(n) time for n journal entries of live members.
     pub fn groups(&self) -> impl Iterator<Item = ((Scope, Name, ProcessId), Blob)> {
         let mut members = Map::new();
         for member_id in &self.view.visible {
@@ -121,7 +123,7 @@ impl Node {
         members.into_iter()
     }
 
-    /// Iterates over the metadata of all registries, as users should see it.
+    /// Iterates over the metadata of all registries, with the current value of each key.
     pub fn metadata(&self) -> impl Iterator<Item = ((Scope, Name), Blob)> {
         self.view.shared_entries.values().filter_map(|(key, value)| {
             let SharedKey::Meta(scope, key) = key else { return None };
@@ -135,13 +137,13 @@ impl Node {
         self.view.shared_entries.writes()
     }
 
-    /// Iterates over the children that have not ended, as users should see them.
+    /// Iterates over the children that have not ended, and returns a `ChildView` of each.
     pub fn children(&self) -> impl Iterator<Item = (Scope, ChildId, ChildView)> {
         self.supervisor.views(&self.config.rule)
     }
 
-    /// Iterates over the children that have moved away, or are moving, while this node still keeps
-    /// their state.
+    /// Iterates over the children for which this node still keeps a state to hand over. These
+    /// children are moving to another node, or have already moved.
     pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.kept_states().map(|(key, _)| key)
     }
@@ -169,7 +171,7 @@ impl Node {
     }
 
     /// Iterates over the members, this node included, in the order of their ids. Omits members that
-    /// have left or are forgotten.
+    /// have left, and members that this node has forgotten after a long silence.
     pub fn members(&self) -> impl Iterator<Item = (&NodeId, MemberView)> {
         self.membership.members()
     }

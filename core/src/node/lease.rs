@@ -11,8 +11,8 @@ use crate::types::{Blob, MemberId, NodeId};
 use crate::wire::entry::{DeletionReason, Key};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message};
 
-/// Returns the lease that an entry of `member_id` requests or holds; `None` if the entry has no
-/// ballot number or cannot be decoded.
+/// Summarizes the claim in a journal entry of `member_id` that requests or holds a lease. Returns
+/// `None` if the entry has no ballot number or cannot be decoded.
 fn leased_claim(member_id: &MemberId, key: &Key, value: &Blob) -> Option<ClaimSummary> {
     let (_, claimant) = claims(member_id, key, value).into_iter().next()?;
     let (number, ballot) = (claimant.rank.process.number, claimant.rank.ballot?);
@@ -26,8 +26,8 @@ impl Node {
         self.count_voters(|node| visible.iter().any(|member_id| member_id.node() == node))
     }
 
-    /// Returns how many voters this node can reach, and how many voters there are. A voter can be
-    /// up although this node cannot reach it, because other members relay the voter's heartbeats.
+    /// Returns how many voters this node can reach, and how many voters there are. An unreachable
+    /// voter can still count as up, because other members relay its heartbeats to this node.
     pub(super) fn voters_reached(&self) -> (usize, usize) {
         self.count_voters(|node| *node == self.config.id || self.membership.is_open(node))
     }
@@ -47,9 +47,9 @@ impl Node {
 
     /// Returns whether this node can get leases, and can therefore run children that need a lease.
     ///
-    /// The result becomes `false` only after the node has been without a majority of the voters for
-    /// the failure timeout. An unstable connection therefore does not move children back and forth.
-    /// Runs at every heartbeat.
+    /// The result becomes `false` only after the node has failed to reach a majority of the voters
+    /// for a whole failure timeout. An unstable connection therefore does not move children back
+    /// and forth. The node calls this method at every heartbeat.
     pub(super) fn can_lease(&mut self) -> bool {
         if self.reaches_majority() {
             self.leasing.majority_reached_at = self.now;
@@ -77,8 +77,8 @@ impl Node {
         }
     }
 
-    /// Updates the voter and the lease holder of this node after a change to an entry that requests
-    /// or holds a lease.
+    /// Passes a changed journal entry to this node's `Voter` and `LeaseHolder`, if the entry
+    /// requests or holds a lease.
     pub(super) fn handle_lease_claim(&mut self, member_id: &MemberId, key: &Key, change: &Change) {
         let Some(lease_key) = self.lease_key(key) else { return };
         let version = self.version_of(member_id, key);
@@ -125,8 +125,9 @@ impl Node {
         }
     }
 
-    /// Expires leases and stops the processes that ran under them. Assigns no children to nodes,
-    /// because the current input is still unhandled and may change which members are up.
+    /// Expires leases and stops the processes that ran under them. The method runs before the node
+    /// handles an input, and that input may change which members are up. The method therefore
+    /// assigns no children to nodes.
     pub(super) fn expire_leases(&mut self) {
         self.leasing.holder.expire_leases(self.now);
         if !self.leasing.holder.outputs.is_empty() {
@@ -185,8 +186,9 @@ impl Node {
     /// Deletes lease state that is no longer needed. Runs at every heartbeat.
     pub(super) fn tidy_leases(&mut self) {
         let has_ended = |key: &ClaimKey| {
-            // The journals record the end of a child, but have no such record for a name. The voter
-            // therefore forgets a name that has been unused for a fixed time.
+            // The journals record that a child has ended, but never that a name is no longer
+            // needed. The voter therefore deletes the lease state of a name after a fixed time
+            // without claims on the name.
             let ClaimKey::Child(scope, child) = *key else { return None };
             self.supervisor.child(&(scope, child)).map(|child| child.end.is_some())
         };

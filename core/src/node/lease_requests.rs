@@ -18,8 +18,9 @@ impl Node {
         request: NameRequest,
     ) -> Result<Wait, WriteError> {
         if let Some(earlier) = self.leasing.name_requests.get(&claim_key) {
-            // Check the pending requests here. `Self::obstacle` would miss a request that waits for
-            // a retry, because such a request has no journal entry.
+            // An earlier request for this name is still pending. The later check in
+            // `Self::obstacle` would miss a request that waits for a retry, because such a request
+            // has no journal entry.
             let holder = NameHolder::Process(self.own_process(earlier.number));
             return Err(WriteError::NameTaken { name: claim_key.1, holder });
         }
@@ -127,7 +128,8 @@ impl Node {
         self.reply(request.request_id, Reply::Write(Err(error)));
     }
 
-    /// Withdraws a name request at its deadline. Returns why the name was not granted.
+    /// Withdraws a request to register a name, because its deadline has passed. Returns an error
+    /// that says why the name was not granted.
     pub(super) fn withdraw_name(&mut self, claim_key: &(Scope, Name)) -> WriteError {
         if let Some(request) = self.leasing.name_requests.remove(claim_key) {
             self.registry.withdraw(claim_key, request.number, DeletionReason::Ungranted);

@@ -17,7 +17,7 @@ impl Node {
 
     pub(super) fn begin_leave(&mut self) {
         if self.me.is_none() {
-            // A node that has not joined exits at the end of this input.
+            // This node has not joined, so it exits as soon as it has handled the current `Input`.
             self.own.presence = Presence::Left;
         } else if matches!(self.own.presence, Presence::Bootstrapping | Presence::Active) {
             self.own.bootstrap = None;
@@ -26,9 +26,9 @@ impl Node {
         }
     }
 
-    /// Continues to leave the cluster. The node announces that it has left once it has handed over
-    /// all children. The node exits once two conditions hold: its connected peers have acknowledged
-    /// the announcement, and the exit would lose no journal entries.
+    /// Performs the next step of leaving the cluster. The node announces that it has left once it
+    /// has handed over all children. The node exits once two conditions hold: its connected peers
+    /// have acknowledged the announcement, and the exit would lose no journal entries.
     pub(super) fn check_leave(&mut self) {
         if self.own.presence == Presence::Leaving && self.remaining_children() == 0 {
             self.write_member(Presence::Left);
@@ -47,8 +47,9 @@ impl Node {
         self.supervisor.instances().len() + self.supervisor.kept_states().len()
     }
 
-    /// Returns the connected members that have not acknowledged this node's member entry. This
-    /// journal entry announces that the node is leaving or has left.
+    /// Returns the connected members that have not acknowledged this node's member entry. The
+    /// member entry is the journal entry in which this node announces that it is leaving or has
+    /// left.
     ///
     /// Later entries are not checked, because a member stops acknowledging entries once it knows
     /// that this node has left.
@@ -62,11 +63,12 @@ impl Node {
         unaware.map(|other| other.node().clone()).collect()
     }
 
-    /// Yields the writer of each journal that could lose entries if this node exited, because no
-    /// remaining member has acknowledged all of it. Yields nothing if no other member remains.
+    /// Yields the writer of each journal that no remaining member has fully acknowledged. Such a
+    /// journal could lose entries if this node exited. Yields nothing if no other member remains.
     ///
-    /// Skips writers that are up. Also skips a stopped or long-silent writer once live members have
-    /// copied the entries that must outlive it.
+    /// Skips writers that are up. Some entries, such as a child's specification, must outlive their
+    /// writer. A stopped or long-silent writer is also skipped once live members have copied those
+    /// entries.
     fn unshared(&self) -> impl Iterator<Item = &MemberId> {
         let staying: Vec<&MemberId> = self.membership.staying().collect();
         let is_fresh = |member_id: &MemberId| {
@@ -84,7 +86,7 @@ impl Node {
         })
     }
 
-    /// Returns whether all members that are up know that `member_id` has stopped.
+    /// Returns whether every live member knows that `member_id` has stopped.
     ///
     /// Returns `true` if a newer incarnation has replaced `member_id`, or if no live member
     /// mentions `member_id` in its heartbeats.
@@ -95,8 +97,8 @@ impl Node {
             || others.all(|member| !self.membership.may_mention(member, member_id))
     }
 
-    /// Returns the reply to a request to leave. The reply is an error if a step of the leave is
-    /// unfinished, or if the states of children were lost.
+    /// Returns the reply to a request to leave. The reply is an error if the node has not finished
+    /// leaving, or if the states of children were lost.
     pub(super) fn leave_reply(&self) -> Reply {
         if self.me.is_none() {
             return Reply::Leave(Ok(()));

@@ -6,7 +6,7 @@
 //! | 1.5 | The node takes on no children, entries of stopped members, or forwarded additions. |
 //! | 4 | Peers refuse updates that grow their copy beyond this size, and report that. |
 //!
-//! At any size, the node still writes deletions and status changes of its children.
+//! At any size, the node still deletes entries and records the status changes of its children.
 
 use crate::api::{ExitReason, RequestError};
 use crate::node::Node;
@@ -20,7 +20,7 @@ pub(super) fn entry_bytes(key: &Blob, value: &Blob) -> usize {
 }
 
 impl Node {
-    /// Checks that a request may add to the journal of `writer`.
+    /// Checks that the journal of `writer` is not full, so that a request can add entries.
     pub(super) fn check_room(&self, writer: &MemberId) -> Result<(), RequestError> {
         let max = self.config.journal_limit();
         if self.replication.journal(writer).is_some_and(|journal| max <= journal.size()) {
@@ -29,7 +29,7 @@ impl Node {
         Ok(())
     }
 
-    /// Checks that a request may add to the journal of this node.
+    /// Checks that this node's journal is below its size limit, so that a request may add entries.
     pub(super) fn check_own_room(&self) -> Result<(), RequestError> {
         self.me.as_ref().map_or(Ok(()), |me| self.check_room(me))
     }
@@ -37,7 +37,8 @@ impl Node {
     /// Checks that the entries from the durable store and from `Config::restore` fit into this
     /// node's journal.
     pub(super) fn check_room_to_restore(&self) -> Result<(), ExitReason> {
-        // Both sources can contain the same child, so count each key once.
+        // The durable store and `Config::restore` can contain the same child, so count each key
+        // once.
         let mut sizes: Map<Blob, usize> = Map::new();
         for (key, value) in self.entries_to_restore().into_iter().chain(self.exported_entries()) {
             let size = entry_bytes(&key, &value);

@@ -53,7 +53,7 @@ impl Node {
                 self.answer_stopped_incarnation(&MemberId::new(from, incarnation), &heartbeat);
             }
             (SenderStatus::Stale, Message::Digest(digest)) => self.learn_own_incarnations(&digest),
-            // Ignore messages that only members may send.
+            // The sender is not known to be a current member, so ignore all other messages.
             (SenderStatus::Unverified | SenderStatus::Stale | SenderStatus::NotJoined, _) => (),
         }
     }
@@ -127,9 +127,10 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Learns from `digest` whether the sender knows a later incarnation of this node. This node
-    /// considers the sender stopped, and ignores most of its messages. Without this exception, two
-    /// nodes could ignore each other forever.
+    /// Learns from `digest` whether the sender knows a later incarnation of this node. The node
+    /// calls this method for a sender that it considers stopped, although it ignores most other
+    /// messages from that sender. Otherwise, two nodes that consider each other stopped could
+    /// ignore each other forever.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());

@@ -273,8 +273,8 @@ impl Node {
             }
             self.complete_input();
             let next = self.poll_timeout();
-            // Stop once only `Backlog` is due, because its work belongs to the next input.
-            // `poll_timeout` returns any other due timer first.
+            // The `Backlog` timer stands for work that is deferred to the next input, so do not
+            // loop for it. `poll_timeout` returns `Backlog` only if no other timer is due.
             if next.is_none_or(|(at, kind)| now < at || kind == TimerKind::Backlog) {
                 break;
             }

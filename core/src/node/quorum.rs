@@ -38,8 +38,8 @@ impl Node {
     }
 
     /// Returns how many members are up and neither joining nor leaving, and how many members there
-    /// are. Both numbers exclude client nodes. If the cluster has a list of allowed members, both
-    /// numbers include only the listed nodes.
+    /// are. Client nodes are not counted. If the cluster has a list of allowed members, the first
+    /// number counts only listed nodes, and the second number is the length of the list.
     pub(super) fn quorum(&self) -> (usize, usize) {
         let live = self.membership.live().map(|(node, _)| node);
         match self.membership.listed() {
@@ -48,8 +48,8 @@ impl Node {
         }
     }
 
-    /// Returns whether this node may run the children of a supervisor, or hold the names of a
-    /// registry.
+    /// Returns the quorum status of a supervisor or registry. The status tells whether this node
+    /// may run the supervisor's children, or hold the registry's names.
     pub fn quorum_of(&self, domain: Domain) -> QuorumView {
         let tracked = self.quorums.tracked.get(&domain).copied().unwrap_or_else(|| {
             let ((up, of), since) = (self.quorum(), self.quorums.began);
@@ -74,7 +74,8 @@ impl Node {
         }
     }
 
-    /// Returns the children or names of `domain` for which this node holds or requests leases.
+    /// Returns the children or names for which this node holds or requests leases, within the
+    /// supervisor or registry `domain`.
     fn lease_keys(&self, domain: Domain) -> Vec<ClaimKey> {
         match domain {
             Domain::Supervisor(scope) => {

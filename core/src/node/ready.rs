@@ -83,8 +83,9 @@ impl Node {
         }
     }
 
-    /// Asks `member` again for its journal versions, once it has acknowledged this node's
-    /// announcement (see `check_bootstrap`).
+    /// Asks `member` for a second digest during the bootstrap (see `check_bootstrap`). Does nothing
+    /// until `member` has acknowledged the journal entry in which this node announces that it can
+    /// run children.
     pub(super) fn request_second_digest(&mut self, member: &MemberId) {
         if self.own.reported_ready
             && self.own.bootstrap.as_ref().is_some_and(|own| !own.has_reported(member))
@@ -105,7 +106,8 @@ impl Node {
         }
     }
 
-    /// Updates the bootstrap with the journals that `from` lists in its digest.
+    /// While this node bootstraps, uses the digest of `from` to record which journals this node
+    /// must still copy, and up to which versions.
     pub(super) fn handle_digest(&mut self, from: &MemberId, digest: &Digest) {
         let member_entry_version = self.member_entry_version();
         let Some(bootstrap) = &mut self.own.bootstrap else { return };
@@ -129,8 +131,8 @@ impl Node {
         bootstrap.handle_digest(self.now, from, ahead, names);
     }
 
-    /// While this node joins, asks each peer that it has not caught up with for its journal
-    /// versions. Runs at every heartbeat.
+    /// Requests a digest from each connected peer that this node has not caught up with yet. Runs
+    /// at every heartbeat, but does nothing unless this node is joining.
     pub(super) fn request_missing_digests(&mut self) {
         let Some(bootstrap) = &self.own.bootstrap else { return };
         let wanted = self.connected_peers().filter(|member| !bootstrap.has_all_from(member));
@@ -140,8 +142,8 @@ impl Node {
         }
     }
 
-    /// Returns whether this node has copied all journals that the live members list. Also returns
-    /// `true` if the bootstrap has made no progress for the failure timeout.
+    /// Returns whether this node has copied all journals that are listed in the digests of the live
+    /// members. Also returns `true` if the bootstrap has made no progress for the failure timeout.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let Some(bootstrap) = &self.own.bootstrap else { return true };
         if self.awaits_workers() {

@@ -14,8 +14,8 @@ impl Node {
     }
 
     /// Copies the conflict rule and the placement strategies from `config` into a deserialized
-    /// node, because code cannot be serialized. Returns `false` if the rule or the strategies in
-    /// `config` differ from the node's.
+    /// node, because their implementations are trait objects and cannot be serialized. Returns
+    /// `false` if the rule or the strategies in `config` differ from the node's.
     pub(crate) fn supply_code(&mut self, config: &Config) -> bool {
         let (rule, strategies) = (&config.rule, &config.strategies);
         if *rule != self.config.rule || *strategies != self.config.strategies {
@@ -28,8 +28,8 @@ impl Node {
 
     /// Discards the pending outputs, and calls `visit` for every process state that the node keeps.
     ///
-    /// The outputs are discarded because the recorded state must not depend on how many outputs the
-    /// caller has taken.
+    /// The flight recorder's snapshot of the node must not depend on how many outputs have already
+    /// been polled, so the snapshot contains no outputs.
     pub(crate) fn redact(&mut self, mut visit: impl FnMut(&mut Blob)) {
         self.outputs.clear();
         assert!(self.next_effect().is_none(), "no effects are pending between two inputs");

@@ -18,15 +18,16 @@ pub(crate) struct Pending {
     pub(crate) wait: Wait,
 }
 
-/// The condition that a request waits for. `key` identifies a child.
+/// The condition that a request waits for. In each variant, `key` identifies the child that the
+/// request is about.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Wait {
     /// Waits until a child runs and two members hold its specification.
     ///
-    /// `entry` is the journal and version of the specification; `None` once two members hold the
-    /// specification. `retry_spec` is set for a request that finds or starts a child by name. If
-    /// another process gets the name instead of the new child, the request starts over with
-    /// `retry_spec`.
+    /// `entry` identifies the journal entry that contains the specification. `entry` becomes `None`
+    /// once two members hold the specification. `retry_spec` is set for a request that finds or
+    /// starts a child by name. If another process gets the name instead of the new child, the
+    /// request starts over with `retry_spec`.
     Start { key: ChildKey, entry: Option<(MemberId, Version)>, retry_spec: Option<Box<ChildSpec>> },
     /// The request has found an existing child by name, and waits until that child is running. If
     /// the child ends or no longer holds the name, the request looks up the name again with `spec`.
@@ -37,24 +38,27 @@ pub(crate) enum Wait {
     /// `after` is the latest version of that member's journal at the time of the restart. `after`
     /// is `None` until the member has answered the restart request.
     Restarted { key: ChildKey, at: Option<MemberId>, after: Option<Version> },
-    /// Waits until a child has ended and its process has stopped. Two members must also hold the
-    /// record that the child has ended. `entry` is the journal and version of this record, if this
-    /// node wrote the record.
+    /// Waits until a child has ended and its process has stopped. If this node wrote the record of
+    /// the child's end, `entry` gives the journal and version of that record. The request then also
+    /// waits until two members hold the record, unless this node is the only member.
     Terminate { key: ChildKey, entry: Option<(MemberId, Version)> },
     /// Waits until a lease on a name is granted.
     Granted { claim_key: (Scope, Name) },
-    /// Waits until the node of `process` has applied a forwarded operation, and `replicas` members
-    /// hold the changed entry. `name` is the affected name or group.
+    /// This node has forwarded an operation to the node of `process`. The request waits until that
+    /// node has applied the operation, and `replicas` members hold the changed journal entry.
+    /// `name` is the affected name or group.
     Forwarded { name: Name, process: ProcessId, replicas: Replicas },
-    /// Waits until this node and `replicas` members hold `journal` up to `version`.
+    /// Waits until this node, and as many members as `replicas` requires, have the journal of the
+    /// member `journal` up to `version`.
     Written { journal: MemberId, version: Version, replicas: Replicas },
-    /// Waits until this node has received all entries that a causal token covers. `behind` is the
-    /// journal and version of one entry that is still missing.
+    /// Waits until this node has received each journal in `token` up to the version that `token`
+    /// lists for it. `behind` is the journal and version of one entry that is still missing.
     CatchUp { token: CausalToken, behind: (MemberId, Version) },
-    /// The process `number` has saved its state under the sequence number `sequence`. Waits until
-    /// the members that keep copies have confirmed this or a later state.
+    /// The process `number` has saved its state under the sequence number `sequence`. The request
+    /// waits until the members that keep copies of the state have confirmed this save or a later
+    /// one.
     Copied { key: ChildKey, number: u64, sequence: u64 },
-    /// Waits until this node has left.
+    /// Waits until this node has left the cluster.
     Leave,
     /// Waits until a member has been evicted.
     Evict { member_id: MemberId },
@@ -160,7 +164,8 @@ impl Requests {
         ids.map(|(_, request_id)| *request_id).collect()
     }
 
-    /// Returns the requests that wait for an entry with a version of at most `held(journal)`.
+    /// Returns the requests that wait for a journal version that has now arrived. `held` returns
+    /// the latest version that this node has of a given journal.
     pub(crate) fn of_journals(&self, held: impl Fn(&MemberId) -> Version) -> Vec<u64> {
         let journals = self.by_journal.iter();
         let waiting = journals.flat_map(|(of, waiting)| waiting.range(..=(held(of), u64::MAX)));
@@ -209,8 +214,8 @@ impl RecentRequests {
         true
     }
 
-    /// Forgets the requests of a stopped incarnation. The ids are no longer needed, because the
-    /// node ignores all further requests of that incarnation.
+    /// Forgets the requests of a stopped incarnation. Their ids are no longer needed to detect
+    /// duplicates, because the node ignores all further requests of that incarnation.
     pub(crate) fn forget(&mut self, member: &MemberId) {
         self.by_incarnation.remove(member);
     }

@@ -62,7 +62,8 @@ impl Node {
         self.with_supervisor(|supervisor, context| supervisor.recheck_requests(context));
     }
 
-    /// Returns the cordoned nodes, ordered by id. Takes O(c) time for c children.
+    /// Returns the cordoned nodes (those closed to new children), ordered by id. Takes O(c) time
+    /// per cordoned node, for c children in the cluster.
     pub fn cordons(&self) -> Vec<CordonView> {
         let view = |(node, &cordon): (&NodeId, &Cordon)| {
             let children = self.supervisor.children.iter().filter(|(_, child)| child.is_on(node));

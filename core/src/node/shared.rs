@@ -1,4 +1,4 @@
-//! Writes cluster-wide entries, for instance metadata, the member list and evictions. Exports and
+//! Writes cluster-wide entries, such as metadata, the member list and evictions. Exports and
 //! restores the state of a cluster.
 
 use alloc::collections::BTreeSet;
@@ -129,9 +129,10 @@ impl Node {
         self.view.shared_entries.write(me, self.clock.stamp(), key, value);
     }
 
-    /// Returns whether to ignore a record that `node` has given up on the child `key`. Only a
-    /// faulty member reports more nodes than a cluster can have. Real members get a higher limit,
-    /// so that invented ids cannot crowd them out.
+    /// Returns whether the child `key` has too many `GivenUp` records to accept another one for
+    /// `node`. Each record names a node on which the child exceeded its restart budget. Only a
+    /// faulty member can cause more records than a cluster has nodes. The limit is higher if `node`
+    /// is a known member, so that records with invented node ids cannot crowd out real ones.
     fn has_too_many_given_up(&self, key: &ChildKey, node: &NodeId) -> bool {
         let is_member = self.membership.current(node).is_some();
         let max = if is_member { INCARNATIONS_MAX } else { MEMBERS_MAX };
@@ -209,8 +210,8 @@ impl Node {
         export
     }
 
-    /// Returns a journal entry for each child and metadata key that `Config::restore` has and the
-    /// cluster lacks.
+    /// Returns journal entries for the children and the metadata in `Config::restore`. Skips the
+    /// children and metadata keys that the cluster already has.
     pub(super) fn exported_entries(&self) -> Vec<(Blob, Blob)> {
         let Export { children, metadata, .. } = &self.config.restore;
         let children = children.iter().filter(|(key, _)| {
@@ -227,9 +228,9 @@ impl Node {
         children.cloned().chain(metadata).collect()
     }
 
-    /// Writes the exported state in `Config::restore` to this node's journal. Then writes the
-    /// metadata and the member list from the configuration. Overwrites no value that the cluster
-    /// already has. Only the first call has an effect.
+    /// Writes `Config::restore`, the state exported from an earlier cluster, to this node's
+    /// journal. Then writes the metadata and the member list from the configuration. Values that
+    /// the cluster already has stay unchanged. Only the first call has an effect.
     ///
     /// All nodes that restore a child write the same entry, so the child is not duplicated. This
     /// node does not restore a child if it has a record that the child has ended.

@@ -95,8 +95,8 @@ impl Node {
         self.supervisor.child(&key).filter(|child| child.active_spec().is_some())
     }
 
-    /// Returns the child of the supervisor `scope` that holds the name in `spec`. If the name has
-    /// no holder, returns a child with that name in its specification.
+    /// Returns the child of the supervisor `scope` that holds the name in `spec`. If no process
+    /// holds the name, returns a child of `scope` that was specified with the same name.
     pub(super) fn child_named(&self, scope: Scope, spec: &ChildSpec) -> Option<ChildId> {
         let reserved = spec.name.as_ref()?;
         let (registry, name) = reserved;
@@ -156,8 +156,8 @@ impl Node {
 
     /// Checks whether this node can accept a child with the specification `spec`.
     ///
-    /// Fails if there is no quorum, or if no member has code for the child's kind. Also fails if
-    /// the child's name is taken or not allowed, or if its parent is unknown or has ended.
+    /// Fails if there is no quorum, or if no member supports the process kind `spec.kind`. Also
+    /// fails if the child's name is taken or not allowed, or if its parent is unknown or has ended.
     fn check_spec(&self, scope: Scope, spec: &ChildSpec) -> Result<(), StartChildError> {
         if let Some((up, of)) = self.quorums.missing(Domain::Supervisor(scope)) {
             return Err(StartChildError::NoQuorum { up, of, child: None });

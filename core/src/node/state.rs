@@ -46,26 +46,28 @@ pub(super) struct OwnStatus {
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     pub(super) exit_reason: Option<ExitReason>,
     pub(super) has_stopped: bool,
-    /// The units of work done during the current input, see `STEPS_MAX`.
+    /// How many steps the node has taken for the current input, at most `STEPS_MAX`. A step applies
+    /// one journal entry, or chooses a node for one child.
     pub(super) steps: usize,
 }
 
 /// The state of the cluster, derived from the journals of all members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ClusterView {
-    /// The incarnations that are up. `claims` contains the claims of these incarnations only. For
-    /// an incarnation in `outdated`, `claims` may not reflect this set yet.
+    /// The incarnations that are up. `claims` contains the claims of these incarnations only. The
+    /// exception is an incarnation in `outdated`: the node may still be adding or removing its
+    /// claims.
     pub(super) visible: Set<MemberId>,
-    /// The incarnations that have come up, gone down or stopped, and that this struct does not
-    /// fully reflect yet. The node adds or removes their journal entries in batches. Each value is
-    /// the version of the last entry processed.
+    /// The incarnations with a status change (up, down or stopped) that this view does not fully
+    /// reflect yet. The node adds their journal entries to the view, or removes them from it, in
+    /// batches. Each map value is the version of the last entry processed.
     pub(super) outdated: Map<MemberId, Version>,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
     pub(super) shared_entries: SharedEntries,
     /// The members as last reported to users through `Output::View`.
     pub(super) shown_members: Map<NodeId, MemberView>,
-    /// Whether members have changed since `Node::handle_members` last ran.
+    /// Whether the membership has changed since `Node::handle_members` last ran.
     pub(super) members_changed: bool,
 }
 
@@ -88,10 +90,10 @@ impl ClusterView {
 pub(super) struct Leasing {
     /// The leases that this node has granted as a voter; `None` if the node is not a voter.
     pub(super) voter: Option<Voter>,
-    /// The voter set, and the proposed changes to it that this node has accepted; `None` if no
-    /// voters are configured.
+    /// Stores the voter set, and the proposals for a new voter set that this node has accepted. The
+    /// field is `None` if no voters are configured.
     pub(super) acceptor: Option<Acceptor>,
-    /// The changes of the voter set that users requested on this node.
+    /// Carries out the changes to the voter set that users requested on this node.
     pub(super) proposer: Proposer,
     pub(super) holder: LeaseHolder,
     pub(super) name_requests: LeaseRequests,
@@ -140,13 +142,13 @@ impl Retention {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct OpenRequests {
     pub(super) open: Requests,
-    /// Start requests that must look up a name again, because the child that they waited for has
-    /// ended or lost the name.
+    /// The ids of the requests that must repeat their lookup of a child by name. The child that
+    /// each request waited for has ended or lost the name.
     pub(super) lookup_retries: Set<u64>,
     pub(super) convergence: ConvergenceCheck,
     /// Detects duplicate operations that peers have forwarded.
     pub(super) forwards_seen: RecentRequests,
-    /// Replies to users. The node outputs them at the end of the input, so that users can already
-    /// read the changes that a reply confirms.
+    /// Replies to users. The node outputs them only after it has fully handled the current input,
+    /// so that users can already read the changes that a reply confirms.
     pub(super) replies: VecDeque<Output>,
 }

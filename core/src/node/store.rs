@@ -1,10 +1,10 @@
 //! Writes cluster-wide entries (such as specifications and metadata) and saved states of children
-//! to the node's durable store. Restores them when the whole cluster restarts.
+//! to the node's durable store. Restores the entries and states when the whole cluster restarts.
 //!
-//! The state of a running cluster takes precedence over a store, because a stored child may have
-//! ended while the node was down. A *run* of the cluster lasts until all members have stopped. Each
-//! run has an id, which the members replicate and store. A node restores its stored entries only if
-//! the stored id is from another run.
+//! The state of a running cluster takes precedence over a store, because the store may list a child
+//! that ended while the node was down. A *run* of the cluster lasts until all members have stopped.
+//! Each run has an id, which the members replicate and store. A node restores its stored entries
+//! only if the id in its store differs from the id of the current run.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
@@ -23,12 +23,12 @@ use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Set, Time, hash64, quo
 use crate::wire::entry::{Entry as _, Key, Presence, SharedKey, SpecEntry};
 use crate::wire::message::Message;
 
-/// A node stops if its store confirms no change for this long.
+/// A node stops if writes to its durable store are pending and none completes for this long.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The store keys for `SharedKey::ClusterRun`, and for the list of the other nodes that run
-/// children. All other records use journal keys. A child's saved state uses the child's
-/// `Key::Claim`.
+/// children. Every other record is stored under the key of a journal entry. For example, a child's
+/// saved state is stored under the child's `Key::Claim`.
 const RUN_KEY: &[u8] = b"\xff run";
 const WORKERS_KEY: &[u8] = b"\xff workers";
 
@@ -37,28 +37,30 @@ pub(super) struct Store {
     /// The records that the node has loaded from its store at startup, except children's saved
     /// states. `None` once the node has restored or discarded them.
     loaded: Option<Map<Blob, Blob>>,
-    /// At startup, the node waits until this time for the nodes listed under `WORKERS_KEY` to come
-    /// up.
+    /// The deadline for the other worker nodes to come up after this node starts. The store lists
+    /// those nodes under `WORKERS_KEY`.
     awaits_until: Time,
-    /// The hash of each value that `store_entry` manages, to skip unchanged writes.
+    /// The hash of the value that `store_entry` last wrote under each key. `store_entry` skips a
+    /// write if the hash is unchanged.
     hashes: Map<Blob, u64>,
     /// The keys of entries that may differ between the journals and the store.
     changed: Set<Blob>,
     /// The keys of children's saved states to delete from the store at the end of the current
     /// input.
     deleted_copies: Set<Blob>,
-    /// The version of this node's journal right after a restore; `None` once the peers have the
-    /// restored entries. Until then, the store keeps its old `RUN_KEY` value, so that the node
-    /// restores the entries again after a crash.
+    /// The version of this node's journal right after the node has restored entries from its store.
+    /// Becomes `None` once the peers have the restored entries. Until then, the store keeps the id
+    /// of the previous cluster run under `RUN_KEY`. If the node crashes, that outdated id makes it
+    /// restore the entries again.
     restored_head: Option<Version>,
-    /// Changes of the store have sequence numbers. `written` is the last change, `shared_written`
-    /// is the last change by `store_entry`, and `durable` is the last change that the store
-    /// confirmed.
+    /// Each change of the store has a sequence number. `written` is the number of the last change.
+    /// `shared_written` is the number of the last change made by `store_entry`. `durable` is the
+    /// number of the last change that the store has confirmed.
     written: u64,
     shared_written: u64,
     durable: u64,
-    /// The messages and replies that are held back until a change is durable. The first element of
-    /// each tuple is the number of that change.
+    /// The messages and replies that are held back until a change to the store is durable. The
+    /// first element of each tuple is the sequence number of that change.
     messages: VecDeque<(u64, MemberId, Message)>,
     replies: VecDeque<(u64, u64, Reply)>,
     /// The number of heartbeats since the store last confirmed a change. A pause of the whole node
@@ -77,8 +79,9 @@ impl Store {
     }
 }
 
-/// Returns whether the entry `key` belongs in a store. Evictions and records of repeated failures
-/// are not stored, because they lose their meaning when the whole cluster restarts.
+/// Returns whether the entry `key` belongs in the node's durable store. Evictions and records of
+/// repeated failures are not stored, because they lose their meaning when the whole cluster
+/// restarts.
 fn outlives_run(key: &Key) -> bool {
     if let Key::SharedEntry(key, _) = key {
         return !matches!(
@@ -89,14 +92,15 @@ fn outlives_run(key: &Key) -> bool {
     matches!(key, Key::Spec(..) | Key::Ended(..))
 }
 
-/// Returns whether the record specifies a temporary child, which ends with its node.
+/// Returns whether the stored entry is the specification of a temporary child. A temporary child
+/// ends when its node stops.
 fn is_temporary_child(key: &Blob, value: &Blob) -> bool {
     matches!(Key::decode(key), Some(Key::Spec(..)))
         && SpecEntry::decode(value).is_some_and(|entry| entry.spec.restart == Restart::Temporary)
 }
 
-/// Returns the error to send instead of `reply` if the node cannot store the change that `reply`
-/// confirms. Returns `None` if `reply` confirms no change to a stored journal entry.
+/// Returns the error that replaces `reply` when the node cannot persist the requested change.
+/// Returns `None` if `reply` does not confirm a change to a persistent journal entry.
 fn error_if_unstored(reply: &Reply) -> Option<Reply> {
     let error = RequestError::NotReady;
     match reply {
@@ -138,8 +142,8 @@ impl Node {
     }
 
     /// Returns whether this node must wait for other workers (nodes that run children) before it
-    /// finishes joining. After a restart of the whole cluster, the newest copy of a child's state
-    /// can be in the store of any worker.
+    /// finishes joining. The wait is needed after a restart of the whole cluster, because any
+    /// worker's store can hold the newest copy of a child's state.
     pub(super) fn awaits_workers(&self) -> bool {
         let Some(loaded) = &self.store.loaded else { return false };
         let is_other = |node: &NodeId| *node != self.config.id;
@@ -151,15 +155,16 @@ impl Node {
         !self.missing_workers(loaded).is_empty()
     }
 
-    /// Returns the workers that `loaded` lists and that are not up.
+    /// Reads the list of workers (nodes that run children) from the stored records `loaded`.
+    /// Returns the listed workers that are not up.
     fn missing_workers(&self, loaded: &Map<Blob, Blob>) -> Vec<NodeId> {
         let workers = loaded.get(WORKERS_KEY).and_then(|bytes| BTreeSet::<NodeId>::decode(bytes));
         let is_up = |node: &NodeId| self.view.visible.iter().any(|member| member.node() == node);
         workers.into_iter().flatten().filter(|node| !is_up(node)).collect()
     }
 
-    /// Writes the entries from the store to this node's journal if the whole cluster has restarted.
-    /// After this call, the node keeps the store up to date with the journals.
+    /// If the whole cluster has restarted, copies the entries from the durable store into this
+    /// node's journal. After this call, the node keeps the store up to date with the journals.
     pub(super) fn restore_from_store(&mut self) {
         let Some(loaded) = self.store.loaded.take() else { return };
         let is_same_run = self.is_same_run(&loaded);
@@ -222,9 +227,9 @@ impl Node {
         }
     }
 
-    /// Stores the list of the other workers, including those that are down. A leaving node no
-    /// longer updates the list. Workers that leave at the same time must stay listed, because their
-    /// stores can hold the final states of children.
+    /// Stores the list of the other workers (members that run children), including those that are
+    /// down. A leaving node no longer updates the list, so workers that leave at the same time stay
+    /// listed. They must stay listed because their stores can hold the final states of children.
     pub(super) fn store_workers(&mut self) {
         if self.config.has_store && self.own.presence == Presence::Active {
             let members = self.membership.members();
@@ -235,8 +240,8 @@ impl Node {
         }
     }
 
-    /// Writes any record other than a child's saved state. Does nothing if the store already has
-    /// the same value.
+    /// Writes a record to the durable store, unless the store already has the same value. The saved
+    /// states of children go through `store_copy` instead.
     fn store_entry(&mut self, key: Blob, entry: Option<Blob>) {
         if !self.config.has_store || self.store.loaded.is_some() {
             return;
@@ -273,8 +278,8 @@ impl Node {
         self.outputs.push_back(Output::Store { number: self.store.written, key, value });
     }
 
-    /// Writes the changed entries to the store, and holds back the replies that depend on them.
-    /// Runs at the end of each input.
+    /// Writes the changed journal entries to the store. Replies that depend on these writes wait
+    /// until the writes are durable. The node calls this method after it has handled each input.
     pub(super) fn store_changes(&mut self) {
         if self.store.loaded.is_some() {
             return;
@@ -333,7 +338,8 @@ impl Node {
         }
     }
 
-    /// Sends an error for each reply that still waits for the store. Called when the node stops.
+    /// Sends the replies that still wait for a change to become durable. A reply that would confirm
+    /// such a change is replaced by an error. Called when the node stops.
     pub(super) fn fail_unstored_replies(&mut self) {
         if !self.config.has_store {
             return;
@@ -345,13 +351,16 @@ impl Node {
         }
     }
 
-    /// Runs at every heartbeat.
+    /// Does the periodic work for the durable store, such as counting the heartbeats during which a
+    /// write is pending. Runs at every heartbeat.
     pub(super) fn check_store(&mut self) {
         let (now, config) = (self.now, &self.config);
         let is_late = |own: &Bootstrap| own.is_stuck(now, config.failure_timeout / 2);
         if self.own.bootstrap.as_ref().is_some_and(is_late) && self.awaits_workers() {
-            // Restart the bootstrap before it times out. Otherwise, the node would finish joining
-            // as soon as the last awaited node is up, without copying that node's journals.
+            // This node still waits for other nodes to come up, so restart the bootstrap (the
+            // initial copying of journals) before it times out. After a timeout, this node would
+            // finish joining as soon as the last of those nodes is up, without copying that node's
+            // journals.
             self.own.bootstrap = Some(Bootstrap::new(now));
         }
         if let (Some(head), Some(me)) = (self.store.restored_head, &self.me)

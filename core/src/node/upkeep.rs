@@ -14,11 +14,12 @@ use crate::types::limits::ENDED_CHILDREN_MAX;
 use crate::types::{MemberId, Time};
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// The version of this node's journal up to which the node can delete its records of ended
-/// children.
+/// Tracks the *watermark*, a version of this node's journal. The node can delete the records of
+/// ended children that it wrote up to this version.
 ///
-/// All members have the records up to this version. They also have every entry that any member
-/// wrote before receiving those records. No late entry can therefore start an ended child again.
+/// All members have the records up to this version. If a member wrote an entry before it received
+/// those records, all members have that entry too. So no entry that would start an ended child
+/// again is still in transit.
 ///
 /// The watermark advances in rounds. In each round, every member must acknowledge this node's
 /// journal, then send a heartbeat, and then acknowledge all journals. A silent member blocks the
@@ -50,8 +51,8 @@ enum Round {
     },
 }
 
-/// The watermark is considered stuck if it has not advanced for this long. A normal round is much
-/// shorter.
+/// The `Watermark` is considered stuck if it has not advanced for this long. It normally advances
+/// much more often.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 impl Watermark {
@@ -91,10 +92,11 @@ impl Node {
     /// Updates this node's member entry, which states whether the node has free capacity and can
     /// get leases.
     ///
-    /// A full node waits for the next heartbeat to announce free capacity. With immediate
-    /// announcements, a nearly full node would often switch between full and free, and children
-    /// would move back and forth. A leaving node skips the update. Before it exits, the node waits
-    /// for peers to acknowledge its latest member entry, and each update would restart this wait.
+    /// When a full node has free capacity again, it announces this only at the next heartbeat. With
+    /// immediate announcements, a nearly full node would often switch between full and free, and
+    /// children would move back and forth. A leaving node skips the update. Such a node exits only
+    /// after waiting for peers to acknowledge its latest member entry, and each update would
+    /// restart this wait.
     pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
         let is_new = (is_full, can_lease) != (self.own.is_full, self.own.can_lease);
         if self.own.presence == Presence::Active && is_new {
@@ -126,8 +128,8 @@ impl Node {
         let has_too_many = 2 * ENDED_CHILDREN_MAX < self.supervisor.children.ended().len();
         if is_stuck && (has_too_many || self.is_full_of_ends()) {
             // Too many records of ended children have piled up, because deleting them needs an
-            // acknowledgement from every member. Remove the down member that has been silent for
-            // longest.
+            // acknowledgement from every member. A member that is down sends none, so remove the
+            // down member that has been silent for longest.
             self.membership.forget_down();
             self.retention.watermark = Watermark::new(self.now);
         }
@@ -140,8 +142,8 @@ impl Node {
     /// contested child or name.
     ///
     /// There is one exception. If the winner exits before the loser knows of the merge, the loser
-    /// restarts and never gives up its claim. The record is then deleted once the loser's node has
-    /// received the record.
+    /// restarts and keeps its claim indefinitely. So after the winner has exited, this method
+    /// deletes the record as soon as the loser's node has received it.
     fn collect_merged_losers(&mut self) {
         let Some(me) = &self.me else { return };
         let (replication, adoption) = (&self.replication, &self.retention.adoption);
@@ -167,9 +169,10 @@ impl Node {
 
     /// Returns whether this node has every journal that the other members have.
     ///
-    /// After a journal was missing, the result stays `false` for one failure timeout, and then
-    /// until every member has listed its journals again. The wait is necessary because a journal
-    /// can still be in transit to one member after all other members have deleted it.
+    /// After this node has found a journal missing, it waits for one failure timeout, and then for
+    /// a new digest from every other member. The result is `false` during this wait. The wait is
+    /// necessary because a journal can still be in transit to one member after all other members
+    /// have deleted it.
     fn is_all_shared(&mut self) -> bool {
         let others = self.others();
         let heard: Option<Vec<Time>> =
@@ -183,12 +186,13 @@ impl Node {
     }
 
     /// Deletes the record of a child's end from this node's journal, if no other entry mentions the
-    /// child. Keeps records with a version above `seen` (see `Watermark`), because a delayed entry
-    /// could otherwise start the child again.
+    /// child. Keeps records with a version above `seen` (see `Watermark`). An older entry about
+    /// such a child may still be in transit, and would start the child again if the record were
+    /// gone.
     ///
-    /// If a child was started with an idempotency key, a repeated start request needs the record.
-    /// Such a record therefore stays while it is recent (its version is above `old`), unless there
-    /// are more than `ENDED_CHILDREN_MAX` ended children.
+    /// If a child was started with an idempotency key, the record keeps a repeated request from
+    /// starting the child again. Such a record therefore stays while it is recent (its version is
+    /// above `old`), unless there are more than `ENDED_CHILDREN_MAX` ended children.
     fn collect_child_ends(&mut self, seen: Version, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let ended = self.supervisor.children.ended();
@@ -198,8 +202,8 @@ impl Node {
                 && child.spec_journals.is_empty()
                 && child.end_journals.contains(&me)
         });
-        // Keep the end record of a parent while it has nested children. A member can learn of a
-        // nested child late, and must then know that the parent has ended.
+        // Keep the record that a parent has ended as long as the parent has nested children. A
+        // member can learn of a nested child late, and must then know that the parent has ended.
         let unused =
             unused.filter(|(key, _)| self.supervisor.children.nested(key).next().is_none());
         let own = self.replication.journal(&me);
@@ -215,8 +219,8 @@ impl Node {
     }
 
     /// Deletes outdated values of metadata and other cluster-wide entries from this node's journal.
-    /// Up to the version `old`, also removes tombstones, and each value's list of the writes that
-    /// it replaced.
+    /// Also removes tombstones, and each value's list of the writes that it replaced, but only in
+    /// entries with a version up to `old`.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);
@@ -230,8 +234,9 @@ impl Node {
         self.view.shared_entries = shared_entries;
     }
 
-    /// Advances the current round of the watermark. Returns the new watermark if the round has
-    /// ended. Runs at every heartbeat.
+    /// Takes the next step towards a new `Watermark`: the journal version up to which this node can
+    /// delete its records of ended children. Returns that version after the last step. Runs at
+    /// every heartbeat.
     fn advance_watermark(&mut self) -> Option<Version> {
         let me = self.me.as_ref()?;
         let next = match &self.retention.watermark.round {

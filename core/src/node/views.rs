@@ -10,8 +10,8 @@ use crate::placement::candidates::{CandidateChange, ClusterHealth};
 use crate::types::{MemberId, NodeId, Set};
 
 impl Node {
-    /// Updates placement, quorums, replication and the users' list of members after a membership
-    /// change.
+    /// Handles a membership change. Updates the placement of children, the quorums, replication,
+    /// and the list of members that users see.
     pub(super) fn handle_members(&mut self) {
         self.view.members_changed = false;
         if self.has_enough_members() {
@@ -84,9 +84,10 @@ impl Node {
         }
     }
 
-    /// Reports the status of the member `node` to users. In a large cluster, changes of other
-    /// members wait until the end of the input. One message can add a thousand members, and a full
-    /// scan for each would delay this node's heartbeats.
+    /// Reports the status of the member `node` to users. In a small cluster, this method also
+    /// reports the changes of all other members. In a large cluster, the node reports those only
+    /// after it has handled the current input. One message can add a thousand members, and scanning
+    /// all members for each new one would delay this node's heartbeats.
     pub(super) fn show_member(&mut self, node: &NodeId) {
         const FEW_MEMBERS: usize = 32;
         if self.view.shown_members.len() <= FEW_MEMBERS {

@@ -50,7 +50,8 @@ impl Node {
         self.handle_proposer_outputs();
     }
 
-    /// Returns the time of the next proposal; `None` before the node has joined.
+    /// Returns the time at which this node next proposes a change of the voter set. Returns `None`
+    /// before the node has joined.
     pub(super) fn next_proposal(&self) -> Option<Time> {
         self.me.as_ref().and(self.leasing.proposer.next)
     }
@@ -102,8 +103,8 @@ impl Node {
         }
     }
 
-    /// Handles the result of an [`Output::Persist`]. Sends the vote that was held back until the
-    /// caller had stored the record.
+    /// Handles the result of an [`Output::Persist`]. Sends the Paxos reply that had to wait until
+    /// the acceptor's state was on disk.
     pub(super) fn handle_persisted(&mut self, number: u64, is_stored: bool) {
         let acceptor = self.leasing.acceptor.as_mut();
         let message = acceptor.and_then(|acceptor| acceptor.handle_stored(number, is_stored));
@@ -120,7 +121,7 @@ impl Node {
         };
         if !theirs.is_sound() || !theirs.is_related(&ours) {
             // Ignore a voter set that is invalid or unrelated to this node's set. Two sets are
-            // related if they are equal, or one results from changes to the other. The next
+            // related if they are equal, or if one is a later version of the other. The next
             // handshake rejects a peer with an unrelated set.
             return;
         }
@@ -140,7 +141,8 @@ impl Node {
         }
     }
 
-    /// Switches to a decided voter set, which must be at least as new as the current set.
+    /// Switches to `voter_set`, on which the voters have agreed. `voter_set` must be at least as
+    /// new as the current set.
     fn adopt_voter_set(&mut self, voter_set: VoterSet) {
         let (Some(acceptor), Some(voters)) = (&mut self.leasing.acceptor, &mut self.config.voters)
         else {
@@ -167,7 +169,8 @@ impl Node {
     ///
     /// A node that remains a voter remembers the leases that it has granted. A removed voter
     /// forgets these leases, which is safe even if the node is added again. Adding the node takes a
-    /// second change of the voter set, and the old leases expire before that change.
+    /// second change of the voter set, and the voters accept that change only after the old leases
+    /// have expired.
     fn update_voter_role(&mut self, voters: &Voters) {
         if !voters.nodes.contains(&self.config.id) {
             self.leasing.voter = None;

@@ -51,13 +51,13 @@ impl Restrictions {
 /// What this node knows about the state of the cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClusterHealth {
-    /// Whether this node may place children. The node first waits, for a limited time, until enough
-    /// members are up and their member entries have arrived.
+    /// Whether this node may place children. The node first waits until enough members are up and
+    /// it has received the `MemberEntry` of each. This wait has a time limit.
     pub(crate) is_informed: bool,
     /// Whether this node may take over the children of members that are down.
     pub(crate) may_take_over: bool,
-    /// Whether this node is sure that no member runs behind a network partition. If so, this node
-    /// knows of every running child.
+    /// Whether this node is sure that no member is still running on the other side of a network
+    /// partition. If so, this node knows of every running child.
     pub(crate) is_complete: bool,
     /// Whether a majority of the voters is up.
     pub(crate) has_majority: bool,
@@ -68,9 +68,11 @@ pub(crate) struct ClusterHealth {
 /// What an update of a [`CandidateSet`] has changed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum CandidateChange {
-    /// Members have become full, or have room again. Nothing else has changed.
+    /// Some members have run out of room for more children, or have room again. Nothing else has
+    /// changed.
     Capacity,
-    /// The set of members, another part of their entries, or the cluster health has changed.
+    /// Something other than capacity has changed: the set of members, a field of a `MemberEntry`,
+    /// or the cluster health.
     Members,
 }
 
@@ -85,7 +87,8 @@ impl CandidateSet {
         members: &Map<&NodeId, &MemberEntry>,
         cluster_health: ClusterHealth,
     ) -> Option<CandidateChange> {
-        // Copy the capacities first, so that the comparison below finds only other changes.
+        // Update the `is_full` flags first, so that the comparison of whole entries below finds
+        // only changes in other fields.
         let mut change = None;
         for ((node, known), entry) in self.members.iter_mut().zip(members.values()) {
             if mem::replace(&mut known.is_full, entry.is_full) != entry.is_full {
@@ -107,14 +110,15 @@ impl CandidateSet {
         Some(CandidateChange::Members)
     }
 
-    /// Returns whether any member that is up has code for `kind`. Takes O(m) time for m members.
+    /// Returns whether any member that is up has registered the child kind `kind`. Takes O(m) time
+    /// for m members.
     pub(crate) fn has_code_for(&self, kind: &str) -> bool {
         self.members.values().any(|able| able.kinds.iter().any(|known| known == kind))
     }
 
-    /// Returns why no member can run a child with the specification `spec`. If members are excluded
-    /// for different reasons, returns the reason that `exclusion` checks last. Returns `None` if
-    /// some member can run the child.
+    /// Returns why no member can run a child with the specification `spec`. If the reasons differ
+    /// between members, returns the one that comes latest in the checks of the method `exclusion`.
+    /// Returns `None` if some member can run the child.
     pub(crate) fn obstacle(&self, spec: &ChildSpec) -> Option<Exclusion> {
         let exclusions = self.members.keys().map(|node| self.exclusion(node, spec));
         exclusions.collect::<Option<Vec<Exclusion>>>()?.into_iter().max()
@@ -162,8 +166,9 @@ impl CandidateSet {
     }
 
     /// Returns whether `node` has the wrong version of the code for the child that `entry`
-    /// specifies. A rollout assigns either the old or the new version to each child. Returns
-    /// `false` if no member with the assigned version can run the child, according to `is_able`.
+    /// specifies. During the gradual rollout of new code, each child is assigned either the old or
+    /// the new version. Returns `false` if no member with the assigned version can run the child,
+    /// according to `is_able`.
     pub(crate) fn has_wrong_version(
         &self,
         node: &NodeId,
@@ -171,8 +176,8 @@ impl CandidateSet {
         is_able: impl Fn(&NodeId) -> bool,
     ) -> bool {
         let Some((kind, percent)) = self.rollout_for(&entry.spec.kind) else { return false };
-        // Each child hashes to a fixed number below 100. Raising the percentage therefore never
-        // moves a child back to the old code.
+        // Each child hashes to a fixed number below 100. The child needs the new code if its number
+        // is below `percent`. Raising `percent` therefore never moves a child back to the old code.
         let needs_new = hash64(&entry.stamp.as_u64().to_le_bytes()) % 100 < u64::from(percent);
         let is_right = |member: &MemberEntry| member.replaces(kind) == needs_new;
         let is_alternative =
@@ -180,8 +185,9 @@ impl CandidateSet {
         !self.members.get(node).is_some_and(is_right) && self.members.iter().any(is_alternative)
     }
 
-    /// Returns the rollout that applies to the children of `kind`. A member may already run these
-    /// children with the code of a newer kind. A rollout for that newer kind then takes precedence.
+    /// Returns the rolling upgrade that applies to the children of `kind`: the kind to upgrade, and
+    /// the percentage of children to upgrade. A member may already have replaced `kind` with a
+    /// newer process kind. An upgrade of that newer kind then takes precedence.
     fn rollout_for<'a>(&'a self, kind: &'a str) -> Option<(&'a str, u8)> {
         let rollouts = &self.restrictions.rollouts;
         if rollouts.is_empty() {
@@ -192,12 +198,14 @@ impl CandidateSet {
         kinds.find_map(|kind| Some((kind, *rollouts.get(kind.as_bytes())?)))
     }
 
-    /// Returns whether any member runs the children of `kind` with the code of a newer kind.
+    /// Returns whether any member has replaced `kind` with a newer kind. That member runs children
+    /// of `kind` with the newer kind's code.
     pub(crate) fn is_replaced(&self, kind: &str) -> bool {
         self.members.values().any(|member| member.replaces(kind))
     }
 
-    /// Returns whether the kinds `a` and `b` are equal, or any member runs both with the same code.
+    /// Returns whether `a` and `b` are versions of the same kind of child. That holds if they are
+    /// equal, or if any member maps both to the same kind through its `replaced_kinds`.
     pub(crate) fn are_versions(&self, a: &str, b: &str) -> bool {
         let has_both = |member: &MemberEntry| member.code_of(a) == member.code_of(b);
         a == b || self.members.values().any(has_both)
@@ -208,14 +216,15 @@ impl CandidateSet {
         self.ring.candidates(key).filter(|node| self.members[*node].role.runs_children())
     }
 
-    /// Returns the member at index `place` in the ring's order of preference for `key`. Indexes
-    /// wrap around.
+    /// Returns the member at index `place` in the list of members that the hash ring yields for
+    /// `key`, most preferred first. Indexes wrap around.
     pub(crate) fn candidate(&self, key: &[u8], place: usize) -> Option<&NodeId> {
         self.ring.candidates(key).nth(place.checked_rem(self.members.len())?)
     }
 
     /// Records that a member is down. The member may still be running children behind a network
-    /// partition, so `is_complete` is `false` until the next call of `update`.
+    /// partition, so this node may not know all running children. `is_complete` is therefore
+    /// `false` until the next call of `update`.
     pub(crate) fn handle_member_down(&mut self) {
         self.cluster_health.is_complete = false;
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{ChildId, NodeId, Scope};
 
-/// What a node does with misplaced children after a membership change.
+/// What a node does with its children that belong on another node after a membership change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Rebalance {
@@ -18,7 +18,8 @@ pub enum Rebalance {
     /// where it belongs. Children that are specified to [stay](crate::ChildSpec::stays) do not
     /// move.
     Active {
-        /// How many children may be stopping, and therefore unavailable, at once.
+        /// How many children the node may stop for a move at the same time. These children are
+        /// unavailable meanwhile. During a drain or a rollout, the limit is at least 100.
         at_once: usize,
         /// How long the set of members must be unchanged before children move. A member that was
         /// full must also have had room for this long before it receives children.
@@ -37,7 +38,8 @@ impl Default for Rebalance {
     }
 }
 
-/// The misplaced children of a supervisor, and the node to which each would move.
+/// The misplaced children of a supervisor, and the node to which each would move. A child is
+/// misplaced if its placement strategy prefers another node.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MovePlan {
@@ -48,7 +50,7 @@ pub struct MovePlan {
     pub moves: Vec<Move>,
 }
 
-/// The move of a misplaced child.
+/// The move of a child from its current node to the node where it belongs.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Move {

@@ -1,6 +1,6 @@
 //! Multi-probe consistent hashing: each member has points on a ring, and each key is hashed to
-//! [`PROBES`] positions. A lookup finds the next point after each position. The point at the
-//! shortest distance wins, and its member owns the key.
+//! [`PROBES`] positions. A lookup finds the next point after each position. The point that is
+//! closest to its position wins. The member of that point owns the key.
 //!
 //! If each key had only one position, a point would own all keys between the previous point and
 //! itself. A member with wide gaps before its points would then own too many keys. For example,
@@ -22,8 +22,9 @@ const PROBES: usize = 16;
 /// sorted list of members. The other 48 bits hold the position of the point.
 const RANK_BITS: u32 = 16;
 
-/// How many points [`Ring::candidates`] visits for each member. A member with a low weight can be
-/// millions of points away, so the method computes the distances of the remaining members directly.
+/// Limits the walk along the ring in [`Ring::candidates`] to this many points per member. Without a
+/// limit, the walk could pass millions of points before it finds a member with a low weight. At the
+/// limit, the method directly computes the distance to each member that it has not found yet.
 const STEPS_PER_MEMBER: usize = 16;
 
 const RANK_MASK: u64 = (1 << RANK_BITS) - 1;
@@ -81,7 +82,8 @@ impl Ring {
     /// Takes O(n) time for the first member, and O(n log n) on average for all n members,
     /// whatever their weights.
     pub fn candidates<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a NodeId> + use<'a> {
-        // The positions of the key, each with the index of the next point to consider.
+        // The key hashes to several positions on the ring. Each probe pairs one position with the
+        // index of the next entry of `self.points` to visit.
         let mut probes = [(0, 0); PROBES];
         for (probe, place) in probes.iter_mut().zip(probed_places(key)) {
             *probe = (place, if self.points.is_empty() { 0 } else { self.next_at(place) });
@@ -108,8 +110,9 @@ impl Ring {
         })
     }
 
-    /// Returns the distance from `places` to the nearest point of each member that is not marked in
-    /// `seen`. The distances are sorted in descending order, and encoded as in `distance`.
+    /// Returns one distance for each member that is not marked in `seen`: the shortest distance
+    /// from a ring position in `places` to a point of that member. The distances are sorted in
+    /// descending order, and encoded as in `distance`.
     fn unseen_by_distance(&self, seen: &[bool], places: [u64; PROBES]) -> Vec<u64> {
         let unseen = (0_u64..).zip(&self.members).zip(seen).filter(|(_, is_seen)| !**is_seen);
         let nearest = unseen.filter_map(|((rank, (node, weight)), _)| {
@@ -132,7 +135,8 @@ impl Ring {
     fn next_at(&self, place: u64) -> usize {
         let place = place & !RANK_MASK;
         let mut next = self.starts[(place >> self.shift) as usize] as usize;
-        // `starts` divides the ring into at least twice as many sections as there are points. Two
+        // The search begins in the section of the ring that contains `place`. There are at least
+        // twice as many sections as points, so a section seldom holds more than two points. Two
         // branch-free steps therefore usually find the point, and the loop seldom runs.
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
@@ -164,7 +168,8 @@ impl Ring {
 impl FromIterator<(NodeId, Weight)> for Ring {
     /// Creates the ring of these members. If a node occurs twice, the ring uses its last weight.
     ///
-    /// Takes O(p log p) time for p points: about a millisecond for 128 members.
+    /// Takes O(p log p) time, where p is the total number of points that the members have on the
+    /// ring. For 128 members, this is about a millisecond.
     ///
     /// # Panics
     ///
@@ -196,11 +201,12 @@ impl FromIterator<(NodeId, Weight)> for Ring {
     }
 }
 
-/// Returns the points of `node`. The low bits, which later hold the member's index, are 0.
+/// Returns the points of `node` on the hash ring. The low bits of each point are 0, and the caller
+/// puts the member's index there.
 ///
-/// Each point is a hash of the node's name followed by the number of the point. The number must not
-/// be the seed of the hash: for a three-byte input, XXH3 combines the seed with the last byte by
-/// `xor`. The nodes "n10" to "n19" would then have the same points.
+/// The hash input for a point is the node's name followed by the number of the point. Do not use
+/// the number as the hash seed instead. For a three-byte input, XXH3 combines the seed with the
+/// last byte by `xor`. The nodes "n10" to "n19" would then have the same points.
 fn unranked_points(node: &NodeId, weight: Weight) -> impl Iterator<Item = u64> + use<> {
     let mut bytes = Vec::from(node.as_str().as_bytes());
     let end = bytes.len();

@@ -2,7 +2,8 @@
 //!
 //! A process registers its names in the journal of its own node. `ClaimIndex` contains the names
 //! from all nodes, whereas this module tracks only local names. Registration is atomic on this
-//! node, because one input both checks `ClaimIndex` and writes the entry.
+//! node, because the node checks `ClaimIndex` and writes the journal entry while it handles a
+//! single `Input`.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -54,8 +55,9 @@ impl LocalProcess {
     fn name_entry(&self, name: &Name, lease: Option<NameLease>, value: Blob) -> NameEntry {
         let mut rank_inputs = self.rank_inputs.clone();
         if let Some(lease) = lease {
-            // The highest ballot must win the name, but ballots are compared only if `origin` is
-            // equal. So derive `origin` from the name.
+            // The claim with the highest ballot must win the name, but ballots are compared only
+            // between claims with the same `origin`. Derive `origin` from the name, so that all
+            // claims on the name have the same `origin`.
             rank_inputs.origin = Some(Origin { stamp: Stamp::default(), id: id_of_name(name) });
             rank_inputs.ballot = Some(lease.ballot);
         }
@@ -99,8 +101,8 @@ impl Registry {
         }
     }
 
-    /// Registers a name for the process `number`. If `ballot` is given, the journal entry only
-    /// requests a lease on the name.
+    /// Registers a name for the process `number`. If `ballot` is given, this method only writes a
+    /// request for a lease on the name into the journal.
     ///
     /// `holder` is the process or child that already holds the name, if any. Takes O(log n) time
     /// for n names.

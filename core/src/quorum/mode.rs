@@ -32,8 +32,8 @@ pub enum Mode {
     /// A child runs only under a lease, which more than half of the [voters](crate::Voters) must
     /// grant. Two leases on the same child never overlap, provided that no clock drifts by more
     /// than [`rate_error_ppm`](crate::Voters::rate_error_ppm). Without a majority of the voters,
-    /// all children stop when their leases expire. In a registry, a process holds a name only under
-    /// a lease.
+    /// all children stop when their leases expire. If a registry uses this mode, a process needs a
+    /// lease to hold a name.
     Exclusive,
 }
 
@@ -66,14 +66,15 @@ pub enum Domain {
 pub struct SharedSettings {
     /// The voter set of the node; `None` if it has none.
     pub voter_set: Option<VoterSet>,
-    /// A hash of the lease duration, the maximum clock error and the modes.
+    /// A hash of the lease duration, the maximum clock drift, and the `Mode` of each supervisor and
+    /// registry.
     pub digest: u64,
 }
 
 impl SharedSettings {
-    /// Returns whether leases are safe between two nodes with these settings. The two voter sets
-    /// must be equal, or one set must be a later version of the other set. All other settings must
-    /// be equal.
+    /// Returns whether leases are safe if one node has the settings `self` and another has `other`.
+    /// To be safe, the two voter sets must be equal, or one set must be a later version of the
+    /// other set. All other settings must be equal.
     pub(crate) fn agree(&self, other: &Self) -> bool {
         let are_related = match (&self.voter_set, &other.voter_set) {
             (None, None) => true,

@@ -2,13 +2,13 @@
 //!
 //! Each node applies the rule to the members from which it receives heartbeats. If the network
 //! splits cleanly into two sides, at most one side has a quorum. The exception is
-//! [`Quorum::Static`] with a `size` of at most half of the members. With every quorum rule, a child
-//! can still run twice in these cases:
+//! [`Quorum::Static`]: both sides can have a quorum if its `size` is at most half the number of
+//! members. With every quorum rule, a child can still run twice in these cases:
 //!
-//! * If frames are lost in only one direction, a node can hear members that do not hear it. While
-//!   that node keeps its quorum and its children, the other members start the same children on
-//!   other nodes. A single broken link has no effect if other members can relay heartbeats in both
-//!   directions.
+//! * If frames are lost in only one direction, a node can hear members that do not hear it. That
+//!   node keeps its quorum, and its children keep running. The other members consider the node
+//!   down, and start the same children elsewhere. A single broken link has no effect if other
+//!   members can relay heartbeats in both directions.
 //! * The two sides detect a partition at different times, so one side can start a child before the
 //!   other side has stopped it.
 //! * If members join or are forgotten during a partition, the two sides apply the rule to different
@@ -29,8 +29,8 @@ use crate::types::{NodeId, Stamp};
 /// joining members are not up, but count towards the total number of members. The total excludes
 /// members that have left, were evicted, or were forgotten by this node
 /// ([`Config::forget_after`](crate::Config::forget_after)). The total also excludes
-/// [clients](crate::Role::Client). A list of allowed members limits the total to the listed nodes.
-/// Listed nodes count even if they never joined.
+/// [clients](crate::Role::Client). If an operator has set a list of allowed members, the total
+/// counts only the listed nodes. Listed nodes count even if they never joined.
 ///
 /// The guarantees of the rules hold if the network splits cleanly into two sides, and all members
 /// know each other. No rule guarantees that a child never runs twice
@@ -42,22 +42,24 @@ pub enum Quorum {
     /// [`Config::voters`](crate::Config::voters). If the node is itself a voter, it is included in
     /// that majority.
     ///
-    /// At most one side has a quorum, even if members join or leave, because the voters stay the
-    /// same. No side has a quorum if each side has half of the voters, or if half of the voters are
-    /// down.
+    /// After a network split, at most one side has a quorum. This holds even if members join or
+    /// leave, because the voters stay the same. No side has a quorum if each side has half of the
+    /// voters, or if half of the voters are down.
     Voters,
-    /// More than half of the members must be up. The rule ignores leaving members. To prevent ties
-    /// among an even number of members, it also ignores the member with the lowest name.
+    /// More than half of the members must be up. The rule ignores members that are leaving. If the
+    /// number of remaining members is even, the rule also ignores the one with the lowest name, to
+    /// prevent a tie.
     ///
-    /// After a split, exactly one side has a quorum. In a cluster of two members, the member with
-    /// the higher name has a quorum on its own. If this member fails, no children run. `Uniform`
-    /// corresponds to Horde's `UniformQuorumDistribution`.
+    /// After a network partition into two sides, exactly one side has a quorum. In a cluster of two
+    /// members, the member with the higher name has a quorum on its own. If this member fails, no
+    /// children run. `Uniform` corresponds to Horde's `UniformQuorumDistribution`.
     Uniform,
-    /// More than half of the members must be up. Exactly half is enough if the node receives
-    /// heartbeats from the member with the lowest name. The rule ignores leaving members.
+    /// More than half of the members must be up. Exactly half is enough if this node receives
+    /// heartbeats from the member with the lowest name. The rule does not count members that are
+    /// leaving the cluster.
     ///
-    /// After a split, exactly one side has a quorum. `KeepMajority` corresponds to Pekko's
-    /// `keep-majority`.
+    /// If a partition splits the cluster in two, exactly one side has a quorum. `KeepMajority`
+    /// corresponds to Pekko's `keep-majority`.
     KeepMajority,
     /// At least `size` members must be up.
     ///
@@ -78,17 +80,18 @@ pub enum Quorum {
     /// other side has at least two members.
     ///
     /// A member with a new incarnation, for example after a restart, is the youngest member. If the
-    /// oldest member fails, no side has a quorum until that member is evicted, is forgotten or
-    /// restarts. With `down_if_alone`, the other members keep their quorum if the oldest member is
-    /// the only member that is down.
+    /// oldest member fails, no side has a quorum until that member restarts, is evicted, or is
+    /// forgotten after `Config::forget_after`. With `down_if_alone`, the other members keep their
+    /// quorum if the oldest member is the only member that is down.
     ///
     /// Each member reports its own join time, [`MemberView::joined`](crate::MemberView::joined). A
     /// new member gets a later join time than the members that admitted it, unless its clock is
     /// more than a day behind theirs. If two clusters merge, the clocks of their members decide
     /// which member is the oldest. `KeepOldest` corresponds to Pekko's `keep-oldest`.
     KeepOldest {
-        /// If `true`, an oldest member that is cut off from all other members loses the quorum to
-        /// them. This requires at least two other members.
+        /// If `true`, the oldest member loses its quorum when it is cut off from all other members,
+        /// and the other members keep their quorum. The setting has an effect only if there are at
+        /// least two other members.
         down_if_alone: bool,
     },
 }
@@ -117,29 +120,30 @@ pub(crate) struct Tally {
     /// Whether this node has a quorum.
     pub(crate) is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
-    /// only if this field is `true`. A node that is cut off marks its peers down one by one, so
-    /// `is_met` stays `true` at first. Without this field, the node would take over the children of
-    /// the first few peers.
+    /// only if this field is `true`. A node that is cut off from the cluster marks its peers down
+    /// one by one, so `is_met` stays `true` at first. Without this field, the node would take over
+    /// the children of the first peers that it marks down.
     pub(crate) is_met_without_suspects: bool,
-    /// How many of the members that the rule considers are up.
+    /// The number of members that are up and count toward the quorum.
     pub(crate) up: usize,
-    /// How many members the rule considers. With [`Quorum::Static`], the number of members that
-    /// must be up.
+    /// The total number of members that the quorum rule counts. With [`Quorum::Static`], this field
+    /// is instead the number of members that must be up.
     pub(crate) of: usize,
 }
 
 impl Quorum {
-    /// Applies the rule to the members in `seen`, which must be sorted by name.
+    /// Checks whether the members in `seen` meet this quorum rule. `seen` must be sorted by id.
     pub(crate) fn tally(self, seen: &[ObservedMember<'_>], voters: Option<&Voters>) -> Tally {
-        debug_assert!(seen.is_sorted_by_key(|member| member.node), "members are sorted by name");
+        debug_assert!(seen.is_sorted_by_key(|member| member.node), "members are sorted by id");
         let (is_met, up, of) = self.count(seen, voters, |member| member.is_reachable);
         let is_alive = |member: &ObservedMember<'_>| member.is_reachable && !member.is_suspect;
         let (is_met_without_suspects, ..) = self.count(seen, voters, is_alive);
         Tally { is_met, is_met_without_suspects, up, of }
     }
 
-    /// Returns the values of `is_met`, `up` and `of` for a `Tally`. `is_here` tells whether a
-    /// member is on this node's side of a partition.
+    /// Returns the fields `(is_met, up, of)` of a `Tally`: whether this node has a quorum, how many
+    /// members are up, and out of how many. `is_here` tells whether a member is on this node's side
+    /// of a partition.
     fn count(
         self,
         seen: &[ObservedMember<'_>],
@@ -197,7 +201,7 @@ mod tests {
 
     use super::*;
 
-    /// The state of a member, as one side sees it.
+    /// The state of a member, as seen from one side of a network split.
     #[derive(Clone, Copy, Debug, Eq, PartialEq)]
     enum MemberState {
         Up,

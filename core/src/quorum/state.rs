@@ -18,11 +18,11 @@ use crate::types::{Map, Scope, Time};
 pub struct QuorumView {
     /// The mode of the supervisor or registry.
     pub mode: Mode,
-    /// Whether the node may run children or hold names. In the exclusive mode, this is `true` if
-    /// enough voters are up to grant a lease.
+    /// Whether the node may run children or hold names. If `mode` is `Mode::Exclusive`, the node
+    /// needs leases, and the field is `true` if enough voters are up to grant one.
     pub may_run: bool,
-    /// The number of members that are up. Only voters are counted in the exclusive mode or with
-    /// [`Quorum::Voters`].
+    /// The number of members that are up. With `Mode::Exclusive` or [`Quorum::Voters`], the number
+    /// includes only voters.
     pub up: usize,
     /// The number of members or voters that the quorum rule considers, whether up or down. With
     /// [`Quorum::Static`], this is instead the number of members that must be up.
@@ -42,7 +42,7 @@ pub struct QuorumView {
     pub lease_expires_in: Option<Duration>,
 }
 
-/// The quorums of all supervisors and registries that are not in the default mode.
+/// The quorums of all supervisors and registries that use a mode other than `Mode::Eventual`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Quorums {
     /// The time at which this node started.
@@ -59,8 +59,8 @@ pub(crate) struct QuorumState {
 }
 
 impl Quorums {
-    /// Creates the quorums of a node that has seen no members yet. No quorum is met. `modes` are
-    /// the configured modes.
+    /// Creates the quorum state of a node that has seen no members yet, and therefore has no
+    /// quorum. `modes` contains the configured mode of each supervisor and registry.
     pub(crate) fn new(modes: &BTreeMap<Domain, Mode>, now: Time) -> Self {
         let modes = modes.iter().filter(|(_, mode)| **mode != Mode::default());
         let state = |mode| QuorumState { mode, tally: Tally::default(), since: now };
@@ -82,7 +82,7 @@ impl Quorums {
         (!tracked.mode.is_exclusive()).then_some(tracked.tally)
     }
 
-    /// Applies all quorum rules to the members in `seen`, which must be sorted by name.
+    /// Applies all quorum rules to the members in `seen`, which must be sorted by node id.
     ///
     /// Returns each [`Tally`] that has changed, with its supervisor or registry. The `bool` is
     /// `true` if the quorum was gained or lost. Omits supervisors and registries in the exclusive

@@ -49,7 +49,8 @@ use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
 use crate::wire::message::Message;
 
-/// A journal that is not full can keep at least this many tombstones for members that are down.
+/// Up to this number of tombstones, a journal keeps each tombstone until even the down members have
+/// acknowledged it. A full journal does not wait for down members.
 const TOMBSTONES_MIN: usize = 1_024;
 
 /// Configuration of a [`Replication`].
@@ -59,8 +60,8 @@ pub struct ReplicationSettings {
     /// messages sooner, but uses more bandwidth.
     pub digest_interval: Duration,
     /// How long a node remembers a member that sends no heartbeats. After half this time, nodes
-    /// that do not know the member refuse to copy its journal. A new copy could bring back a member
-    /// that other nodes have forgotten.
+    /// that do not know the member refuse to copy its journal. Otherwise, a new copy of the journal
+    /// could bring the member back after other nodes have forgotten it.
     pub forget_after: Duration,
     /// Maximum size of one delta.
     pub budget: DeltaLimits,
@@ -122,7 +123,8 @@ pub struct Replication {
     members: Set<MemberId>,
     /// The members that are up, including this node, sorted.
     live: Vec<NodeId>,
-    /// The journals of other members that this node must relay at the next flush.
+    /// Other members' journals that may have entries to relay. This node relays the entries the
+    /// next time that it sends deltas.
     unrelayed: Set<MemberId>,
     forgotten: ForgottenKeys,
     /// Whether this node's journal may have entries that the next flush must send.
@@ -142,15 +144,15 @@ struct CopyState {
     request: Option<PendingRequest>,
     /// The time at which the copy was created or last extended by a delta.
     last_progress: Time,
-    /// The version at which this copy was last known to equal the owner's journal. Set when a
-    /// digest from the owner matches the head and fingerprint of the copy. Also set after this node
-    /// has fetched the whole journal again from the owner.
+    /// The version at which this copy was last known to equal the owner's journal. The field is set
+    /// when a digest from the owner matches the copy's latest version and fingerprint, or after
+    /// this node has fetched the whole journal again from the owner.
     confirmed: Option<Version>,
     /// Set while the journal's owner reports a lower version than this copy has. Contains the time
-    /// of the first such report, and the copy's version at that time.
+    /// at which the owner first reported a lower version, and the copy's version at that time.
     ahead_of_owner: Option<(Time, Version)>,
     /// Whether the journal's owner has had a session with this node, which proves that the owner is
-    /// real.
+    /// not a forged member.
     is_direct: bool,
 }
 
@@ -222,8 +224,8 @@ impl Replication {
 
     /// Starts the journal of `me`, which replaces an earlier incarnation of this node. This node
     /// keeps the earlier incarnation's journal, and treats it like a copy of another member's
-    /// journal. If this node already has the maximum number of journals, it drops the smallest
-    /// copy.
+    /// journal. If this node already has the maximum number of journals, it first drops the copy
+    /// with the fewest entries.
     ///
     /// # Panics
     ///
@@ -269,9 +271,9 @@ impl Replication {
 
     /// Sets the members that this node remembers, whether they are up or down.
     ///
-    /// This node's journal drops a tombstone when all remembered members have acknowledged it. The
-    /// journal does not wait for down members if it is full, or if its tombstones outnumber both
-    /// 1,024 and the number of entries with a value.
+    /// This node's journal drops a tombstone when all remembered members have acknowledged it. A
+    /// full journal does not wait for down members. Neither does a journal that has more than 1,024
+    /// tombstones and more tombstones than values.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
     }
@@ -328,15 +330,16 @@ impl Replication {
     /// Removes the copy of `member_id`'s journal, and prevents this node from copying the journal
     /// again.
     ///
-    /// This node remembers only the last 16,384 forgotten incarnations.
+    /// This node blocks only the journals of the last 16,384 incarnations that were passed to this
+    /// method.
     pub fn forget(&mut self, member_id: &MemberId) {
         assert!(self.me.as_ref() != Some(member_id), "a node does not forget itself");
         self.remove(member_id);
         self.forgotten.insert(member_id.key());
     }
 
-    /// Returns whether [`forget`](Self::forget) prevents this node from copying `member_id`'s
-    /// journal.
+    /// Returns whether this node refuses to copy `member_id`'s journal because of an earlier call
+    /// to [`forget`](Self::forget).
     pub fn is_forgotten(&self, member_id: &MemberId) -> bool {
         self.forgotten.contains(member_id.key())
     }
@@ -357,7 +360,8 @@ impl Replication {
         self.own.size()
     }
 
-    /// Iterates over the owners of all journals on this node, including this node itself.
+    /// Iterates over the members that write the journals stored on this node. Includes this node
+    /// itself.
     pub fn writers(&self) -> impl Iterator<Item = &MemberId> {
         self.me.iter().chain(self.held.keys())
     }
@@ -402,8 +406,8 @@ impl Replication {
         }
     }
 
-    /// Returns the version up to which the member `by` has acknowledged a journal. `journal` is the
-    /// journal's owner.
+    /// Returns the version up to which the member `by` has acknowledged a journal. The argument
+    /// `journal` identifies that journal by its owner.
     pub fn acked(&self, journal: &MemberId, by: &MemberId) -> Version {
         if self.me.as_ref() == Some(by) {
             return self.closed_head(journal);
@@ -423,8 +427,8 @@ impl Replication {
         is_closed && known.all(|&head| head <= copy.head())
     }
 
-    /// Returns when the last digest from `member_id` arrived. Returns `None` if none has arrived,
-    /// or if the digest listed a journal that this node lacks.
+    /// Returns the arrival time of the last digest from `member_id`. Returns `None` if none has
+    /// arrived, or if the digest listed a journal that this node lacks.
     pub fn holds_all_listed_by(&self, member_id: &MemberId) -> Option<Time> {
         let (at, journals) = self.listed.get(member_id)?;
         journals.iter().all(|key| self.keys.contains_key(key)).then_some(*at)
@@ -435,8 +439,8 @@ impl Replication {
         self.next_digest
     }
 
-    /// Returns the number of copies with entries from an unfinished transfer, and the number of
-    /// pending requests for missing entries.
+    /// Returns two counts: the journal copies that hold entries from an unfinished transfer, and
+    /// the pending requests for missing entries.
     pub fn pending(&self) -> (usize, usize) {
         let staged = self.held.values().filter(|held| held.copy.staged_until().is_some());
         let request = self.held.values().filter(|held| held.request.is_some());
@@ -471,9 +475,10 @@ impl Replication {
     /// Drops the tombstones of this node's journal that all members have acknowledged.
     ///
     /// If the journal has too many tombstones (`is_long`), this node does not wait for members that
-    /// are down. A member that misses tombstones later receives the whole journal. That is cheap,
-    /// because the tombstones outnumber the live entries. A full journal also drops tombstones
-    /// without waiting for down members, to free space.
+    /// are down. If a member has missed a dropped tombstone, the member receives the whole journal
+    /// when it returns. That transfer is cheap, because the journal had fewer live entries than
+    /// tombstones. This node also does not wait if the journal has reached its size limit, because
+    /// dropping tombstones frees space.
     fn collect_tombstones(&mut self) {
         let Some(me) = &self.me else { return };
         if self.members.is_empty() && !(self.held.is_empty() && self.peers.is_empty()) {

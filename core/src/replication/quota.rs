@@ -1,8 +1,9 @@
-//! Limits the size of each copy of a journal, the size of all copies, and their number.
+//! Limits this node's copies of journals: the size of each copy, their total size, and their
+//! number.
 //!
-//! A faulty peer can send journals of members that never existed. They look like the journals of
-//! crashed members, so one size limit covers all copies together. Set the limit above what the
-//! cluster needs.
+//! A faulty peer can send journals of members that never existed. This node cannot tell these
+//! journals from those of crashed members. Real and forged journals therefore share one limit,
+//! `all_journals_bytes_max`. Set that limit above the total size of the cluster's real journals.
 
 use core::time::Duration;
 
@@ -10,11 +11,13 @@ use crate::replication::Replication;
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{MemberId, Time};
 
-/// A copy may reach this size despite `all_journals_bytes_max`, so that new members can still join.
+/// The size that a copy of a journal may reach even if other copies have used up
+/// `all_journals_bytes_max`. This allowance lets new members still join.
 const COPY_BYTES_MIN: usize = 64 << 10;
 
 impl Replication {
-    /// Returns whether this node has the maximum number of journals, but none of `owner`.
+    /// Returns whether this node lacks the journal of `owner` and already has the maximum number of
+    /// journals.
     pub(crate) fn has_no_room_for(&self, owner: &MemberId) -> bool {
         INCARNATIONS_MAX <= self.held.len() + 1 && self.journal(owner).is_none()
     }
@@ -22,8 +25,8 @@ impl Replication {
     /// Returns the maximum size of the copy of `owner`'s journal. Takes O(j) time for j journals.
     ///
     /// The result can exceed `journal_bytes_max`, because a node with a full journal still writes
-    /// to take over and end children. If other copies exhaust `all_journals_bytes_max`, this copy
-    /// may keep its current size.
+    /// entries when it takes over or ends a child. Even if the copies of other journals use up
+    /// `all_journals_bytes_max`, this copy is allowed to keep its current size.
     pub(super) fn copy_bytes_max(&self, owner: &MemberId) -> usize {
         let Some(copy) = self.held.get(owner).map(|held| &held.copy) else { return 0 };
         let all = self.held.values().map(|held| held.copy.size()).fold(0, usize::saturating_add);
@@ -35,8 +38,9 @@ impl Replication {
 
     /// Creates a copy of a connected peer's journal, unless the copy exists.
     ///
-    /// If this node has the maximum number of journals, it first drops the smallest copy among
-    /// owners that never connected to it. Forged journals therefore cannot keep a real member out.
+    /// If this node already has the maximum number of journals, it first drops one copy. It picks
+    /// the smallest journal of an incarnation that has never connected to this node, and so may not
+    /// exist. Forged journals therefore cannot take the space that a real member's journal needs.
     pub(super) fn admit_peer(&mut self, now: Time, peer: &MemberId) {
         if let Some(held) = self.held.get_mut(peer) {
             held.is_direct = true;

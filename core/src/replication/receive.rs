@@ -11,34 +11,35 @@ use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 
-/// How long a node waits for missing entries before it repeats the request. After receiving a
-/// delta, the node also waits this long before it requests entries in response to a heartbeat. More
-/// deltas may still be in flight.
+/// How long a node waits for missing entries before it repeats the request. For this long after a
+/// delta arrives, heartbeats trigger no request either, because more deltas may still be in flight.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// How long an unfinished transfer may stall before a heartbeat triggers a request. Longer than
-/// [`RETRY_AFTER`], because a peer is probably still sending the rest.
+/// How long a partly received journal transfer may stall. After this time, the next heartbeat makes
+/// this node request the missing entries. The time is longer than [`RETRY_AFTER`], because a peer
+/// is probably still sending the rest.
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
-/// How many digests a peer can request in a burst. After a burst, the peer must wait between
-/// requests for half a digest interval or 100 ms, whichever is shorter.
+/// How many digests a peer can request in a burst. After a burst, this node answers at most one
+/// request per 100 ms, or one per half digest interval if that is shorter.
 const ANSWERS_MAX: u32 = 8;
 
 /// How many times in a row a peer can make this node send the same entries again. After that, the
-/// peer can cause one repetition every [`REPEATS_EVERY`]. Each repetition fills the send window at
-/// most once.
+/// peer can cause one repetition every [`REPEATS_EVERY`]. Each repetition resends at most one send
+/// window of data.
 const REPEATS_MAX: u32 = 32;
 const REPEATS_EVERY: Duration = Duration::from_millis(50);
 
-/// For how many digest intervals a copy may have a higher version than the journal's owner reports.
-/// After this time, the node fetches the whole journal again.
+/// The maximum time, in digest intervals, for which a journal copy may stay ahead of the version
+/// that the journal's owner reports. After this time, the node fetches the whole journal again.
 const AHEAD_INTERVALS_MAX: u32 = 10;
 
 impl Replication {
     /// Handles a new session with `member_id`.
     ///
     /// If the peer has restarted, this node drops the peer's earlier acknowledgements, because a
-    /// restart loses all journal copies. The node with the lower id sends its digest first.
+    /// restart loses all journal copies. Of the two nodes in the session, the node with the lower
+    /// id sends its digest first.
     pub fn handle_peer(&mut self, now: Time, member_id: &MemberId) {
         let node = member_id.node();
         match self.peers.get_mut(node) {
@@ -98,10 +99,12 @@ impl Replication {
             self.send_digest(&peer, false);
         }
         let journals: Set<MemberKey> = digest.rows.iter().map(|row| row.member_id.key()).collect();
-        // Treat the digest as complete only if it includes the sender's own journal.
+        // Treat the digest as a complete list of the sender's journals only if it includes the
+        // journal that the sender writes.
         if journals.contains(&from.key()) {
             for (_, held) in self.held.iter_mut().filter(|(of, _)| !journals.contains(&of.key())) {
-                // The peer lacks this journal, so it cannot answer a pending request.
+                // The peer lacks this journal, so cancel any pending request to the peer for the
+                // journal's entries.
                 held.request.take_if(|request| request.of == peer);
             }
             self.listed.insert(from.clone(), (now, journals));
@@ -197,7 +200,8 @@ impl Replication {
         self.check();
     }
 
-    /// Handles an acknowledgement, which lists the versions that the copies on `from` have reached.
+    /// Handles an acknowledgement from the member `from`. The acknowledgement lists the versions
+    /// that the member's journal copies have reached.
     pub fn handle_ack(&mut self, now: Time, from: &MemberId, ack: &Ack) {
         let Some(peer) = self.peer_of(from) else { return };
         for &(key, head) in ack.heads.iter().take(INCARNATIONS_MAX) {
@@ -252,7 +256,8 @@ impl Replication {
 
     /// Records that a member has acknowledged a journal up to version `head`. `by` is that member,
     /// and `of` is the owner of the journal. Returns `false` if this node does not know the
-    /// journal. Also returns `false` if the journal is this node's own, and ends before `head`.
+    /// journal. Also returns `false` if the journal is this node's own and has not reached version
+    /// `head`.
     fn record_ack(&mut self, now: Time, by: &MemberId, of: &MemberId, head: Version) -> bool {
         let is_ours = self.me.as_ref() == Some(of);
         let Some(known) = self.journal(of).map(Journal::head) else { return false };
@@ -269,8 +274,8 @@ impl Replication {
         if is_ours {
             let stream = peer.streams.get_or_insert_with(of.clone(), || Stream::new(now, head));
             stream.arrived(head);
-            // If writes are relayed, schedule a send even if this peer is up to date. The relay
-            // trees may have changed, so this node may have to send to other peers now.
+            // If peers relay this node's writes, schedule a send even if this peer is up to date.
+            // The relay routes may have changed, so this node may now have to send to other peers.
             self.unsent |= head < known || self.is_relaying();
         } else if let Some(stream) = peer.streams.get_mut(of) {
             stream.arrived(head);
@@ -281,8 +286,8 @@ impl Replication {
         true
     }
 
-    /// Reports that the peer `from` claims a version beyond the end of this node's journal. The
-    /// peer may have received forged entries.
+    /// Reports a mismatch: the peer `from` says that it has a version of this node's journal that
+    /// this node has not written yet. The peer may have received forged entries.
     fn refuse_head(&mut self, from: &MemberId, claimed: Version) {
         let head = self.own.head();
         self.refuse(from, format!("it has version {claimed} of a journal that ends at {head}"));
@@ -307,11 +312,12 @@ impl Replication {
     /// Returns whether this node accepts a peer's report that the journal of `owner` has reached
     /// version `head`.
     ///
-    /// While this node is connected to the owner, it rejects versions above the highest that the
-    /// owner has reported. A forged higher version would make the copy ignore the owner's next
-    /// writes as duplicates. Deltas from a relay bypass this check ([`is_relay`](Self::is_relay)).
-    /// If a relay has forged a delta, the owner's heartbeats report a lower version than the copy
-    /// has. This node then fetches the whole journal again.
+    /// While this node is connected to the journal's owner, other peers must not report a higher
+    /// version than the owner has reported. A forged higher version would make the copy ignore the
+    /// owner's next writes as duplicates. This check does not apply to deltas from a relay, a peer
+    /// that forwards the owner's writes ([`is_relay`](Self::is_relay)). A forged delta from a relay
+    /// puts the copy ahead of the version in the owner's heartbeats. This node then fetches the
+    /// whole journal again.
     fn is_credible(&self, from: &MemberId, owner: &MemberId, head: Version) -> bool {
         from == owner || self.peer_of(owner).is_none() || head <= self.acked(owner, owner)
     }
@@ -339,11 +345,13 @@ impl Replication {
         true
     }
 
-    /// Compares the copy of `owner`'s journal with the `head` that the owner reports. If the copy
-    /// stays ahead for [`AHEAD_INTERVALS_MAX`] digest intervals, fetches the whole journal again.
+    /// Compares this node's copy of `owner`'s journal with `head`, the latest version that the
+    /// owner reports. Fetches the whole journal again if the copy stays ahead of the owner for
+    /// [`AHEAD_INTERVALS_MAX`] digest intervals.
     fn compare_with_owner(&mut self, now: Time, owner: &MemberId, head: Version) {
         if head < self.acked(owner, owner) {
-            // The owner has already reported a higher head, so this message is outdated.
+            // The journal's owner has already reported a later version than `head`, so this message
+            // is outdated.
             return;
         }
         let patience = self.settings.digest_interval.saturating_mul(AHEAD_INTERVALS_MAX);
@@ -360,13 +368,14 @@ impl Replication {
         }
     }
 
-    /// Fetches a whole journal again if the peer `from` reports the same head as this node's copy,
-    /// but a different fingerprint.
+    /// Fetches a whole journal again if this node's copy and the copy of the peer `from` have the
+    /// same version, but different fingerprints.
     ///
-    /// If the copy matched the owner's journal at this version, this node ignores the fingerprints
-    /// of other peers. This node fetches from the owner if the two have a session. Without that
-    /// session, this node fetches the peer's copy with a probability of one half. If this node and
-    /// the peer both always fetched, they would only swap their copies.
+    /// If the journal's owner has already reported a matching fingerprint for this version, this
+    /// node ignores the fingerprints of other peers. This node fetches from the owner if it has a
+    /// session with the owner. Without that session, this node fetches the peer's copy with a
+    /// probability of one half. If this node and the peer both always fetched, they would only swap
+    /// their copies.
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
@@ -402,13 +411,15 @@ impl Replication {
         let Some(held) = self.held.get_mut(member_id) else { return };
         let (closed, refetching) = (held.copy.head(), held.copy.refetching());
         if head <= closed && refetching.is_none_or(|least| head < least || head == 0) {
-            // The peer has no newer entries, so it cannot answer a pending request.
+            // The peer has no newer entries than this node. Drop any pending request to this peer,
+            // because the peer cannot answer it.
             held.request.take_if(|request| request.of == *peer);
             return;
         }
         if held.copy.staged_until().is_some_and(|until| head < until) {
-            // This copy has received part of a transfer, and the peer lacks the rest. Abandon the
-            // unfinished transfer if no delta has arrived for one digest interval.
+            // This node has received only part of a multi-delta transfer of the journal, and `peer`
+            // lacks the rest. Abandon the unfinished transfer if no delta has arrived for one
+            // digest interval.
             if now.since(held.last_progress) < interval {
                 return;
             }
@@ -420,9 +431,9 @@ impl Replication {
         }
     }
 
-    /// Requests the entries of `member_id`'s journal above version `need`. A pending request
-    /// suppresses new ones for [`RETRY_AFTER`], except those that ask the same peer for a different
-    /// version.
+    /// Requests the entries of `member_id`'s journal above version `need`. Sends nothing if a
+    /// request for this journal is pending and younger than [`RETRY_AFTER`]. As an exception, the
+    /// same peer can be asked for a different version at once.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.held.get_mut(member_id) else { return };
         if let Some(request) = &held.request

@@ -22,9 +22,9 @@
 //! | 32 | 9 (1,080 bytes) instead of 31 (3,720 bytes) | up to 4 | 61 instead of 31 | 4 |
 //! | 64 | 11 (1,320 bytes) instead of 63 (7,560 bytes) | up to 5 | 125 instead of 63 | 5 |
 //!
-//! Every member sends its acknowledgements directly to the writer, once per flush. Heartbeats could
-//! carry the acknowledgements at no cost. However, callers that wait for replication, and nodes
-//! that are leaving, would then wait for the next heartbeat.
+//! Every member sends its acknowledgements directly to the writer, once per `Input::Flush`.
+//! Heartbeats could carry the acknowledgements at no cost. However, callers that wait for
+//! replication, and nodes that are leaving, would then wait for the next heartbeat.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -33,17 +33,19 @@ use crate::replication::Replication;
 use crate::replication::send::Stream;
 use crate::types::{MemberId, NodeId, Time};
 
-/// Number of trees along which each write is relayed.
+/// Number of broadcast trees along which the members relay each write.
 const TREES: usize = 2;
 
-/// The trees along which the writes of one member are relayed to all other members.
+/// The two trees along which the writes of one member (the writer) are relayed to all other
+/// members.
 ///
 /// Both trees are binomial. The position of a member in a tree is its *place*. The writer has place
-/// 0. The other members follow from place 1 on, in the cyclic order of their ids. The writer relays
-/// to the places 1, 2, 4, and so on. The member at place `p` relays to the places `p + 1`, `p + 2`,
-/// `p + 4`, and so on. The offsets are smaller than the largest power of two that divides `p`:
-/// place 4 relays only to places 5 and 6. No member is more than ⌈log₂ n⌉ hops from the writer. No
-/// member relays to more than ⌈log₂ n⌉ others.
+/// 0. The other members have the places 1, 2, 3, and so on, in the order of their ids. This order
+///    starts after the writer's id and wraps around. The writer relays to the places 1, 2, 4, and
+///    so on. The member at place `p` relays to the places `p + 1`, `p + 2`, `p + 4`, and so on. The
+///    number added to `p` stays below the largest power of two that divides `p`. For example, place
+///    4 relays only to places 5 and 6. With n members, no member is more than ⌈log₂ n⌉ hops from
+///    the writer. No member relays to more than ⌈log₂ n⌉ others.
 ///
 /// In the second tree, all members except the writer are shifted by one place. With at most one
 /// exception, a member that relays in one tree is a leaf in the other tree.
@@ -57,14 +59,16 @@ pub(super) struct RelayTrees<'a> {
     /// The live members, sorted by id. The list need not contain the writer.
     live: &'a [NodeId],
     writer: &'a NodeId,
-    /// The index in `live` of the first member after the writer.
+    /// The index in `live` of the first id that sorts after `writer`, the node that writes the
+    /// relayed journal.
     first: usize,
-    /// The number of live members, not counting the writer.
+    /// The number of live members, not counting the member that writes the journal.
     others: usize,
 }
 
 impl<'a> RelayTrees<'a> {
-    /// Returns the trees from `writer` to all members in `live`, which must be sorted.
+    /// Returns the trees along which the deltas of `writer` are relayed to all members in `live`.
+    /// `live` must be sorted.
     pub(super) fn new(live: &'a [NodeId], writer: &'a NodeId) -> Self {
         debug_assert!(live.is_sorted(), "the live members are sorted");
         let (first, others) = match live.binary_search(writer) {
@@ -74,8 +78,8 @@ impl<'a> RelayTrees<'a> {
         Self { live, writer, first, others }
     }
 
-    /// Returns the members to which `node` relays. `node` bypasses an unreachable member, and
-    /// relays to that member's children in the tree.
+    /// Returns the members to which `node` relays a write. If one of them is unreachable, `node`
+    /// instead relays to the members directly below that member in the tree.
     pub(super) fn next(
         self,
         node: &NodeId,
@@ -108,8 +112,8 @@ impl<'a> RelayTrees<'a> {
         })
     }
 
-    /// Returns the place of `node` in tree number `tree`, or `None` if `node` is neither the writer
-    /// nor a live member.
+    /// Returns the position of `node` in tree number `tree`, or `None` if `node` is neither the
+    /// journal's writer nor a live member.
     fn place(self, tree: usize, node: &NodeId) -> Option<usize> {
         if node == self.writer {
             return Some(0);
@@ -119,14 +123,15 @@ impl<'a> RelayTrees<'a> {
         Some((after_writer + tree) % self.others + 1)
     }
 
-    /// Returns the member at `place` in tree number `tree`. `place` must not be 0, the place of the
-    /// writer.
+    /// Returns the member at position `place` in tree number `tree`. `place` must not be 0.
+    /// Position 0 is the root of the tree, the member that writes the journal.
     fn node(self, tree: usize, place: usize) -> &'a NodeId {
         let after_writer = (place - 1 + self.others - tree) % self.others;
         &self.live[(self.first + after_writer) % self.live.len()]
     }
 
-    /// Returns the places to which the member at `place` relays, in either tree.
+    /// Returns the tree positions to which the member at position `place` relays. The result is the
+    /// same for both relay trees.
     fn below(self, place: usize) -> impl Iterator<Item = usize> {
         let count = self.others + 1;
         let end = if place == 0 { count } else { lowest_bit(place).min(count - place) };
@@ -152,7 +157,8 @@ impl Replication {
     }
 
     /// Returns the members to which this node sends the writes of `writer`. If this node is the
-    /// writer, the result includes the peers that are not in the relay trees.
+    /// writer, the result also includes the connected peers that are not up, because no member
+    /// relays to them.
     pub(super) fn relay_targets(&self, writer: &MemberId) -> BTreeSet<NodeId> {
         let me = self.me.as_ref().expect("only a node with an incarnation relays").node();
         let has_session = |node: &NodeId| self.peers.contains_key(node);
@@ -171,15 +177,16 @@ impl Replication {
             && RelayTrees::new(&self.live, owner.node()).is_upstream(from.node(), me.node())
     }
 
-    /// Makes the next flush relay `member_id`'s journal. Called when this node's copy has new
-    /// entries, or when an acknowledgement has made room in a peer's send window.
+    /// Makes the next flush relay `member_id`'s journal. Call this when this node's copy of the
+    /// journal has new entries, or when an acknowledgement has made room in a peer's send window.
     pub(super) fn mark_for_relay(&mut self, member_id: &MemberId) {
         if self.is_relaying() && self.me.is_some() {
             self.unrelayed.insert(member_id.clone());
         }
     }
 
-    /// Relays the journals that were scheduled for relay since the last flush.
+    /// Forwards new entries to peers, from each journal that `mark_for_relay` has marked since the
+    /// last call.
     ///
     /// Each peer reports the latest version that it has of a journal, and gets only later entries.
     /// Nothing is relayed to a peer before its first report.

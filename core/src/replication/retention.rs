@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::crdt::Version;
 use crate::types::Time;
 
-/// How long a journal remembers the deletion of an entry that any member can write. A journal also
-/// remembers the end of a child with an idempotency key for this long. A repeated start request
-/// then learns how the child ended.
+/// How long a journal remembers the deletion of a shared entry, which is an entry that any member
+/// can write. If a child was started with an idempotency key, a journal remembers for the same time
+/// that the child has ended. A repeated start request with that key then learns how the child
+/// ended.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// Minimum time between two samples of the journal's latest version.

@@ -13,9 +13,9 @@ use crate::types::limits::DELTA_BYTES_MAX;
 use crate::types::{MemberId, NodeId, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Message};
 
-/// A copy drops the entries of an unfinished transfer after this many digest intervals without
-/// progress. By then, any peer with the missing entries would probably have announced them in a
-/// digest.
+/// If the transfer of a journal stalls for this many digest intervals, the receiver drops the
+/// entries of the unfinished transfer. By then, any peer with the missing entries would probably
+/// have announced them in a digest.
 const STAGED_INTERVALS: u32 = 10;
 
 /// Maximum bytes of other members' journals in flight to one peer. The last delta sent may exceed
@@ -26,22 +26,23 @@ const STAGED_INTERVALS: u32 = 10;
 /// own send window, and does not count towards the limit.
 const CATCH_UP_BYTES_MAX: usize = 4 * DELTA_BYTES_MAX;
 
-/// A stream that has sent nothing for this long no longer counts towards `CATCH_UP_BYTES_MAX`.
-/// Without this timeout, a lost delta could block the transfer of other journals.
+/// If the transfer of a journal to a peer has sent nothing for this long, its unacknowledged bytes
+/// no longer count towards the limit `CATCH_UP_BYTES_MAX`. Without this timeout, a lost delta could
+/// block the transfer of other journals.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The transfer of one journal to one peer.
 ///
-/// A delta is in flight until the peer acknowledges the delta or requests later entries. The number
-/// and size of deltas in flight are limited, so that a slow peer costs little memory. A stream has
-/// no end: it also sends the entries that are written later.
+/// A delta is in flight until the peer acknowledges the delta or requests later entries. The stream
+/// limits the number and size of deltas in flight, so that a slow peer costs little memory. A
+/// stream has no end: it also sends the entries that are written later.
 ///
-/// Invariants: `need` ≤ `sent`; the versions in `in_flight` are in ascending order, above `need`
-/// and at most `sent`; `bytes` is the total size of the deltas in `in_flight`.
+/// Invariants: `need` is at most `sent`. The versions in `in_flight` are in ascending order, above
+/// `need` and at most `sent`. `bytes` is the total size of the deltas in `in_flight`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stream {
-    /// The peer has received all entries up to this version. The peer may still hide some of them
-    /// from readers, until the rest of the transfer arrives.
+    /// The peer has received all entries up to this version. The peer may hide some of these
+    /// entries from its readers until later deltas arrive.
     pub(super) need: Version,
     /// This node sends the entries above this version next.
     pub(super) sent: Version,
@@ -58,7 +59,7 @@ impl Stream {
     /// Maximum number of deltas in flight. The limit is high, so that small deltas need not wait
     /// for acknowledgements.
     const DELTAS_MAX: usize = 256;
-    /// Maximum number of bytes in flight. The last delta sent may exceed the limit.
+    /// Maximum number of bytes in flight. The last delta sent may take the total above this limit.
     const BYTES_MAX: usize = 3 * DELTA_BYTES_MAX;
 
     /// Creates a stream to a peer. `from` is the version up to which the peer has received all
@@ -147,8 +148,8 @@ impl Replication {
         assert!(self.next_digest.is_some_and(|at| now < at), "all expired timers were handled");
     }
 
-    /// Drops the entries of each unfinished transfer that has made no progress for too long.
-    /// Probably no peer has the rest of such a transfer.
+    /// Drops the buffered entries of each journal transfer that has stalled for too long. The
+    /// missing entries are probably not available from any peer.
     fn give_up_staged(&mut self, now: Time) {
         let patience = self.settings.digest_interval.saturating_mul(STAGED_INTERVALS);
         for held in self.held.values_mut() {
@@ -180,7 +181,8 @@ impl Replication {
     }
 
     /// Sends the next deltas of `member_id`'s journal to a peer, until the send window is full. For
-    /// journals of other members, [`CATCH_UP_BYTES_MAX`] is a further limit.
+    /// the journal of another member, also stops once [`CATCH_UP_BYTES_MAX`] bytes of other
+    /// members' journals are in flight to the peer.
     pub(super) fn send_more(&mut self, now: Time, to: &NodeId, member_id: &MemberId) {
         let is_ours = self.me.as_ref() == Some(member_id);
         let silence_ms = if is_ours { 0 } else { self.silence_ms(member_id) };

@@ -12,10 +12,10 @@ use crate::effect::Effect;
 use crate::types::{Blob, Map, MemberId, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 
-/// The shared entries in all journals on this node.
+/// The shared entries in all journals on this node. An entry is shared if any member can write it.
 ///
-/// Invariants: each entry has at least one write; `cleanup_candidates` contains each key for which
-/// this node's journal may have an obsolete write, unless the key is in `changed`.
+/// Two invariants hold. Each entry contains at least one write. If this node's journal may contain
+/// an obsolete write of a key, then the key is in `cleanup_candidates` or in `changed`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SharedEntries {
     entries: Map<SharedKey, SharedEntry>,
@@ -32,8 +32,8 @@ pub(crate) struct SharedEntries {
 
 /// Writes in this node's journal that wait for cleanup. The wait ends when every member has copied
 /// all journals up to the versions in `heads`. If a write deletes its key, cleanup removes the
-/// whole write. If a write sets a value, cleanup removes only its list of superseded writes. The
-/// superseded writes were already gone from all journals when `heads` was recorded.
+/// whole write. If a write sets a value, cleanup removes only its list of superseded writes. This
+/// node records `heads` only after the superseded writes are gone from all journals.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PendingCleanup {
     heads: Vec<(MemberId, Version)>,
@@ -43,7 +43,7 @@ struct PendingCleanup {
 /// Functions that [`SharedEntries`] uses to read the journals.
 pub(crate) struct JournalView<'a> {
     pub(crate) version: &'a dyn Fn(&MemberId, &Blob) -> Option<Version>,
-    /// Returns the owner and the head of each journal on this node.
+    /// Returns the owner and the latest version of each journal on this node.
     pub(crate) heads: &'a dyn Fn() -> Vec<(MemberId, Version)>,
     /// Returns `true` if every member has copied the given journal up to the given version, or if
     /// this node has removed the journal.
@@ -51,8 +51,9 @@ pub(crate) struct JournalView<'a> {
 }
 
 impl SharedEntries {
-    /// Returns the key and the new value of the next shared entry that has changed since it was
-    /// last reported. Can also add to `effects`. `me` identifies this node.
+    /// Returns the key and the new value of the next shared entry that has changed since this
+    /// method last returned it. This method can also queue deletions of obsolete writes in
+    /// `effects`. `me` identifies this node.
     pub(crate) fn poll_change(
         &mut self,
         me: Option<&MemberId>,
@@ -79,9 +80,10 @@ impl SharedEntries {
         let own = entry.of(me).count();
         if 0 < own && entry.latest().filter(is_final).count() < own {
             self.cleanup_candidates.insert(key.clone());
-            // If a delete supersedes values in this node's journal, remove these values
-            // immediately. A peer may drop the delete from its journal once this node has
-            // acknowledged the delete. Readers would then see any remaining value again.
+            // If a tombstone supersedes values in this node's journal, remove these values
+            // immediately. A peer may drop the tombstone from its journal once this node has
+            // acknowledged the tombstone. A value that was still in this node's journal would then
+            // become visible again.
             let deleted = entry.outdated(me, |_| false);
             self.effects.extend(deleted.map(|dot| delete(key, dot)));
         }
@@ -176,13 +178,13 @@ impl SharedEntries {
     ///
     /// A delete is a write that deletes its key. This node removes a delete in two steps. The first
     /// step waits until every member has the delete, and no journal contains a write that the
-    /// delete supersedes. This node then records the heads of all journals. The second step waits
-    /// until every member has copied all journals up to these heads. No copy of a journal can then
-    /// bring back a superseded write, so this node removes the delete.
+    /// delete supersedes. This node then records the head (latest version) of each journal. The
+    /// second step waits until every member has copied all journals up to these heads. No copy of a
+    /// journal can then bring back a superseded write, so this node removes the delete.
     ///
     /// A write that sets a value also lists the writes that it supersedes. This node removes that
-    /// list in the same two steps. Deletes and lists are removed only if their version in this
-    /// node's journal is at most `old`.
+    /// list in the same two steps. This node removes a delete or a list only if the write has a
+    /// version of at most `old` in this node's journal.
     pub(crate) fn handle_heartbeat(
         &mut self,
         me: &MemberId,
@@ -234,7 +236,8 @@ impl SharedEntries {
         });
     }
 
-    /// Checks that the entries match those in `journals`, and that readers know the current values.
+    /// Checks that the entries match those in `journals`, and that `poll_change` has reported the
+    /// current value of each key.
     pub(crate) fn audit(&self, journals: &Map<SharedKey, SharedEntry>) -> Result<(), String> {
         if self.entries != *journals {
             return Err(format!(

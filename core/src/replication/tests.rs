@@ -57,7 +57,7 @@ struct World {
     links: BTreeSet<(usize, usize)>,
     in_flight: Vec<(usize, usize, Message)>,
     history: Vec<BTreeMap<Version, VisibleEntries>>,
-    /// For each node, the content of each journal as rebuilt from the reported changes.
+    /// For each node, the content of each journal as rebuilt from the node's `Changed` outputs.
     seen: Vec<BTreeMap<MemberId, BTreeMap<Blob, Blob>>>,
     refused: Vec<(usize, MemberId, String)>,
     closed: Vec<(usize, MemberId, Version)>,

@@ -32,9 +32,10 @@ impl PlacementStrategy for Placement {
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
             Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
-            // Hysteresis: a member accepts new children up to `percent - 100` percent above its
-            // fair share, but keeps running children up to twice that margin. Otherwise, children
-            // would move back and forth whenever a child starts or ends.
+            // Hysteresis: the margin for keeping a child is twice the margin for accepting one. If
+            // `percent` is 110, a member accepts children up to 110% of its fair share, and keeps
+            // them up to 120%. Otherwise, children would move back and forth whenever a child
+            // starts or ends.
             Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }
@@ -70,8 +71,8 @@ fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidat
 }
 
 /// Spreads children that have the same placement key over zones. Members with the same value of the
-/// label `key` form a zone. Chooses the zone with the fewest such children, and then the member
-/// with the fewest in that zone.
+/// label `key` form a zone. The function counts the children that share the placement key. It
+/// chooses the zone with the lowest count, and then that zone's member with the lowest count.
 fn choose_apart<'a>(choice: &Choice<'a>, key: Option<&str>) -> Option<&'a Candidate<'a>> {
     let zone = |candidate: &Candidate<'a>| key.and_then(|key| candidate.labels.value(key));
     let mut by_zone = Map::new();

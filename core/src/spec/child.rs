@@ -12,7 +12,8 @@ use crate::spec::rule::Precedence;
 use crate::spec::strategy::Placement;
 use crate::types::{Blob, ChildId, Name, Scope};
 
-/// The specification of a child. Any node that has the code for the child's kind can run the child.
+/// The specification of a child. Any node that has registered process code under the name in `kind`
+/// can run the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ChildSpec {
     /// The kind of the process: the name under which nodes register its code.
@@ -25,7 +26,7 @@ pub struct ChildSpec {
     pub grace: Duration,
     /// The registry and the name under which the child is registered when it starts.
     pub name: Option<(Scope, Name)>,
-    /// The initial value that is stored with the name.
+    /// The initial value that the registry stores with the child's `name`.
     pub value: Blob,
     /// The key that determines the child's position on the consistent-hash ring. The default is the
     /// child's id. For a child started by [`Command::Ensure`](crate::Command::Ensure), the default
@@ -48,7 +49,8 @@ pub struct ChildSpec {
     /// Whether the parent fails when this child is quarantined (kept stopped after too many
     /// failures). Restarting the parent ends the quarantine.
     pub escalates: bool,
-    /// Bytes for a custom conflict rule to compare. The bytes never change.
+    /// Bytes that a custom conflict rule can compare to choose between two processes. The bytes
+    /// never change after the child is started.
     pub precedence: Precedence,
     /// How the cluster keeps backup copies of the child's state. With `None`, a failure of the
     /// process or its node loses the state.
@@ -56,8 +58,8 @@ pub struct ChildSpec {
 }
 
 impl ChildSpec {
-    /// Returns the specification of a permanent child with default settings: no name, no
-    /// requirements, 5 s to stop.
+    /// Returns the specification of a permanent child with default settings: no name, no placement
+    /// requirements, and a shutdown timeout of 5 s.
     pub fn new(kind: impl Into<String>, args: impl Into<Blob>) -> Self {
         Self {
             kind: kind.into(),
@@ -140,9 +142,9 @@ pub enum Outcome {
     },
     /// The start function declined to start a process.
     Ignored,
-    /// The child lost a conflict over its name to another child, which received its state.
+    /// Another child won a conflict over this child's name, and received this child's state.
     MergedInto {
-        /// The id of the child that continues.
+        /// The id of the child that won the conflict and keeps running.
         winner: ChildId,
     },
     /// The child lost its name in a conflict with an unsupervised process.

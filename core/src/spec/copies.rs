@@ -29,25 +29,27 @@ impl Copies {
     /// Saves the state only when the process requests it.
     pub const ON_REQUEST: Self = Self { members: 1, trigger: CopyTrigger::OnRequest };
 
-    /// Saves the state at most `interval` after it has changed. Replies do not wait for the copies.
+    /// Saves the state no later than `interval` after a change. The process replies to calls
+    /// without waiting until the copies are stored.
     pub const fn every(interval: Duration) -> Self {
         Self { members: 1, trigger: CopyTrigger::Every(interval) }
     }
 
-    /// Sets how many other workers keep a copy. With 0, only the child's own node keeps one.
+    /// Sets how many workers (members that run children) keep a copy of the child's state, besides
+    /// the child's own node. With 0, only the child's own node keeps a copy.
     #[must_use]
     pub const fn on(self, members: u8) -> Self {
         Self { members, ..self }
     }
 }
 
-/// When a process saves its state with [`Command::SaveCopy`](crate::Command::SaveCopy). The caller
-/// of this crate must trigger the saves.
+/// Determines when a process saves its state with [`Command::SaveCopy`](crate::Command::SaveCopy).
+/// The caller of this crate must trigger the saves.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub enum CopyTrigger {
     /// The process saves its state explicitly.
     OnRequest,
-    /// The process saves its state at most this long after it has handled a message.
+    /// After handling a message, the process saves its state within this duration.
     Every(Duration),
     /// The process saves its state after each message, and replies when the copies are stored.
     BeforeEachReply,

@@ -12,16 +12,17 @@ use crate::types::{ChildId, ProcessId, Stamp};
 pub struct Origin {
     /// The time at which the child was created, or the unsupervised process was spawned.
     pub stamp: Stamp,
-    /// The id of the child. For an unsupervised process, an id derived from its incarnation and
-    /// local id.
+    /// The id of the child. An unsupervised process has no child, so this id is derived from the
+    /// node's incarnation and the local id of the process.
     pub id: ChildId,
 }
 
 /// The rank of a process. When two processes claim the same child or name, their ranks decide the
 /// winner. The rank never changes while the process runs.
 ///
-/// A process has one rank for all its names. With a rank per name, two processes could compete for
-/// two names and lose one each. Both processes would then stop.
+/// A process has one rank for all its names. If each name had its own rank, two processes could
+/// compete for the same two names, and each process could lose one name. Both processes would then
+/// stop.
 ///
 /// The default order compares `origin`, `takeovers`, `ballot`, `moves`, `stamp` and `process`, in
 /// this order. For `ballot` and `moves`, the higher value wins. For the other fields, the lower
@@ -29,24 +30,25 @@ pub struct Origin {
 /// the custom rule treats two processes as equal, the default order decides.
 ///
 /// After a planned move of a child, the new process wins against the old process under every rule.
-/// A takeover is different: a node restarts the child because it considers the child's node down.
-/// By default, the old process then wins. For example, an isolated node may take over all children,
-/// but its new processes lose when it reconnects.
+/// In a takeover, a node restarts the child because it considers the child's node down. If the old
+/// process is in fact still running, it wins by default. For example, an isolated node may take
+/// over all children, but its new processes lose when it reconnects.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Rank {
-    /// The origin of the process.
+    /// The creation time and the id of the child that the process runs.
     pub origin: Origin,
-    /// How often the child has failed over from a node that was considered down.
+    /// How often the child has failed over from a node that was considered down. Always 0 for a
+    /// child that needs a lease.
     pub takeovers: u32,
     /// The ballot number of the lease under which the process runs
     /// ([`Mode::Exclusive`](crate::Mode::Exclusive)). Later leases have higher ballots. `None` if
     /// the process needs no lease.
     pub ballot: Option<u64>,
-    /// The number of planned moves of the child since its last failover. Always 0 if the process
-    /// needs a lease.
+    /// The number of planned moves of the child since its last failover. The number is always 0 if
+    /// the process needs a lease.
     pub moves: u64,
-    /// The time at which this process's node took on the child, or spawned the unsupervised
-    /// process.
+    /// The time at which the node of this process claimed the child. For an unsupervised process,
+    /// the time at which the process was spawned.
     pub stamp: Stamp,
     /// The id of the process, which makes every rank unique.
     pub process: ProcessId,

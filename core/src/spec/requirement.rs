@@ -51,7 +51,7 @@ pub enum Exclusion {
     /// it to run children.
     #[error("has no code for the child's kind")]
     Kind,
-    /// The member has no code for the child's placement strategy.
+    /// The child's custom placement strategy is missing from the member's `Config::strategies`.
     #[error("has no code for the placement strategy")]
     Strategy,
     /// The member does not meet this requirement of the child.
@@ -82,12 +82,13 @@ impl Exclusion {
         self.ends_runs() || self.allows_runs()
     }
 
-    /// Returns whether an operator wants the child to move away from the member.
+    /// Returns whether this exclusion makes a running child move away from the excluded member,
+    /// because an operator has started a rollout or a drain.
     pub(crate) fn ends_runs(&self) -> bool {
         matches!(self, Self::Version | Self::Drained)
     }
 
-    /// Returns whether the child may stay if it already runs on the member.
+    /// Returns whether a child that already runs on the excluded member may stay there.
     pub(crate) fn allows_runs(&self) -> bool {
         matches!(self, Self::Cordoned | Self::Full)
     }

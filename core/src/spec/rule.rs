@@ -26,7 +26,7 @@ impl Precedence {
     /// # Errors
     ///
     /// Fails if there are more than 64 bytes. The limit is low because the bytes are replicated
-    /// with each child or name that a process holds.
+    /// with each claim on a child or a name.
     pub fn new(bytes: impl Into<Blob>) -> Result<Self, IdError> {
         let blob = bytes.into();
         let (bytes, max) = (blob.len(), PRECEDENCE_BYTES_MAX);
@@ -68,7 +68,7 @@ pub struct Contender<'a> {
 }
 
 impl<'a> Contender<'a> {
-    /// Creates a contender, for example to test a rule.
+    /// Creates a `Contender`, for example to test a custom `ConflictRule`.
     pub const fn new(origin: Origin, takeovers: u32, precedence: &'a [u8]) -> Self {
         Self { origin, takeovers, precedence }
     }
@@ -89,8 +89,9 @@ impl<'a> Contender<'a> {
 /// treated as equal.
 ///
 /// If a rule is cyclic (`a` beats `b`, `b` beats `c`, and `c` beats `a`), nodes with the same
-/// replicated data still choose the same winner for each child or name. However, processes that
-/// compete for several names can each lose one name. The nodes then stop none of these processes.
+/// replicated data still choose the same winner for each child or name. However, if processes
+/// compete for several names, every one of these processes can be the loser for some name. A loser
+/// never makes another process stop, so all of them keep running.
 ///
 /// If the result depends on more than the arguments, nodes can choose different winners, and the
 /// conflict can stay unresolved.
@@ -122,7 +123,7 @@ pub trait ConflictRule: Send + Sync {
     /// whenever the rule changes.
     fn name(&self) -> &str;
 
-    /// Returns `Less` if `a` continues, and `Greater` if `b` continues.
+    /// Returns `Less` if `a` wins the conflict, and `Greater` if `b` wins.
     fn compare(&self, a: &Contender<'_>, b: &Contender<'_>) -> Ordering;
 }
 
@@ -149,8 +150,8 @@ impl Rule {
     const OLDEST: &'static str = "oldest/1";
     const NEWEST: &'static str = "newest/1";
 
-    /// Returns the rule `oldest/1`: the process with the earlier [`Origin`] continues. The origin
-    /// is the time at which a child was created, or an unsupervised process was spawned.
+    /// Returns the rule `oldest/1`: the process with the earlier [`Origin`] wins a conflict. The
+    /// origin is the time at which a child was created, or an unsupervised process was spawned.
     pub const fn oldest() -> Self {
         Self(Kind::Oldest)
     }
@@ -161,7 +162,8 @@ impl Rule {
         Self(Kind::Newest)
     }
 
-    /// Replaces the code of a custom rule with the result of `wrap`. Built-in rules stay unchanged.
+    /// Replaces the implementation of a custom rule with the result of `wrap`. Built-in rules stay
+    /// unchanged.
     pub fn wrapped<R: ConflictRule + 'static>(
         self,
         wrap: impl FnOnce(Arc<dyn ConflictRule>) -> R,
@@ -180,7 +182,8 @@ impl Rule {
         }
     }
 
-    /// Returns whether this is a custom rule without its code, as after deserialization.
+    /// Returns whether this is a custom rule that lacks its implementation. A deserialized custom
+    /// rule has only its name.
     pub fn is_missing(&self) -> bool {
         matches!(self.0, Kind::User { code: None, .. })
     }
@@ -200,7 +203,7 @@ impl Rule {
         matches!(self.0, Kind::Oldest | Kind::Newest)
     }
 
-    /// Returns `Less` if the process of rank `a` continues in a conflict with the process of rank
+    /// Returns `Less` if the process with rank `a` wins a conflict against the process with rank
     /// `b`.
     ///
     /// `compare(a, b)` and `compare(b, a)` never contradict each other, even if a custom rule gives
@@ -208,7 +211,7 @@ impl Rule {
     ///
     /// # Panics
     ///
-    /// Panics if the rule's code is missing.
+    /// Panics if this is a custom rule without its comparison function, as after deserialization.
     pub fn compare(&self, a: &Rank, b: &Rank) -> Ordering {
         match &self.0 {
             Kind::Oldest => a.cmp(b),
@@ -229,16 +232,16 @@ impl Rule {
         }
     }
 
-    /// Returns whether the process of rank `a` continues in a conflict with the process of rank
-    /// `b`.
+    /// Returns whether the process of rank `a` wins a conflict against the process of rank `b`, and
+    /// so keeps running.
     pub fn beats(&self, a: &Rank, b: &Rank) -> bool {
         self.compare(a, b).is_lt()
     }
 }
 
 impl<R: ConflictRule + 'static> From<R> for Rule {
-    /// Returns a custom rule. [`Config::check`](crate::Config::check) validates the name of the
-    /// rule.
+    /// Wraps a custom conflict rule in a `Rule`. [`Config::check`](crate::Config::check) validates
+    /// the name of the rule.
     fn from(rule: R) -> Self {
         Self(Kind::User { name: Arc::from(rule.name()), code: Some(Arc::new(rule)) })
     }

@@ -15,32 +15,33 @@ use crate::types::{ChildId, Labels, Map, NodeId, check_text};
 /// The strategy that chooses one of the members that can run a child.
 ///
 /// With `Ring`, each member computes the placement locally. Any other strategy is normally called
-/// only by the *ring owner*: the member that `Ring` would choose. The ring owner replicates its
-/// choice, and the chosen member runs the child. Each start with a strategy other than `Ring`
-/// therefore takes one more network delay.
+/// only by the *ring owner*: the member that `Ring` would choose. The ring owner announces the
+/// strategy's choice to the other members, and the chosen member runs the child. Each start with a
+/// strategy other than `Ring` therefore takes one more network delay.
 ///
 /// If the chosen member can no longer run the child, the ring owner calls the strategy again.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Placement {
-    /// Consistent hashing: the first member on the ring that can run the child, starting at the
-    /// child's placement key. Each member's share of the children is proportional to its weight.
-    /// When a member joins or leaves, only its own share of the children moves.
+    /// Consistent hashing. Walks the hash ring from the child's placement key, and chooses the
+    /// first member that can run the child. Each member's share of the children is proportional to
+    /// its weight. When a member joins or leaves, only its own share of the children moves.
     #[default]
     Ring,
-    /// A random member, with probabilities proportional to the weights.
+    /// A random member, chosen with a probability proportional to its weight.
     Random,
     /// Consistent hashing with bounded loads: like `Ring`, but skips members that already have too
     /// many children. If several nodes place children at the same time, a member can exceed the
     /// bound by a few children.
     #[non_exhaustive]
     Bounded {
-        /// Maximum number of children on a member, as a percentage of the member's share of all
-        /// children. Values below 100 count as 100.
+        /// Maximum number of children on a member, as a percentage of the member's fair share. A
+        /// member's fair share of all children is proportional to its weight. Values below 100
+        /// count as 100.
         percent: u16,
     },
-    /// Chooses the member with the fewest children that share this child's placement key. Ties go
-    /// to the first member on the ring.
+    /// Chooses the member with the fewest children that share this child's placement key. In a tie,
+    /// the member that comes first on the consistent-hash ring wins.
     ///
     /// A child without a placement key is placed as with `Ring`. Nodes that place children at the
     /// same time can all choose the same member. Running children do not move to make the
@@ -48,13 +49,13 @@ pub enum Placement {
     #[non_exhaustive]
     Spread {
         /// The key of a label, for example `zone`. Members with the same value of the label form a
-        /// group, and so do all members without the label. Children are spread over the groups
-        /// first, and then over the members of a group. If `label` is `None`, children are spread
-        /// over members only.
+        /// group. All members without the label form one more group. Children are spread over the
+        /// groups first, and then over the members of a group. If `label` is `None`, children are
+        /// spread over members only.
         label: Option<String>,
     },
-    /// The user-defined strategy with this name. Only members that have the code of the strategy
-    /// run the child.
+    /// The user-defined strategy with this name. The child runs only on members that have
+    /// registered a strategy with this name.
     User(String),
 }
 
@@ -79,7 +80,8 @@ impl Placement {
         matches!(self, Self::Ring)
     }
 
-    /// Returns the code of the strategy; `None` if `users` has no code for a user-defined strategy.
+    /// Returns the implementation of the strategy. Returns `None` if the strategy is user-defined
+    /// and `users` does not contain its implementation.
     pub fn strategy<'a>(&'a self, users: &'a UserStrategies) -> Option<&'a dyn PlacementStrategy> {
         match self {
             Self::Ring | Self::Random | Self::Bounded { .. } | Self::Spread { .. } => Some(self),
@@ -127,8 +129,9 @@ pub trait PlacementStrategy: Send + Sync {
     /// heartbeat, and whenever members change. `Command::Converged` does not succeed while a child
     /// waits.
     ///
-    /// If the child needs a lease, the chosen member may fail to get the lease in time. Every other
-    /// member then calls the strategy, with only itself in `Choice::able`.
+    /// If the child needs a lease, the chosen member may fail to get the lease in time. The other
+    /// members then take turns to call the strategy. In these calls, `Choice::able` contains only
+    /// the calling member.
     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>>;
 
     /// Returns whether a child that runs on `candidate` may stay there after a membership change.
@@ -150,7 +153,8 @@ pub struct Choice<'a> {
     pub child: ChildId,
     /// The specification of the child to place.
     pub spec: &'a ChildSpec,
-    /// All members that are up, in the order of the ring, starting at the child's placement key.
+    /// All members that are up, in the order in which consistent hashing ranks them for the child's
+    /// placement key.
     pub candidates: &'a [Candidate<'a>],
     /// The member that calls the strategy.
     pub me: &'a NodeId,
@@ -169,7 +173,8 @@ impl<'a> Choice<'a> {
         Self { child, spec, candidates, me, chance: 0 }
     }
 
-    /// Iterates over the members that can run the child, in the order of the ring.
+    /// Iterates over the members that can run the child, in their order on the consistent hash
+    /// ring.
     pub fn able(&self) -> impl Iterator<Item = &'a Candidate<'a>> + use<'a> {
         self.candidates.iter().filter(|candidate| candidate.able)
     }
@@ -188,8 +193,8 @@ pub struct Candidate<'a> {
     /// How many children run on the member or are assigned to it, as far as the calling node knows.
     /// The count covers all supervisors, and excludes the child to place.
     pub children: usize,
-    /// How many of `children` have the same supervisor and placement key as the child to place.
-    /// Children with the placement `Ring` are not included. 0 if the child to place has no
+    /// How many of `children` have the same supervisor and placement key as the child to place. The
+    /// count omits children that use `Placement::Ring`. The count is 0 if the child to place has no
     /// placement key.
     pub with_same_key: usize,
     /// Whether the member can run the child. The member must have the child's code, meet the
@@ -207,10 +212,10 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// The user-defined strategies that a node has code for, by name.
+/// The user-defined placement strategies of a node, by name.
 ///
-/// Only the names are serialized. After deserialization, the code must be supplied again; see
-/// [`Dump::config`](crate::flight::Dump::config).
+/// Only the names are serialized. After deserialization, the implementations of the strategies must
+/// be supplied again; see [`Dump::config`](crate::flight::Dump::config).
 #[derive(Clone, Default)]
 pub struct UserStrategies(Map<Arc<str>, Option<Arc<dyn PlacementStrategy>>>);
 
@@ -226,12 +231,14 @@ impl UserStrategies {
         self.0.keys().map(|name| &**name)
     }
 
-    /// Returns the strategy called `name`, if its code is present.
+    /// Returns the strategy called `name`. Returns `None` if the name is unknown, or if
+    /// deserialization has restored only the name and not the implementation.
     pub fn code(&self, name: &str) -> Option<&dyn PlacementStrategy> {
         self.0.get(name)?.as_deref()
     }
 
-    /// Returns the name of the first strategy without code. Code is missing after deserialization.
+    /// Returns the name of the first strategy that lacks its implementation. Deserialization
+    /// restores only the names of the strategies, not their implementations.
     pub fn missing(&self) -> Option<&str> {
         self.0.iter().find(|(_, code)| code.is_none()).map(|(name, _)| &**name)
     }
@@ -281,11 +288,11 @@ impl<'de> Deserialize<'de> for UserStrategies {
 pub struct Weight(u16);
 
 impl Weight {
-    /// Maximum number of points of one member.
+    /// The maximum weight: the most points that one member can have on the consistent-hash ring.
     pub const MAX: u16 = 4_096;
 
-    /// The default of 256 points. With 256 points, children are spread about as evenly as by random
-    /// assignment.
+    /// The default weight: 256 points on the consistent-hash ring. With 256 points, children are
+    /// spread about as evenly as by random assignment.
     pub const DEFAULT: Self = Self(256);
 
     /// Returns the weight with the given number of points, or `None` if the number is outside
@@ -294,7 +301,7 @@ impl Weight {
         if points == 0 || points > Self::MAX { None } else { Some(Self(points)) }
     }
 
-    /// Returns the number of points.
+    /// Returns the weight as a number of points on the hash ring.
     pub const fn points(self) -> u16 {
         self.0
     }

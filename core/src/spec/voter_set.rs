@@ -11,7 +11,8 @@ use crate::spec::voters::Voters;
 use crate::types::limits::{LINEAGE_MAX, VOTERS_MAX};
 use crate::types::{Blob, MemberKey, NodeId, hash64};
 
-/// All epochs and ballot rounds are below this limit, so that incrementing them never overflows.
+/// The exclusive upper limit for the epochs (version numbers) of voter sets and for the round
+/// numbers of ballots. The limit ensures that incrementing these numbers never overflows.
 pub(crate) const EPOCHS_MAX: u64 = 1 << 62;
 
 /// A voter set: the nodes that grant leases.
@@ -22,8 +23,8 @@ pub struct VoterSet {
     /// The voters, 1 to 7 nodes.
     #[serde(deserialize_with = "crate::codec::ordered::set")]
     pub nodes: BTreeSet<NodeId>,
-    /// Hashes of this voter set's predecessors: the first voter set, and up to 15 of the most
-    /// recent ones.
+    /// Hashes of this voter set's predecessors: the cluster's initial voter set, and up to 15 of
+    /// the most recent voter sets.
     pub lineage: Vec<u64>,
 }
 
@@ -43,8 +44,8 @@ impl VoterSet {
     }
 
     /// Returns whether this voter set equals `other` or is a later version of `other`. The voters
-    /// agree on one set per epoch, so histories never branch. For two sets with the same `origin`,
-    /// comparing the epochs is therefore enough.
+    /// agree on one set per epoch (version number). If two sets descend from the same first set
+    /// (`origin`), the set with the higher epoch therefore descends from the other.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         let fingerprint = other.fingerprint();
         let is_later = other.epoch < self.epoch;
@@ -65,9 +66,8 @@ impl VoterSet {
         Self { epoch: self.epoch.saturating_add(1), nodes, lineage }
     }
 
-    /// Returns whether `nodes` may be the next voters. The next voters must differ from the current
-    /// voters by one node, so that any majority of the old voters shares a voter with any majority
-    /// of the new voters.
+    /// Returns whether `nodes` may replace the current voters. A change must add or remove exactly
+    /// one node, so that any majority of the old voters overlaps any majority of the new voters.
     pub(crate) fn may_become(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let is_sized = (1..=VOTERS_MAX).contains(&nodes.len());
         is_sized && self.nodes.symmetric_difference(nodes).count() == 1
@@ -154,15 +154,16 @@ impl VoterRecord {
 )]
 pub struct VoterRecordError;
 
-/// What a node's store for its `VoterRecord` contains at startup.
+/// The content, at startup, of the durable store in which a node keeps its `VoterRecord`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub enum VoterStore {
-    /// The node has no store, so it has no vote in changes of the voter set.
+    /// The node has no store for its `VoterRecord`. Without a store, a node cannot vote on changes
+    /// of the voter set.
     #[default]
     Absent,
-    /// The node has a store, which is empty.
+    /// The node has a store, but the store contains no `VoterRecord`.
     Empty,
-    /// The node has a store, which holds this record.
+    /// The node has a store, and the store contains the given `VoterRecord`.
     Holds(VoterRecord),
 }
 

@@ -19,9 +19,9 @@ const MILLION: u32 = 1_000_000;
 /// The nodes that grant leases, and the settings of leases.
 ///
 /// Voters are configured, and not derived from the membership. If the voters were the members that
-/// a node sees, each side of a network split could form its own majority. All nodes need the same
-/// configuration, and refuse peers with a different one. At run time, a majority of the voters can
-/// add or remove one voter at a time ([`VoterChange`](crate::VoterChange)).
+/// a node sees, each side of a network split could form its own majority. All nodes must have the
+/// same `Voters` configuration. A node refuses peers with a different one. At run time, a majority
+/// of the voters can add or remove one voter at a time ([`VoterChange`](crate::VoterChange)).
 ///
 /// Two leases on the same child or name never overlap if these conditions hold:
 /// * All running nodes have the same configuration. To change the lease duration or the voters in
@@ -30,10 +30,11 @@ const MILLION: u32 = 1_000_000;
 /// * The rate of every node's clock deviates from true time by at most `rate_error_ppm`, even while
 ///   the machine sleeps ([`Runtime`](crate::api::transport::Runtime)).
 /// * No two running nodes have the same voter id.
-/// * A voter restarts as a new [`Node`](crate::Node). If the voter has a store, it restarts with
-///   the last stored record ([`VoterStore`](crate::VoterStore)). If the voter set has ever changed,
-///   a former or current voter that loses its store must restart with a new configuration: either a
-///   new id, or the current voters and their epoch.
+/// * Every restart of a voter must create a new [`Node`](crate::Node) value. A voter with
+///   persistent storage must restart with the last record that it stored
+///   ([`VoterStore`](crate::VoterStore)). Once the voter set has changed, a former or current voter
+///   that loses this record must not restart with its old configuration. It needs either a new node
+///   id, or the current voter set and its `epoch`.
 ///
 /// Leases are safe even if clocks show different times or nodes pause. They are also safe if
 /// messages are delayed, lost, duplicated or reordered.
@@ -41,8 +42,8 @@ const MILLION: u32 = 1_000_000;
 pub struct Voters {
     /// The number of this voter set. Later voter sets have higher numbers. Default: 1.
     pub epoch: u64,
-    /// The voters, 1 to 7. Any member can be a voter, even if it runs no children. Four voters
-    /// tolerate no more failures than three, so use an odd number.
+    /// The ids of the voters. There must be 1 to 7 voters. Any member can be a voter, even if it
+    /// runs no children. Four voters tolerate no more failures than three, so use an odd number.
     pub nodes: BTreeSet<NodeId>,
     /// The duration of a lease, measured from the time of the lease request. Range: 200 ms to 1 h.
     /// Default: 5 s. A lease is renewed five times within its duration. With shorter leases, the
@@ -66,9 +67,9 @@ impl Voters {
         self.nodes.len() / 2 + 1
     }
 
-    /// Returns how long a voter refuses a lease to other nodes after granting it, on the voter's
-    /// clock. This promise outlasts the lease, even if the voter's clock runs fast and the holder's
-    /// clock slow.
+    /// Returns the duration of a voter's promise, measured on the voter's clock. After granting a
+    /// lease to one node, the voter promises to refuse that lease to all other nodes. The promise
+    /// outlasts the lease, even if the voter's clock runs fast and the holder's clock slow.
     ///
     /// A voter that has just started grants no leases for the duration of a promise, because it has
     /// forgotten its earlier promises.
@@ -173,12 +174,12 @@ pub enum VotersError {
         /// The configured epoch.
         epoch: u64,
     },
-    /// The configured error of the clock rate is too high for leases.
+    /// The configured bound on clock drift is too high for leases.
     #[error("clock rate error of {ppm} ppm is too high for leases; use at most {most}")]
     RateError {
-        /// The configured error, in parts per million.
+        /// The configured error of the clock rate, in parts per million.
         ppm: u32,
-        /// The maximum error, in parts per million.
+        /// The maximum permitted error of the clock rate, in parts per million.
         most: u32,
     },
 }
@@ -240,8 +241,9 @@ mod tests {
                 let promise = Voters { lease, rate_error_ppm, ..voters(3) }.promise();
                 let slow = u128::from(MILLION - rate_error_ppm);
                 let fast = u128::from(MILLION + rate_error_ppm);
-                // In true time, the promise lasts at least `promise / fast`, and the lease lasts at
-                // most `lease / slow`.
+                // A voter's promise to refuse other nodes must outlast the lease. In true time, the
+                // promise lasts at least `promise / fast`, and the lease lasts at most `lease /
+                // slow`.
                 assert!(
                     promise.as_micros() * slow > lease.as_micros() * fast,
                     "{rate_error_ppm} {lease:?} {promise:?}"

@@ -29,7 +29,7 @@ pub(crate) struct JournalEntry<E> {
     /// The incarnation that wrote the entry.
     pub(crate) member_id: MemberId,
     pub(crate) entry: E,
-    /// Whether that incarnation is up.
+    /// Whether the incarnation `member_id` is up.
     pub(crate) visible: bool,
 }
 
@@ -43,7 +43,8 @@ impl ChildClaim {
         self.entry.rank_inputs.rank(&self.member_id)
     }
 
-    /// Returns what this node remembers of the claim after its deletion for the reason `released`.
+    /// Returns the record that this node keeps after the claim is deleted. `released` is the reason
+    /// for the deletion.
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
         let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
@@ -51,11 +52,12 @@ impl ChildClaim {
     }
 }
 
-/// Announces that a member keeps the state of a stopped process for the child's next process.
+/// An announcement by a member that it keeps the state of a stopped process, so that the child's
+/// next process can fetch that state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Handover {
     pub(crate) member_id: MemberId,
-    /// The local id of the process that left the state.
+    /// The local id of the stopped process that the handed-over state comes from.
     pub(crate) number: u64,
     pub(crate) entry: HandoverEntry,
     pub(crate) visible: bool,
@@ -92,14 +94,15 @@ pub(crate) struct Child {
     pub(crate) assigned: Vec<Assigned>,
     pub(crate) handovers: Vec<Handover>,
     pub(crate) deleted_claim: Option<DeletedClaim>,
-    /// The highest lease ballot of all claims on the child so far. 0 if the child needs no lease.
+    /// The highest ballot of all claims on the child so far, or 0 if the child needs no lease. A
+    /// ballot is a number that orders the lease requests for a child, as in Paxos.
     pub(crate) ballot: u64,
-    /// The last moves of the child that this node has seen, oldest first.
+    /// The child's most recent moves between nodes, as seen by this node, oldest first.
     pub(crate) history: Vec<ChildMove>,
     /// The nodes on which the child has exceeded its restart budget, sorted by id.
     pub(crate) given_up: Vec<GivenUp>,
-    /// The process that lookups return for the child. The outer `None` means that lookups do not
-    /// find the child. The inner `None` means that no process runs the child.
+    /// The child's process, as reported by lookups. The outer `None` means that lookups do not find
+    /// the child. The inner `None` means that no process runs the child.
     pub(crate) shown: Option<Option<ProcessId>>,
 }
 
@@ -114,7 +117,8 @@ impl Child {
         claim.map(|claim| &claim.entry)
     }
 
-    /// Returns whether `node` is up, and claims the child or keeps its state during a move.
+    /// Returns whether `node` has a claim on the child, or holds the child's state while the child
+    /// moves to another node. Returns `false` if `node` is down.
     pub(crate) fn is_on(&self, node: &NodeId) -> bool {
         self.visible_claims().any(|claim| claim.member_id.node() == node)
             || self.open_handovers().any(|handover| handover.member_id.node() == node)
@@ -124,7 +128,8 @@ impl Child {
         self.visible_claims().next().is_some()
     }
 
-    /// Returns the member on which a process has received the state of the handover `id`, if any.
+    /// Returns the member on which a process of this child has received the state that an earlier
+    /// process handed over, if any. `id` identifies that handover.
     pub(super) fn recipient_of(&self, id: HandoverId) -> Option<&MemberId> {
         let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
@@ -132,14 +137,15 @@ impl Child {
         lists.find(|(_, includes)| includes.contains(&id)).map(|(member_id, _)| member_id)
     }
 
-    /// Iterates over the handovers that still wait for a process to receive their state. Skips the
-    /// handovers of members that are down.
+    /// Iterates over the states that earlier processes of the child have handed over, and that no
+    /// process has received yet. Skips the states on members that are down.
     pub(crate) fn open_handovers(&self) -> impl Iterator<Item = &Handover> {
         let is_valid = |handover: &Handover| handover.entry.bytes <= STATE_BYTES_MAX as u64;
         self.unreceived().filter(move |handover| handover.visible && is_valid(handover))
     }
 
-    /// Iterates over the handovers for which `recipient_of` returns `None`.
+    /// Iterates over the handovers of state that no process has received, according to
+    /// `recipient_of`.
     fn unreceived(&self) -> impl Iterator<Item = &Handover> {
         let claims = self.visible_claims().map(|claim| &claim.entry.includes);
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
@@ -155,14 +161,15 @@ impl Child {
         self.visible_claims().any(|claim| claim.entry.running && Some(claim.entry.epoch) == epoch)
     }
 
-    /// Returns whether the child was moving, and only a member that is down has its state.
+    /// Returns whether the child lost its state in a move between nodes: no process has received
+    /// the state, and the member that has the state is down.
     fn has_lost_state(&self) -> bool {
         self.unreceived().any(|handover| !handover.visible)
             && self.open_handovers().next().is_none()
     }
 
-    /// Returns whether the handover `id` exists or may still arrive. `id` names a process, which
-    /// can still hand over its state while it claims the child.
+    /// Returns whether the process `id` has offered its state to the child's next process, or may
+    /// still do so. A process can still offer its state as long as it claims the child.
     pub(super) fn may_hand_over(&self, id: HandoverId) -> bool {
         let is_source = |of: &ChildClaim| (of.member_id.key(), of.entry.rank_inputs.number) == id;
         self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
@@ -179,16 +186,16 @@ impl Child {
         claims.chain(self.deleted_claim.as_ref().map(|deleted| deleted.epoch)).max().unwrap_or(0)
     }
 
-    /// Returns the placement strategy's latest choice among the members that pass `is_able`.
-    /// Ignores choices written by members that are down.
+    /// Returns the member that the placement strategy most recently chose for this child, skipping
+    /// members that fail `is_able`. Ignores a choice if the member that made it is down.
     fn latest_choice(&self, is_able: impl Fn(&NodeId) -> bool) -> Option<&NodeId> {
         let visible = self.assigned.iter().filter(|assigned| assigned.visible);
         let choices = visible.map(|assigned| &assigned.entry).filter(|choice| is_able(&choice.to));
         choices.max_by_key(|&choice| (choice.stamp, &choice.to)).map(|choice| &choice.to)
     }
 
-    /// Returns the placement strategy's latest choice among the members that can run the child and
-    /// pass `can_claim`.
+    /// Returns the member that the placement strategy has chosen most recently for the child. Skips
+    /// members that cannot run the child, or for which `can_claim` returns `false`.
     pub(super) fn chosen(
         &self,
         candidate_set: &CandidateSet,
@@ -198,8 +205,8 @@ impl Child {
         self.latest_choice(|node| is_able(node) && can_claim(node))
     }
 
-    /// Returns the node to which the child adds load. This is the node that claims the child, or
-    /// else the node that the placement strategy has chosen.
+    /// Returns the location of the child, for counting the children on each node. The location is
+    /// the node that claims the child, or else the node that the placement strategy has chosen.
     pub(crate) fn location(&self, scope: Scope) -> Option<ChildLocation> {
         let claimed = self.visible_claims().next().map(|claim| claim.member_id.node());
         let chosen = || self.latest_choice(|_| self.active_spec().is_some());
@@ -207,14 +214,15 @@ impl Child {
         Some(ChildLocation { node, group: self.group(scope) })
     }
 
-    /// Returns the child's supervisor and placement key. Returns `None` if the child has no such
-    /// key, or uses the default placement by hash ring.
+    /// Returns the child's supervisor and placement key. Returns `None` if the child has no
+    /// placement key, or uses the default placement by hash ring.
     pub(crate) fn group(&self, scope: Scope) -> Option<PlacementGroup> {
         let spec = &self.spec.as_ref().filter(|entry| !entry.spec.placement.is_ring())?.spec;
         Some((scope, spec.placement_key.clone()?))
     }
 
-    /// Returns whether an unclaimed child may still run on a member that this node does not see.
+    /// Returns whether the child may still run on a member that this node does not see. The child
+    /// must have no claim from a member that is up.
     ///
     /// A member that seems down may still run a child that it claims. During a network partition, a
     /// claim may also be unknown to this node. This node suspects an unknown claim if the child was
@@ -228,7 +236,8 @@ impl Child {
             || !context.candidate_set.cluster_health().is_complete && is_of_others()
     }
 
-    /// Returns the latest claim of a member that is down, or else the last deleted claim.
+    /// Returns the latest of the child's claims by members that are down. If there is no such
+    /// claim, returns the last deleted claim.
     pub(super) fn last_claim(&self) -> Option<DeletedClaim> {
         let hidden = self.claims.iter().filter(|claim| !claim.visible);
         let hidden =
@@ -278,8 +287,8 @@ impl Child {
         self.best_claim(rule).map(|claim| &claim.member_id)
     }
 
-    /// Iterates over all members in the ring's order of preference for the child. Each item
-    /// includes the reason why the member cannot run the child, if any.
+    /// Iterates over all members, in the order in which the hash ring prefers them for this child.
+    /// Each item includes the reason why the member cannot run the child, if any.
     pub(crate) fn checked_candidates<'a>(
         &'a self,
         id: ChildId,
@@ -325,14 +334,16 @@ impl Child {
         let place = self.placement_key(id);
         let is_able = |node: &&NodeId| self.exclusion(node, candidate_set).is_none();
         self.chosen(candidate_set, |_| true)
-            // The first member on the ring is usually the owner. Finding it requires no allocation.
+            // Try the first member on the hash ring separately. That member can usually run the
+            // child, and finding it requires no allocation.
             .or_else(|| candidate_set.ring.owner(&place).filter(is_able))
             .or_else(|| candidate_set.ring.candidates(&place).find(is_able))
     }
 
-    /// Returns whether the child is in quarantine, so that no node starts it. A node gives up on a
-    /// child that fails too often there. The quarantine begins once `budget.nodes` nodes have given
-    /// up, or once no other node could run the child.
+    /// Returns whether the child is in quarantine. No node starts a quarantined child. If a child
+    /// fails too often on a node, that node gives up and no longer restarts the child. The
+    /// quarantine begins once `budget.nodes` nodes have given up, or once no other node could run
+    /// the child.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
@@ -387,8 +398,8 @@ impl Child {
         Some(ChildView { id, kind: spec.kind.clone(), name, process, parent: spec.parent })
     }
 
-    /// Drops the specification and the history of a child that has ended. Does nothing while a
-    /// journal still contains the specification or a claim on the child.
+    /// If the child has ended, drops its specification and the history of its moves between nodes.
+    /// Does nothing while a journal still contains the specification or a claim on the child.
     fn drop_ended_state(&mut self) {
         let runs = !self.claims.is_empty() || !self.spec_journals.is_empty();
         if self.end.is_some() && !runs {
@@ -418,7 +429,7 @@ impl Child {
 /// * `given_up` contains the children that have exceeded their restart budget on at least one node.
 /// * `nested` pairs each child with its parent, if any, until the child has ended and its process
 ///   has stopped.
-/// * `loads` counts each child at its [`Child::location`].
+/// * `loads` counts each child toward the load of the node in its [`Child::location`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Children {
     /// The children are boxed, so that the table stays small and grows quickly.
@@ -468,8 +479,8 @@ impl Children {
         (again == *self).then_some(()).ok_or("an index of the children is wrong")
     }
 
-    /// Returns the child into which the child `key` was merged after a name conflict, if any. If
-    /// that child was merged too, follows the chain to its end.
+    /// If the given child lost a name conflict and was merged into the winning child, returns the
+    /// winner. If the winner was later merged too, returns the last winner in the chain.
     pub(crate) fn merged_into(&self, (scope, child): ChildKey) -> Option<ChildId> {
         let winner = |loser: &ChildId| {
             let end = self.child(&(scope, *loser))?.end.as_ref()?;
@@ -507,13 +518,13 @@ impl Children {
         nested.map(|(_, key)| *key)
     }
 
-    /// Iterates over the children that specify `name` and have not ended, in all supervisors.
-    /// Includes children that are not running.
+    /// Iterates over the children that have `name` in their specification and have not ended.
+    /// Covers all supervisors. Includes children that are not running.
     pub(crate) fn reservers(&self, name: &(Scope, Name)) -> impl Iterator<Item = &ChildKey> {
         self.reserved.get(name).into_iter().flatten()
     }
 
-    /// Records which process lookups return for the child `key`.
+    /// Sets the result of lookups for the child `key`.
     pub(super) fn set_shown(&mut self, key: ChildKey, shown: Option<Option<ProcessId>>) {
         if shown.is_some() {
             // Skip `Self::change`, because no index depends on `shown`.

@@ -9,16 +9,16 @@
 //!       └────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The members take turns to request the lease, in their order on the hash ring. A later member can
-//! thus take over if the first member cannot reach a majority of the voters. Each member waits
-//! `STEP` longer than the previous member. A member that sees a claim on the child requests no
+//! The members take turns to request the lease, in their order on the hash ring: each member waits
+//! `STEP` longer than the previous member. A later member can thus take over if the first member
+//! cannot reach a majority of the voters. A member that sees a claim on the child requests no
 //! lease. If two members request the lease at the same time, the member that is later in the order
 //! withdraws its request. A member that gets no majority of the voters withdraws its request, and
 //! retries after a back-off.
 //!
-//! If the child has a placement strategy, the first member on the ring calls the strategy. The
-//! chosen member then has the first turn. All other members wait for an extra fifth of the lease
-//! duration, so that the chosen member has time to learn of the choice.
+//! If the child has a placement strategy, the first member on the ring calls the strategy to choose
+//! a member for the child. The chosen member then has the first turn. All other members wait for an
+//! extra fifth of the lease duration, so that the chosen member has time to learn of the choice.
 
 use core::time::Duration;
 
@@ -32,7 +32,8 @@ use crate::types::{ChildId, ChildKey, NodeId, Scope, Time};
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::ClaimKey;
 
-/// The delay between the lease requests of two consecutive members.
+/// The delay between two members' turns to request the lease on a child. The members take turns in
+/// their order on the hash ring.
 const STEP: Duration = Duration::from_millis(100);
 
 /// Whether this node should claim a child now.
@@ -40,7 +41,8 @@ const STEP: Duration = Duration::from_millis(100);
 pub(super) enum ClaimTurn {
     /// This node is the preferred member for the child, and decides where the child runs.
     Owns,
-    /// This node should claim the child, because no member ahead of it has done so in time.
+    /// This node should claim the child, because the members with an earlier turn have not claimed
+    /// it in time.
     StandsIn,
     /// Another member should claim the child, or this node must wait for its turn.
     Waits,
@@ -49,9 +51,9 @@ pub(super) enum ClaimTurn {
 }
 
 impl Supervisor {
-    /// Returns whether this node should claim the unclaimed child `key`. If the turn of this node
-    /// comes later, sets a timer. If the child needs no lease, members take no turns: only
-    /// [`Child::owner`] claims the child.
+    /// Returns whether this node should claim the unclaimed child `key`. Members take turns to
+    /// request the child's lease. If the turn of this node comes later, this method sets a timer.
+    /// If the child needs no lease, members take no turns: only [`Child::owner`] claims the child.
     pub(super) fn turn(&mut self, context: &Context<'_>, key: ChildKey) -> ClaimTurn {
         let child = self.children.child(&key).expect("unclaimed children are known");
         let owner = || child.owner(key.1, context.candidate_set);
@@ -87,8 +89,9 @@ impl Supervisor {
     }
 
     /// Returns whether `node` can claim children of the supervisor `scope`. If these children need
-    /// leases, `node` must have announced that it can get a lease. For the local node, the result
-    /// is always `true`, because its announcement may be outdated.
+    /// leases, `node` must have announced that it can get a lease. The local node skips this check,
+    /// because its own last announcement may be outdated. The result for the local node is always
+    /// `true`.
     pub(super) fn can_claim(&self, context: &Context<'_>, scope: Scope, node: &NodeId) -> bool {
         !context.config.is_exclusive(scope)
             || context.candidate_set.can_lease(node)
@@ -120,8 +123,8 @@ impl Supervisor {
         }
     }
 
-    /// Checks the pending lease requests again, because a membership change can change the order in
-    /// which members request leases.
+    /// Withdraws each pending lease request for which another member now takes precedence. Members
+    /// take turns to request a lease, and a membership change can reorder the turns.
     pub(crate) fn recheck_requests(&mut self, context: &Context<'_>) {
         for key in self.instance_index.awaiting_lease.clone() {
             self.withdraw_if_outranked(context, key);
@@ -176,8 +179,8 @@ impl Supervisor {
     /// granted it. This node can request the lease again after a back-off. The new request will
     /// have a higher ballot than the argument `ballot`.
     ///
-    /// The back-off is shorter if `is_outbid` is `true`, which means that voters refused the
-    /// request only because another request had a higher ballot.
+    /// `is_outbid` means that voters refused the request only because another request had a higher
+    /// ballot. The back-off is shorter in that case.
     pub(crate) fn handle_refused(&mut self, now: Time, number: u64, ballot: u64, is_outbid: bool) {
         let Some(instance) = self.instances.get(&number) else { return };
         let key = instance.key;
@@ -188,8 +191,9 @@ impl Supervisor {
     }
 
     /// Withdraws this node's pending lease request for the child `key` if another member takes
-    /// precedence. That member either runs the child already, or claims it and precedes this node
-    /// in the order of `place_of`.
+    /// precedence. A member takes precedence if it already runs the child. A member also takes
+    /// precedence if it claims the child and has a lower position than this node, according to
+    /// `place_of`.
     pub(super) fn withdraw_if_outranked(&mut self, context: &Context<'_>, key: ChildKey) {
         if !context.config.is_exclusive(key.0) {
             return;
@@ -219,7 +223,8 @@ impl Supervisor {
         }
     }
 
-    /// Deletes the claim of the process `number`, which waits for its lease or its state.
+    /// Deletes the claim of the process `number`. The process must not have started yet: it still
+    /// waits for its lease, or fetches the child's saved state.
     pub(super) fn withdraw_request(&mut self, number: u64) {
         let instance = &self.instances[&number];
         let has_run = instance.has_run_here();
@@ -232,8 +237,8 @@ impl Supervisor {
 }
 
 /// Returns the zero-based position of `node` in the order in which members request the lease on
-/// `child`. Returns `None` if `node` cannot run the child. A member that the placement strategy has
-/// chosen is the first in the order.
+/// `child`. Returns `None` if `node` cannot run the child. If the placement strategy has chosen a
+/// member, that member comes first.
 fn place_of(child: &Child, id: ChildId, candidates: &CandidateSet, node: &NodeId) -> Option<usize> {
     child.owner(id, candidates)?;
     let can_lease = |candidate: &NodeId| candidates.can_lease(candidate) || candidate == node;

@@ -8,14 +8,15 @@
 //!     │ answers the process                     │
 //! ```
 //!
-//! The *owner* is the node that runs the child. The *holders* are the owner and the next worker
-//! nodes on the hash ring. This module implements the holder's side, and the module `saves`
-//! implements the owner's side. The module `recovery` finds the newest copy before a child starts.
+//! The *owner* is the node that runs the child. The *holders* are the owner and the worker nodes
+//! that follow the child's position on the hash ring. This module implements the holder's side, and
+//! the module `saves` implements the owner's side. The module `recovery` finds the newest copy
+//! before a child starts.
 //!
 //! A holder deletes a copy when the child has ended, or when the owner reports that the copy is no
 //! longer needed. The owner sends this report to a former holder only after the current holders
-//! have their copies. While no node runs the child, the holders send their copies to the next
-//! workers, to replace lost copies.
+//! have their copies. While no node runs the child, the holders replace lost copies by sending
+//! their own copies to those worker nodes.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -35,23 +36,28 @@ use crate::wire::message::{
     CopyHeader, CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion, Message, StateChunk,
 };
 
-/// The maximum number of copies that a node checks for deletion per heartbeat.
+/// At each heartbeat, a node checks whether it can delete its copies of children's states. This is
+/// the maximum number of copies in one check.
 const SWEEP_MAX: usize = 1_024;
 
-/// The maximum number of bytes that a node offers per heartbeat to replace lost copies.
+/// The maximum number of bytes of child state that a node offers to other nodes per heartbeat. The
+/// offers replace lost copies of the states.
 const REPAIR_BYTES_MAX: usize = 2 << 20;
 
-/// The maximum size of a state that is sent inside an offer. Larger states are fetched in chunks.
+/// The maximum size of a child's state that is sent inside a `CopyOffer` message. The receiver
+/// fetches larger states in chunks.
 const INLINE_BYTES_MAX: usize = 8 << 10;
 
-/// How long a node keeps a copy of a state if it does not know the child. The specification of the
+/// How long a node keeps a copy of the saved state of an unknown child. The specification of the
 /// child can arrive later than the copy.
 const UNKNOWN_CHILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The bytes added to the size of each state when checking [`UNKNOWN_COPIES_BYTES_MAX`].
 const COPY_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// Set in the id of each copy. Chunk requests use one field for the ids of copies and of processes.
+/// The bit that is set in the number of each copy of a saved state. A request for a chunk of a
+/// state has one field for either a copy number or a process number. This bit keeps the two kinds
+/// of numbers distinct.
 const COPY_NUMBER_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,14 +75,16 @@ impl StateCopy {
     }
 }
 
-/// The copies that this node keeps, at most one for each child.
+/// The copies of child states that this node keeps, at most one for each child.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct HeldCopies {
-    /// Each copy with the time of its arrival.
+    /// For each child, the copy of its state and the arrival time of that copy.
     held: Map<ChildKey, (StateCopy, Time)>,
-    /// For each unclaimed child, the members that have confirmed receipt of this node's copy.
+    /// For each unclaimed child, the members that have confirmed receipt of this node's copy of the
+    /// child's state.
     repaired: Map<ChildKey, Set<MemberId>>,
-    /// The offered copies that this node is fetching in chunks.
+    /// The headers of the state copies that other members have offered and that this node is
+    /// fetching in chunks.
     offered: Map<ChildKey, CopyHeader>,
     transfers: Transfers,
     /// The size of each copy that arrived before its child's specification. `unknown_bytes` is the
@@ -89,7 +97,8 @@ pub(super) struct HeldCopies {
 }
 
 impl HeldCopies {
-    /// Returns a number for a copy. Each call returns a higher number.
+    /// Returns a new number that identifies a copy of a child's state. Each call returns a higher
+    /// number.
     pub(super) fn next_number(&mut self) -> u64 {
         self.last_number = self.last_number.wrapping_add(1);
         self.last_number | COPY_NUMBER_BIT
@@ -99,8 +108,8 @@ impl HeldCopies {
         self.held.get(key).map(|(copy, _)| copy)
     }
 
-    /// Reserves room for a state of `bytes` bytes for the unknown child `key`. Returns `false` if
-    /// there is no room.
+    /// Reserves `bytes` bytes for a state that arrives before the specification of its child `key`.
+    /// Returns `false` if there is no room.
     fn reserve(&mut self, key: ChildKey, bytes: usize) -> bool {
         let before = self.unknown.get(&key).copied().unwrap_or(0);
         let size = before.max(bytes + COPY_OVERHEAD_BYTES);
@@ -119,8 +128,8 @@ impl HeldCopies {
         self.repaired.remove(&key);
     }
 
-    /// Records that the member `from` now has the copy `id`. This node had offered the copy to
-    /// replace a lost one.
+    /// Records that the member `from` now has the copy `id` of a child's state. This node had sent
+    /// the copy to `from` to restore the required number of copies.
     pub(super) fn handle_repaired(&mut self, from: &MemberId, id: CopyId) {
         let key = (id.scope, id.child);
         if self.get(&key).is_some_and(|own| own.header.version <= id.version)
@@ -145,8 +154,8 @@ impl HeldCopies {
 }
 
 impl Child {
-    /// Returns whether the copy is obsolete: either this child has ended, or the copy comes from an
-    /// earlier child with the same id.
+    /// Returns whether `copy`, a copy of a child's state, is obsolete. It is obsolete if this child
+    /// has ended, or if it comes from an earlier child with the same id.
     pub(super) fn rejects(&self, copy: &CopyHeader) -> bool {
         self.end.is_some() || self.spec.as_ref().is_some_and(|entry| copy.origin < entry.stamp)
     }
@@ -162,12 +171,12 @@ fn held_message((scope, child): ChildKey, version: CopyVersion) -> Message {
 }
 
 impl Supervisor {
-    /// Iterates over the children for which this node keeps a copy.
+    /// Iterates over the children for which this node keeps a copy of the saved state.
     pub(crate) fn held_copies(&self) -> impl Iterator<Item = ChildKey> {
         self.copies.held.keys().copied()
     }
 
-    /// Adds a copy from the store. Ignores an invalid record.
+    /// Adds a copy of a child's state that was read from the store. Ignores an invalid record.
     pub(crate) fn load_copy(&mut self, now: Time, key: ChildKey, value: StoredValue) {
         let header = CopyHeader::decode(&value.entry);
         if let Some(header) = header.filter(|header| header.bytes == value.state.len() as u64) {
@@ -175,14 +184,16 @@ impl Supervisor {
         }
     }
 
-    /// Returns this node's copy for the child `key`, or `None` if the copy is missing or obsolete.
+    /// Returns this node's copy of the state of the child `key`, or `None` if the copy is missing
+    /// or obsolete.
     pub(super) fn usable_copy(&self, key: &ChildKey) -> Option<&StateCopy> {
         let copy = self.copies.get(key)?;
         self.child(key).is_none_or(|child| !child.rejects(&copy.header)).then_some(copy)
     }
 
-    /// Keeps `copy`, unless this node has the same or a newer one. Returns the version of the copy
-    /// that this node has afterwards, or `None` if `copy` belongs to a child that has ended.
+    /// Keeps `copy`, a backup of the state of the child `key`, unless this node has the same or a
+    /// newer copy. Returns the version of the copy that this node has afterwards, or `None` if
+    /// `copy` belongs to a child that has ended, or to an earlier child with the same id.
     pub(super) fn hold(
         &mut self,
         now: Time,
@@ -219,8 +230,9 @@ impl Supervisor {
         };
         let known = self.usable_copy(&key).filter(|known| header.version <= known.header.version);
         let known = known.cloned();
-        // Limit the memory for copies of unknown children. The sender repeats an ignored offer, and
-        // the child's specification has usually arrived by then.
+        // Limit the memory for the saved states of children that this node has no specification
+        // for. Ignore an offered state that exceeds the limit. The sender repeats the offer, and
+        // the specification has usually arrived by then.
         if known.is_none() && is_unknown(self.child(&key)) && !self.copies.reserve(key, bytes) {
             return;
         }
@@ -234,7 +246,7 @@ impl Supervisor {
         }
     }
 
-    /// Handles a chunk if it belongs to an offered copy.
+    /// Handles a chunk of a child's state, if a peer has offered this node a copy of that state.
     pub(super) fn handle_offered_chunk(&mut self, now: Time, from: &MemberId, chunk: StateChunk) {
         let key = (chunk.id.scope, chunk.id.child);
         let fetched = self.copies.transfers.handle_chunk(now, from, chunk, &mut self.effects);
@@ -248,8 +260,8 @@ impl Supervisor {
     pub(crate) fn handle_copy_release(&mut self, context: &Context<'_>, id: CopyId) {
         let key = (id.scope, id.child);
         let is_released = self.copies.get(&key).is_some_and(|of| of.header.version == id.version);
-        // The request to delete the copy can arrive late. By then, the ring may have changed so
-        // that this node must keep the copy after all.
+        // The request to delete the copy can arrive late. By then, the hash ring may assign the
+        // copy to this node again.
         if is_released
             && self.process_of(&key).is_none()
             && self.surplus_for(context, key).is_some()
@@ -265,8 +277,9 @@ impl Supervisor {
         self.effects.push_back(Effect::SendToIncarnation { to: from.clone(), message });
     }
 
-    /// Repeats lost chunk requests, deletes copies that are no longer needed, and replaces lost
-    /// copies of unclaimed children. Runs at every heartbeat.
+    /// Maintains this node's copies of child states. Repeats unanswered requests for chunks of a
+    /// copy, and deletes copies that are no longer needed. If no member claims a child, offers this
+    /// node's copy to other members to replace lost copies. Runs at every heartbeat.
     pub(super) fn check_held_copies(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let stalled = self.copies.transfers.stalled(now, config.failure_timeout);
@@ -295,8 +308,8 @@ impl Supervisor {
         }
     }
 
-    /// Offers this node's copy for the child `key` to the next workers on the ring, if no member
-    /// claims the child. Returns the number of bytes in the offered states.
+    /// If no member claims the child `key`, sends this node's copy of the child's saved state to
+    /// the next worker nodes on the hash ring. Returns the total number of state bytes sent.
     fn repair_copy(&mut self, context: &Context<'_>, key: ChildKey) -> usize {
         let child = self.children.child(&key).filter(|child| !child.is_claimed());
         let copies = child.and_then(Child::active_spec).and_then(|spec| spec.copies);
@@ -321,8 +334,9 @@ impl Supervisor {
         bytes
     }
 
-    /// Deletes the copy for the child `key` if the child has ended. If the ring no longer selects
-    /// this node to keep a copy, reports the surplus copy to the node that runs the child.
+    /// Deletes this node's copy of the saved state of the child `key`, if the child has ended,
+    /// was replaced, or has stayed unknown for too long. If the hash ring now assigns the copies to
+    /// other nodes, tells the node that runs the child that this node still has a copy.
     fn check_held_copy(&mut self, context: &Context<'_>, key: ChildKey) {
         let (copy, arrived) = &self.copies.held[&key];
         let child = self.children.child(&key);
@@ -341,8 +355,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns the member that runs the child `key`, if the ring selects only other nodes to keep
-    /// the child's copies.
+    /// Returns the other member that runs the child `key`, if this node need not keep a copy of the
+    /// child's state. The consistent-hash ring determines which nodes keep copies.
     fn surplus_for(&self, context: &Context<'_>, key: ChildKey) -> Option<MemberId> {
         let child = self.child(&key)?;
         let owner = child.running(&context.config.rule).map(|process| process.member_id);

@@ -15,16 +15,19 @@
 //! that claims the child fetches the state. The old process has ended before the new one starts, so
 //! the two never run at the same time.
 //!
-//! The source keeps the state until a process has received it. Faults have these results:
+//! The source keeps the state until a new process of the child has received it. Faults have these
+//! results:
 //!
-//! * If the target fails, the next target fetches the state.
+//! * If the target fails, the next member that claims the child fetches the state.
 //! * If the source fails, the child starts without the state.
 //! * If the target has no session with the source, the target assigns the child back to the source.
 //!   If the source cannot run the child, the target picks a member that is connected to the source.
-//! * If no chunk arrives for the failure timeout, the target assigns the child back to the source.
-//!   If the source cannot run the child, the target starts the child without the state.
+//! * If no chunk of the state arrives within the failure timeout, the target assigns the child back
+//!   to the source. If the source cannot run the child, the target starts the child without the
+//!   state.
 //! * If the child has already started without the state, its process fetches and merges the state.
-//!   But if that process holds a newer lease, the source discards the state as outdated.
+//!   But if that process holds a newer lease than the old process did, the source discards the
+//!   state as outdated.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -41,15 +44,19 @@ use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Time};
 use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, HandoverId, Key};
 use crate::wire::message::{ChunkId, ClaimKey, Message, StateChunk};
 
-/// The states of children that have stopped here for a move and wait to be fetched.
+/// The states of children that have stopped on this node in order to move. This node keeps each
+/// state for the child's next node to fetch.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeptStates {
-    /// Each map key has two parts: the child, and the local id of the process that left the state.
+    /// Each map key has two parts: the child, and the local id of the stopped process that the
+    /// state comes from.
     pub(super) states: Map<(ChildKey, u64), KeptState>,
-    /// The last time that a move from this node made progress. Progress means that a process left a
-    /// state, a new chunk was sent, or a child started elsewhere.
+    /// The time of the last progress in moving children away from this node. Progress means that a
+    /// stopped process provided its state, a new chunk of a state was sent, or a child started on
+    /// another node.
     progress_at: Time,
-    /// The number of states that this node has discarded while it was leaving.
+    /// The number of children's states that this node has discarded while it was leaving the
+    /// cluster.
     pub(super) lost_on_leave: usize,
 }
 
@@ -59,16 +66,17 @@ pub(super) struct KeptState {
     since: Time,
     /// The ballot of the lease under which the state was written.
     ballot: Option<u64>,
-    /// The run number of the process that left the state. Set only if members keep copies of the
-    /// child's state.
+    /// The value of the child's run counter (`ClaimEntry::epoch`) for the process that produced
+    /// this state. Set only if members keep copies of the child's state.
     epoch: Option<u64>,
-    /// The member that last received a chunk, and the time of its request.
+    /// The member that last received a chunk of this state, and the time at which it requested that
+    /// chunk.
     target: Option<(MemberId, Time)>,
     /// The number of chunks that were sent at least once.
     chunks_sent: u64,
 }
 
-/// Returns how long a move may make no progress before the source stops waiting for it.
+/// Returns how long the old node of a moving child waits for the move to make progress.
 fn move_timeout(config: &Config) -> Duration {
     config.failure_timeout.saturating_add(config.start_timeout)
 }
@@ -91,7 +99,8 @@ impl Supervisor {
         let instance = &self.instances[&number];
         let (key, ballot) = (instance.key, instance.claim.rank_inputs.ballot);
         if self.children.child(&key).and_then(Child::active_spec) != Some(&instance.spec) {
-            // The child has ended, or must restart from another specification.
+            // The state is not needed: the child has ended, or its specification has changed since
+            // this process started.
             return;
         }
         if STATE_BYTES_MAX < bytes.len() {
@@ -108,8 +117,8 @@ impl Supervisor {
         self.kept.progress_at = context.now;
     }
 
-    /// Sends the requested chunk, unless another member is about to start the child from the same
-    /// state.
+    /// Sends the requested chunk of a child's state to `from`, unless another member is about to
+    /// start the child from that state.
     pub(crate) fn handle_chunk_request(
         &mut self,
         context: &Context<'_>,
@@ -124,8 +133,9 @@ impl Supervisor {
         let state = self.kept.states.get_mut(&(key, id.number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
-            // Serve only the last requester while that member claims the child. The claim can
-            // arrive later than the request, so a recent request has the same effect.
+            // `target` is the last member that was sent a chunk of this state. Ignore other members
+            // while `target` claims the child. Its claim can arrive later than its chunk request,
+            // so also ignore them for one heartbeat interval after that request.
             let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != from && (is_recent || has_claim())
@@ -140,8 +150,8 @@ impl Supervisor {
         self.effects.push_back(send);
     }
 
-    /// Deletes the state that the process `number` left, once another process has received it or no
-    /// process ever will.
+    /// Deletes the final state of the stopped process `number` if another process has received that
+    /// state, or if no process can receive it any more.
     fn check_kept_state(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
         let (Some(state), Some(child)) = (self.kept.states.get(&(key, number)), self.child(&key))
         else {
@@ -186,8 +196,8 @@ impl Supervisor {
         } else if !self.is_leaving {
             None
         } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
-            // No member can run the child now. Wait anyway, because a remaining member may be about
-            // to announce that it is ready or has free capacity.
+            // No member can run the child now. Keep the state for a while anyway, because another
+            // member may soon announce that it is ready or has free capacity.
             let has_waited = context.config.failure_timeout <= context.now.since(state.since);
             let is_last = context.membership.staying().next().is_none();
             (has_waited || is_last).then_some(StateLoss::NoEligibleMember)
@@ -206,7 +216,8 @@ impl Supervisor {
         }));
     }
 
-    /// Iterates over the states that wait to be fetched, as pairs of child and stopped process.
+    /// Iterates over the states that this node keeps for moving children until their next processes
+    /// fetch them. Each item is the child and the number of the process that left the state.
     pub(crate) fn kept_states(&self) -> impl ExactSizeIterator<Item = (ChildKey, u64)> {
         self.kept.states.iter().map(|(key, _)| *key)
     }
@@ -215,13 +226,15 @@ impl Supervisor {
         self.kept.lost_on_leave
     }
 
-    /// Counts the states that have waited less than `move_timeout` to be fetched.
+    /// Counts the states of moving children that wait on this node to be fetched, and have waited
+    /// less than `move_timeout`.
     pub(super) fn recent_handovers(&self, context: &Context<'_>) -> usize {
         let timeout = move_timeout(context.config);
         self.kept.states.values().filter(|state| context.now.since(state.since) < timeout).count()
     }
 
-    /// Counts the states that this node fetches, and the states that it keeps for running children.
+    /// Counts the unfinished handovers of children's states. These are the states that this node is
+    /// fetching, and the states that it still offers although the child is running again.
     pub(crate) fn pending_handovers(&self) -> usize {
         let runs = |child: &Child| child.visible_claims().any(|claim| claim.entry.running);
         let kept = self.kept_states().filter(|(key, _)| self.child(key).is_some_and(runs));
@@ -231,8 +244,9 @@ impl Supervisor {
 
 /// Methods for the target of a move, which is the node that runs the child next.
 impl Supervisor {
-    /// Starts the process `number`, or first fetches the state that an earlier process has left.
-    /// `until` is the expiry time of the lease, if the process needs one.
+    /// Starts the process `number`. If the process needs the state of an earlier process of the
+    /// same child, fetches that state first. `until` is the expiry time of the lease, if the
+    /// process needs one.
     pub(super) fn start_or_fetch(
         &mut self,
         context: &mut Context<'_>,
@@ -241,8 +255,9 @@ impl Supervisor {
     ) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if instance.spec.copies.is_some() {
-            // A process that resumes after a conflict already has its state. Every other process
-            // must first find the newest saved copy of the state.
+            // A process already has its state if it restarts because it lost a conflict and the
+            // winner then stopped. Every other process must first find the newest saved copy of the
+            // state.
             let Some(state) = instance.state.clone() else {
                 return self.recover(context.now, number);
             };
@@ -257,13 +272,15 @@ impl Supervisor {
         }
     }
 
-    /// Starts to fetch a state for the process `number`. Picks the child's latest state that still
-    /// waits for a recipient. Returns `false` if there is no such state.
+    /// Starts to fetch a handed-over child state for the process `number`. Picks the child's latest
+    /// handed-over state that no process has received yet. Returns `false` if there is no such
+    /// state.
     fn fetch(&mut self, now: Time, number: u64) -> bool {
         let instance = &self.instances[&number];
         let Some(child) = self.children.child(&instance.key) else { return false };
         let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
-        // Only replicated states have a version. Ignore those from earlier runs of the child.
+        // Ignore replicated states from earlier runs of the child. Other states have no `version`,
+        // and pass this filter.
         let open =
             open.filter(|of| of.entry.version.is_none_or(|of| instance.claim.epoch <= of.epoch));
         let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
@@ -275,8 +292,8 @@ impl Supervisor {
         true
     }
 
-    /// Handles a chunk of a state. After the last chunk, the child starts from the state, or its
-    /// running process merges the state.
+    /// Handles a received chunk of a child's state. After the last chunk, the child starts from
+    /// that state. If the child already runs here, its process merges the state instead.
     pub(crate) fn handle_chunk(
         &mut self,
         context: &mut Context<'_>,
@@ -301,24 +318,25 @@ impl Supervisor {
     pub(super) fn end_fetch(&mut self, context: &mut Context<'_>, key: ChildKey, number: u64) {
         let until = context.leases.held_until(&ClaimKey::Child(key.0, key.1));
         if until.is_none() && context.config.is_exclusive(key.0) {
-            // The lease expired while the node handled the current input. The node is about to
-            // withdraw the claim.
+            // The lease expired while the node handled the current input. Do not start the process,
+            // because the node is about to withdraw its claim on the child.
             return;
         }
         self.set_phase(number, RunPhase::Starting);
         self.emit_start(context, number, until);
     }
 
-    /// Records in the claim which handed-over state the process `number` started from. Returns
-    /// `false` if there is no such state, or if the claim already records it.
+    /// If the process `number` started from a state that an earlier process handed over, records
+    /// the id of that state in the process's claim. Returns `false` if the process started without
+    /// a handed-over state, or if the claim already records the id.
     pub(super) fn include_initial_state(&mut self, number: u64) -> bool {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         instance.initial_state.take().map(|id| self.include(number, id)).is_some()
     }
 
-    /// Records in the claim that the process `number` has received the state `id`, so that the
-    /// source node can delete that state. Also records the earlier states that `id` was derived
-    /// from. Drops the records of deleted states.
+    /// Records in the claim of the process `number` that the process has received the handed-over
+    /// state `id`. The node that handed over the state can then delete it. Also records the earlier
+    /// states that `id` was derived from. Removes the ids of already deleted states from the claim.
     fn include(&mut self, number: u64, id: HandoverId) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let Some(child) = self.children.child(&instance.key) else { return };
@@ -330,8 +348,9 @@ impl Supervisor {
         includes.dedup();
     }
 
-    /// Marks the states that a conflict's loser had received as received by the winner `number`,
-    /// which has merged the loser's state.
+    /// Called after the process `number` has won a conflict and merged the loser's state. The loser
+    /// may have received states from earlier processes of the child. Records in the winner's claim
+    /// that the winner has now received these states too.
     pub(super) fn include_rivals(&mut self, number: u64) {
         let Some(child) = self.child(&self.instances[&number].key) else { return };
         let ids = child.visible_claims().flat_map(|claim| &claim.entry.includes);
@@ -340,8 +359,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts or cancels the fetch of a state for the process `number`. Called when the journal
-    /// entries of the child have changed.
+    /// Starts or cancels fetching the state of the moved child `key` for its local process
+    /// `number`. Called when the journal entries of the child have changed.
     fn check_transfer(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
         let Some(child) = self.children.child(&key) else { return };
         let rivals = || child.visible_claims().filter(|claim| claim.member_id != *context.me);
@@ -352,8 +371,9 @@ impl Supervisor {
             transfer.is_some_and(|own| child.open_handovers().any(|of| of.id() == own.id()));
         let phase = self.instances[&number].phase;
         if phase == RunPhase::Fetching {
-            // Withdraw the claim if the state is no longer available, or if another member runs the
-            // child. A member that runs the child may already have received the state.
+            // Withdraw this node's claim on the child if the child's state can no longer be
+            // fetched, or if another member runs the child. A member that runs the child may
+            // already have received the state.
             if !(is_open || self.recoveries.contains(&key)) || has_running_rival {
                 self.withdraw_request(number);
             }
@@ -369,7 +389,7 @@ impl Supervisor {
     }
 
     /// Stops waiting for the state of the child `key`, because the member `source` does not answer.
-    /// Passes the child to a member that can get the state. If no member can get the state and
+    /// Reassigns the child to a member that can get the state. If no member can get the state and
     /// `is_overdue` is set, starts the child without the state.
     fn abort_fetch(
         &mut self,
@@ -413,14 +433,16 @@ impl Supervisor {
     }
 }
 
-/// Methods for both the source and the target of a move.
+/// Methods that run on both nodes of a child's move: the source and the target.
 impl Supervisor {
     /// Continues the moves of the child `key`, after its journal entries have changed.
     pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
         if self.is_leaving && child.has_just_moved_from(context.me.node()) {
-            // Even the move of a stateless child restarts the timeout. A target starts only a few
-            // children at once, so stateless children can delay the fetch of a state.
+            // This node discards the states of moving children if no move makes progress for too
+            // long. The move of a stateless child counts as progress too. The receiving node starts
+            // only a few children at once, so it may start stateless children before it fetches a
+            // state.
             self.kept.progress_at = context.now;
         }
         if child.handovers.is_empty()
@@ -438,8 +460,8 @@ impl Supervisor {
         }
     }
 
-    /// Repeats unanswered requests for chunks, and ends the moves that take too long. Runs at every
-    /// heartbeat.
+    /// Repeats unanswered requests for chunks of a moving child's state. Ends the moves that take
+    /// too long. Runs at every heartbeat.
     pub(crate) fn check_handovers(&mut self, context: &mut Context<'_>) {
         let (now, config) = (context.now, context.config);
         let stalled = self.transfers.stalled(now, config.heartbeat_interval);

@@ -40,8 +40,8 @@ impl Supervisor {
             let is_disputed = known.is_some_and(|known| *known != entry);
             if known.is_none_or(|known| is_before(&entry, known)) {
                 if known.is_some_and(|known| known.spec != entry.spec) {
-                    // Make `reconcile` publish the child again, because lookups still return the
-                    // previous specification.
+                    // Lookups still return the previous specification. Clearing `shown` makes
+                    // `reconcile` publish the new one.
                     child.shown = None;
                 }
                 child.spec = Some(entry);
@@ -51,8 +51,8 @@ impl Supervisor {
         });
         if let Some(entry) = correction {
             // Two journals have different specifications for the child. Replace this node's entry
-            // with the winning specification. Otherwise, only the losing one would remain after the
-            // winner's author stops.
+            // with the winning specification. Otherwise, only the losing specification would remain
+            // after the node that wrote the winning one stops.
             self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1), &entry));
         }
         self.stop_outdated_process(key);
@@ -71,8 +71,8 @@ impl Supervisor {
         }
     }
 
-    /// Schedules new checks of the unclaimed children that need `name`, after a claim on that name
-    /// has changed. Returns these children.
+    /// Handles a change of a claim on `name`. Returns the unclaimed children with `name` in their
+    /// specification, and schedules a check of whether this node must claim them.
     pub(crate) fn handle_name(&mut self, name: &(Scope, Name)) -> Vec<ChildKey> {
         let unclaimed = &self.children.unclaimed;
         if unclaimed.is_empty() {
@@ -103,8 +103,8 @@ impl Supervisor {
         let is_specified_here = child.spec_journals.contains(context.me);
 
         if !is_unclaimed && child.assigned.iter().any(|choice| choice.member_id == *context.me) {
-            // This node had assigned the child to a member. That entry is obsolete, because the
-            // child is claimed or has ended.
+            // This node's journal has an entry that assigns the child to a member. The entry is
+            // obsolete, because the child is claimed or has ended.
             let choice = Key::Assigned(key.0, key.1);
             self.effects.push_back(Effect::delete(&choice, DeletionReason::Ended));
         }
@@ -166,10 +166,11 @@ impl Child {
     /// Handles a change of the "child has ended" entry in the journal of `member_id`. `entry` is
     /// `None` if the entry was deleted.
     pub(crate) fn set_end(&mut self, member_id: &MemberId, entry: Option<EndedEntry>) {
-        // Deleting the entry does not revive the child. The child stays ended until this node
-        // forgets it.
+        // Deleting the "child has ended" entry does not revive the child. The child stays ended
+        // until this node forgets the child.
         set_journal(&mut self.end_journals, member_id, entry.is_some());
-        // Keep the entry with the earliest timestamp, so that all nodes report the same outcome.
+        // Several journals can record the end of the child. Keep the entry with the earliest
+        // timestamp, so that all nodes report the same outcome.
         let ends = self.end.take().into_iter().chain(entry);
         self.end = ends.min_by(|a, b| (a.stamp, &a.outcome).cmp(&(b.stamp, &b.outcome)));
     }
@@ -204,15 +205,16 @@ impl Child {
         }
     }
 
-    /// Records the member to which `by` has assigned the child. `entry` is `None` if the assignment
-    /// was deleted.
+    /// Records that the member `by` has assigned the child to the member named in `entry`. `entry`
+    /// is `None` if the assignment was deleted.
     pub(crate) fn assign(&mut self, by: &MemberId, entry: Option<AssignedEntry>, visible: bool) {
         self.assigned.retain(|assigned| assigned.member_id != *by);
         self.assigned.extend(entry.map(|entry| Assigned { member_id: by.clone(), entry, visible }));
     }
 
-    /// Handles a change of the entry that announces the state of a process. The process ran on
-    /// `member_id`, with the local id `number`. `entry` is `None` if the entry was deleted.
+    /// Handles a change of a handover entry. This journal entry announces that `member_id` holds
+    /// the final state of a process of this child. The process ran on `member_id`, with the local
+    /// id `number`. `entry` is `None` if the entry was deleted.
     pub(crate) fn set_handover(
         &mut self,
         (member_id, number): (&MemberId, u64),
@@ -229,7 +231,9 @@ impl Child {
         self.handovers.iter().any(|known| (&known.member_id, known.number) == (member_id, number))
     }
 
-    /// Returns whether [`HANDOVERS_MAX`] forbids `member_id` to announce another state.
+    /// Returns whether `member_id` must not announce another handover state for this child. The
+    /// limit applies if the child has [`HANDOVERS_MAX`] such states, and `member_id` already keeps
+    /// one of them.
     pub(crate) fn is_full_for(&self, member_id: &MemberId) -> bool {
         HANDOVERS_MAX <= self.handovers.len()
             && self.handovers.iter().any(|known| known.member_id == *member_id)
@@ -252,7 +256,8 @@ impl Child {
     /// come from different nodes.
     fn record_move(&mut self, member_id: &MemberId, entry: &ClaimEntry) {
         if self.is_claimed() {
-            // Two claims at the same time are a conflict, not a move.
+            // The child already has a claim. A second claim is a conflict, and does not mean that
+            // the child has moved.
             return;
         }
         let last = self.last_claim().filter(|last| last.node != *member_id.node());

@@ -104,7 +104,7 @@ pub(crate) struct Supervisor {
     detection_time: Duration,
     random: Random,
     pub(crate) children: Children,
-    /// Unclaimed children that this node must check, and may have to claim.
+    /// Unclaimed children for which this node must check whether to claim them.
     due: Set<ChildKey>,
     /// The next child to check in a scan of all unclaimed children, in key order. `None` if no scan
     /// is in progress.
@@ -114,7 +114,8 @@ pub(crate) struct Supervisor {
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
-    /// Boxed to save memory, because up to about half of the map's allocated slots are empty.
+    /// The values are boxed to save memory. Up to about half of the map's allocated slots are
+    /// empty, and an empty slot then costs only a pointer.
     instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
     kept: KeptStates,
@@ -124,19 +125,24 @@ pub(crate) struct Supervisor {
     recoveries: Recoveries,
     /// Processes of earlier incarnations of this node that were told to stop, but may still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
-    /// Unclaimed children that cannot start, because another process holds their name. The value is
-    /// a deadline: the child ends if its name is still taken at that time.
+    /// Children that no member has claimed and that cannot start, because another process has
+    /// registered their name. The value is a deadline: the child ends if its name is still taken at
+    /// that time.
     blocked_by_name: Map<ChildKey, Time>,
-    /// The children that have exceeded their restart budget on this incarnation. The value is the
-    /// child's new process on another node, and the time when this node first saw that process.
+    /// The children that have exceeded their restart budget on this node, during its current
+    /// incarnation. The value is the child's new process on another node, and the time when this
+    /// node first saw that process.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
-    /// The start of the wait before children move from this node. A membership change restarts the
-    /// wait. `None` if all children on this node belong here.
+    /// The time at which this node began to wait before rebalancing (moving children to other
+    /// nodes). A membership change restarts the wait. `None` if all children on this node belong
+    /// here.
     misplaced_since: Option<Time>,
     is_leaving: bool,
-    /// For each unclaimed child, the time of its next check and the back-off of its lease requests.
+    /// For each unclaimed child: when this node next checks whether to claim the child, and the
+    /// back-off between lease requests.
     lease_retries: LeaseRetries<ChildKey>,
-    /// Unclaimed children that wait because this node has too many pending lease requests.
+    /// Unclaimed children that cannot start yet, because this node has too many pending lease
+    /// requests.
     postponed: Set<ChildKey>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -218,7 +224,7 @@ impl Supervisor {
         self.instances.get(&number).is_some_and(|instance| !has_ended(instance.phase))
     }
 
-    /// Removes all processes, because this incarnation of the node has ended. Returns the numbers
+    /// Removes all processes, because this incarnation of the node has ended. Returns the local ids
     /// of the processes.
     ///
     /// A child does not start on this node again until its old process has stopped.
@@ -242,20 +248,24 @@ impl Supervisor {
         instances.into_keys().collect()
     }
 
-    /// Schedules a new check of where the unclaimed children and this node's children belong.
-    /// Called after a membership change, and when rebalancing resumes.
+    /// Schedules a new placement check for this node's children, and for the children that no node
+    /// has claimed. Called when the members or the placement restrictions change, and when
+    /// rebalancing resumes.
     pub(crate) fn recheck_placement(&mut self, now: Time) {
         self.misplaced_since = Some(now);
         self.next_recheck = self.children.unclaimed.first().copied();
     }
 
-    /// Schedules the same check as `recheck_placement`, but does not postpone rebalancing. Called
-    /// when a member becomes full or has room again, which can happen every second without end.
+    /// Schedules a new check of where children belong. Unlike `recheck_placement`, does not restart
+    /// the delay before rebalancing. Called when a member reaches its maximum number of children or
+    /// has room again. This can happen every second, so restarting the delay could postpone
+    /// rebalancing forever.
     pub(crate) fn handle_capacity(&mut self, now: Time) {
         self.recheck_placement(self.misplaced_since.unwrap_or(now));
     }
 
-    /// Returns whether this node has unclaimed children to check, and may start children now.
+    /// Returns `true` if some unclaimed children await a placement check and this node may start
+    /// children now.
     pub(crate) fn may_place(&self, candidate_set: &CandidateSet) -> bool {
         (!self.due.is_empty() || self.next_recheck.is_some())
             && self.instance_index.starting.len() < self.starts_at_once
@@ -312,13 +322,13 @@ impl Supervisor {
     }
 
     /// Stops the process `number`, because another process has won the same child or name. Keeps
-    /// the state for the winner to merge.
+    /// the state of the stopped process, so that the winner can merge it.
     pub(crate) fn freeze(&mut self, number: u64, conflict: NameConflict) {
         self.stop(number, StopReason::Conflict(conflict), AfterStop::Frozen);
     }
 
-    /// Restarts the process `number`. The process had lost a conflict, but the winner has since
-    /// stopped.
+    /// Restarts the process `number`. The process stopped because it lost a conflict, but the
+    /// winner has since stopped too.
     pub(crate) fn resume(&mut self, context: &mut Context<'_>, number: u64, state: Option<Blob>) {
         let Some(instance) = self.instances.get(&number) else { return };
         assert_eq!(instance.phase, RunPhase::Frozen, "only frozen processes can be resumed");
@@ -331,8 +341,8 @@ impl Supervisor {
         self.start_or_request_lease(context, number, instance);
     }
 
-    /// Replaces the user's value that is registered under the name of the process `number`. Returns
-    /// `false` if the process runs no child on this node.
+    /// Replaces the user-defined value that is stored with the name of the process `number`.
+    /// Returns `false` if the process runs no child on this node.
     pub(crate) fn update_value(&mut self, number: u64, value: Blob) -> bool {
         let Some(instance) = self.instances.get_mut(&number) else { return false };
         instance.claim.value = value;
@@ -344,8 +354,9 @@ impl Supervisor {
         true
     }
 
-    /// Records that the process `number` has merged the state of a conflict's loser. The process's
-    /// claim gets a higher run number (`epoch`) than all other claims on the same child.
+    /// Records that the process `number` has merged the state of a process that lost a conflict.
+    /// The process's claim gets a higher run number (`epoch`) than all other claims on the same
+    /// child.
     pub(crate) fn handle_merged(&mut self, number: u64) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
         let known = self.children.child(&instance.key).map_or(0, Child::epoch);
@@ -374,7 +385,7 @@ impl Supervisor {
         }
     }
 
-    /// Iterates over the children that have not ended, in the form that lookups return.
+    /// Iterates over the children that have not ended, each with its `ChildView` for lookups.
     pub(crate) fn views(&self, rule: &Rule) -> impl Iterator<Item = (Scope, ChildId, ChildView)> {
         self.children.iter().filter_map(move |(key, child)| {
             let view = child.view(key.1, child.shown_process(rule)?)?;
@@ -399,7 +410,8 @@ impl Supervisor {
     /// * The child's supervisor has no quorum.
     /// * The child needs a lease, and no majority of the voters is up.
     /// * Another process holds the child's name, and the child may still run on an unreachable
-    ///   member. Members can judge this case differently, so the result is approximate.
+    ///   member. Members can disagree on whether an unreachable member still runs, so the result is
+    ///   approximate.
     pub(crate) fn pending(
         &self,
         config: &Config,
@@ -467,7 +479,7 @@ impl Supervisor {
 }
 
 impl Supervisor {
-    /// Changes the state of the process `number`, and updates the index.
+    /// Applies `change` to the `Instance` of the process `number`, and updates `instance_index`.
     fn change(&mut self, number: u64, change: impl FnOnce(&mut Instance)) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         self.instance_index.set_phase(number, instance, false);
@@ -547,8 +559,9 @@ impl Supervisor {
                 RunPhase::AwaitingLease | RunPhase::Fetching | RunPhase::Waiting { .. },
                 AfterStop::Frozen,
             ) => {
-                // No process runs, but `resume` may have left a state in the instance. Pass that
-                // state to the winner of the conflict.
+                // The process has lost a conflict while it is not running. `instance.state` may
+                // still hold a state that `resume` stored for the next start. Pass that state to
+                // the winner of the conflict.
                 let (key, state) = (instance.key, instance.state.take());
                 self.recoveries.remove(&key);
                 self.set_frozen(number, state);

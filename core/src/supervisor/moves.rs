@@ -17,16 +17,18 @@ use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, NodeId, Scope, hash64};
 use crate::wire::entry::{DeletionReason, SharedKey};
 
-/// A node allows at least this many concurrent moves while it is drained or new code rolls out.
+/// A node allows at least this many children to move at the same time during a drain of the node or
+/// a rollout of new code.
 const ORDERED_AT_ONCE: usize = 100;
 
 impl Supervisor {
-    /// Plans a move for each misplaced child of the supervisor `scope`. The moves are sorted by
-    /// child id. If the argument `without` names a node, the plan treats that node as if it had
-    /// left.
+    /// Plans a move for each child of the supervisor `scope` that is not on its preferred node. The
+    /// moves are sorted by child id. If the argument `without` names a node, the plan treats that
+    /// node as if it had left.
     ///
-    /// A child with the option `stays` moves only for `without`, a drain or a rollout. Takes O(c)
-    /// time, where c is the number of children of all supervisors.
+    /// A child with the option `stays` moves only if it runs on the node `without`, or if a drain
+    /// or a rollout forces it to move. Takes O(c) time, where c is the number of children of all
+    /// supervisors.
     pub(crate) fn plan(
         &self,
         scope: Scope,
@@ -59,8 +61,9 @@ impl Supervisor {
         planner.preferred_node(key, from)
     }
 
-    /// Iterates over the children on this node that rebalancing, a drain or a rollout must move.
-    /// Yields the process, its preferred node, and whether a drain or a rollout requires the move.
+    /// Iterates over the children that must move off this node because of rebalancing, a drain of
+    /// the node, or a rollout of new code. Yields the child's process number, the node to move to,
+    /// and whether a drain or a rollout requires the move.
     fn misplaced<'a>(
         &'a self,
         candidate_set: &'a CandidateSet,
@@ -94,10 +97,10 @@ impl Supervisor {
         self.misplaced(candidate_set, config, shared_entries).next().is_some()
     }
 
-    /// Stops misplaced children on this node, so that they start on the nodes where they belong.
+    /// Stops the children on this node that belong on other nodes, so that they start there.
     ///
-    /// The node calls this method at every heartbeat. While a child may be misplaced, each call
-    /// checks all children on this node.
+    /// The node calls this method at every heartbeat. A call can scan all children on this node,
+    /// but only while `misplaced_since` is set.
     pub(crate) fn rebalance(&mut self, context: &Context<'_>) {
         let Some(since) = self.misplaced_since else { return };
         let (candidate_set, config) = (context.candidate_set, context.config);
@@ -125,8 +128,8 @@ impl Supervisor {
         let has_room =
             |to: &NodeId| !candidate_set.has_changed_capacity(to, context.now, stable_for);
         // Do not move a child that is starting, stopping or in a conflict. If a child moved during
-        // a conflict, its state would be lost instead of merged. The target must have a session
-        // with this node, because the target fetches the child's state from here.
+        // a conflict, its state would be lost instead of merged. The child's new node must have a
+        // session with this node, because it fetches the child's state from here.
         let contested = &context.claim_index.contested;
         let next = misplaced.filter(|(number, to, is_ordered)| {
             (*is_ordered || is_due && has_room(to))
@@ -145,7 +148,7 @@ impl Supervisor {
     }
 }
 
-/// Determines where running children belong.
+/// Determines the node to which each running child should move, if any.
 struct MovePlanner<'a> {
     children: &'a Children,
     candidate_set: &'a CandidateSet,

@@ -19,7 +19,7 @@ impl Supervisor {
         known.end.is_some().then_some(parent)
     }
 
-    /// Checks the nested children of `parent` again, because `parent` has ended.
+    /// Calls `reconcile` for each nested child that must end because `parent` has ended.
     pub(super) fn reconcile_nested(&mut self, context: &mut Context<'_>, parent: ChildKey) {
         let is_active = |key: &ChildKey| self.children.child(key).is_some_and(|c| c.end.is_none());
         let nested: Vec<ChildKey> = self.children.nested(&parent).filter(is_active).collect();
@@ -30,8 +30,9 @@ impl Supervisor {
 
     /// Stops the process `number` permanently, after all its nested children have stopped.
     ///
-    /// The wait lasts at most the failure timeout, plus the longest grace period of each nesting
-    /// level. The failure timeout gives other nodes time to learn that the nested children must
+    /// The node waits for the nested children only up to a time limit. The limit is the failure
+    /// timeout plus, for each nesting level, the longest time that a child on that level may take
+    /// to stop. The failure timeout gives other nodes time to learn that the nested children must
     /// stop.
     pub(super) fn stop_nested_first(&mut self, now: Time, number: u64, reason: StopReason) {
         let Some(instance) = self.instances.get(&number) else { return };
@@ -57,9 +58,9 @@ impl Supervisor {
         self.stop(number, reason, AfterStop::Removed(why));
     }
 
-    /// Returns whether `parent` must wait for a nested child to stop. If `parent` has ended, it
-    /// waits for its nested children on all nodes. If `parent` stops only because this node is
-    /// leaving, it waits only for the nested children on this node.
+    /// Returns whether `parent` must wait for a nested child to stop. If `parent` has ended
+    /// permanently, its process waits for its nested children on all nodes. If the process stops
+    /// only because this node is leaving, it waits only for the nested children on this node.
     fn has_nested_to_stop(&self, parent: &ChildKey) -> bool {
         let has_ended = self.children.child(parent).is_some_and(|child| child.end.is_some());
         self.children.nested(parent).any(|key| {
@@ -68,7 +69,8 @@ impl Supervisor {
         })
     }
 
-    /// Takes the longest grace period on each nesting level below `parent`, and returns their sum.
+    /// Returns the time that the descendants of `parent` may take to stop. Each nesting level adds
+    /// the longest grace period among its children.
     fn grace_of_nested(&self, parent: ChildKey) -> Duration {
         let (mut level, mut seen) = (Vec::from([parent]), Set::from_iter([parent]));
         let mut grace = Duration::ZERO;
@@ -91,13 +93,14 @@ impl Supervisor {
         nested.collect()
     }
 
-    /// Stops each child on this node that must fail because a nested child is in quarantine.
+    /// Stops each parent on this node that must fail because one of its nested children is in
+    /// quarantine. A child is in quarantine when it has failed so often that no node starts it.
     ///
     /// The node calls this method at every heartbeat, because a quarantine depends on which members
     /// could still run the child. Those members change as nodes join and leave.
     pub(crate) fn escalate(&mut self, candidate_set: &CandidateSet) {
         let parents = self.children.given_up().filter_map(|(key, child)| {
-            // Look for the parent first, because the check for a quarantine is expensive.
+            // Check first that the parent runs on this node, because `escalates` is expensive.
             let number = self.process_of(&(key.0, child.parent?))?;
             let is_running = self.instances[&number].phase == RunPhase::Running;
             (is_running && child.escalates(key.1, candidate_set)).then_some(number)

@@ -2,19 +2,19 @@
 //!
 //! # Placement strategies
 //!
-//! By default, the ring owner claims a child. The ring owner is the first member on the ring that
-//! can run the child. If the child has another placement strategy, the ring owner calls the
-//! strategy and writes the chosen member into its journal. The chosen member claims the child, and
-//! the ring owner then deletes the choice from its journal.
+//! By default, the ring owner claims a child. The ring owner is the member that the consistent-hash
+//! ring selects among the members that can run the child. If the child has another placement
+//! strategy, the ring owner calls the strategy and writes the chosen member into its journal. The
+//! chosen member claims the child, and the ring owner then deletes the choice from its journal.
 //!
 //! ```text
 //!   unclaimed ──(the ring owner chooses)──▶ assigned ──(the chosen member starts it)──▶ claimed
 //! ```
 //!
 //! All nodes must agree on the chosen member, because two nodes with different choices could each
-//! wait for the other to start the child. The nodes therefore read the choice only from the
-//! journals of members that are up. Even a node that has just joined has these journals. If the
-//! chosen member can no longer run the child, the ring owner calls the strategy again.
+//! wait for the other to start the child. Every node has the journals of the members that are up,
+//! even if the node has just joined. The nodes therefore read the choice only from these journals.
+//! If the chosen member can no longer run the child, the ring owner calls the strategy again.
 //!
 //! The chosen member may fail to get the lease that a child needs. If the child stays unclaimed for
 //! a fifth of the lease duration, another member may claim the child, provided that the strategy
@@ -39,13 +39,13 @@ use crate::wire::entry::{AssignedEntry, Key, SpecEntry};
 use crate::wire::message::ClaimKey;
 
 impl Supervisor {
-    /// Checks the next unclaimed child, and claims the child if it belongs on this node. Call this
+    /// Checks the next unclaimed child, and claims the child if this node should run it. Call this
     /// only if [`may_place`](Self::may_place) returns `true`.
     ///
-    /// Call this only after all received changes were applied. Halfway through a batch of changes,
-    /// a claimed child can appear to be unclaimed. Also carry out the effects of the previous call
-    /// first, because these effects can change the set of free names and the number of children on
-    /// each node.
+    /// Call this only after all received journal changes have been applied. Halfway through a batch
+    /// of changes, a claimed child can appear to be unclaimed. The caller must also carry out the
+    /// effects that the previous call has queued. These effects can change which names are free,
+    /// and how many children each node runs.
     pub(crate) fn place(&mut self, context: &mut Context<'_>) {
         let Some(key) = self.next_due() else { return };
         let end = self.blocked_by_name.remove(&key);
@@ -77,16 +77,17 @@ impl Supervisor {
         spec.is_none_or(|entry| entry.spec.placement.is_ring())
     }
 
-    /// Claims or ends the unclaimed child `key`, if this node is responsible for it. The child ends
-    /// at the time `end` if another process still holds its name.
+    /// Claims or ends the unclaimed child `key`, if this node is responsible for it. If another
+    /// process still holds the child's name at the time `end`, this node ends the child.
     fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey, end: Option<Time>) {
         let tally = context.quorums.tally(key.0);
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
             return;
         }
         let lost = self.children.child(&key).is_some_and(Child::is_lost);
-        // The child has lost its node, but failovers are not allowed yet. Skip the expensive search
-        // for a new owner. A child with a lease may fail over at any time.
+        // The child has lost its node, but this node still delays failovers, for example because it
+        // may be cut off. Skip the expensive search for a new owner. The delay does not apply to a
+        // child that needs a lease.
         if lost
             && !context.candidate_set.cluster_health().may_take_over
             && !context.config.is_exclusive(key.0)
@@ -97,9 +98,9 @@ impl Supervisor {
         let (child, SpecEntry { spec, stamp, .. }) = self.children.unclaimed_child(&key);
         match turn {
             ClaimTurn::Owns => (),
-            // The preferred member has not claimed the child in time, so this node does. The
-            // exception is a `Temporary` child that has lost its node: the preferred member must
-            // end that child.
+            // The member that placement prefers has not claimed the child in time, so this node
+            // claims it. The exception is a `Temporary` child that has lost its node: the preferred
+            // member must end that child.
             ClaimTurn::StandsIn if !lost || spec.restart != Restart::Temporary => {
                 return self.claim_if_free(context, key, turn);
             }
@@ -123,15 +124,15 @@ impl Supervisor {
         };
         if child.may_run_unseen(context) {
             // Do not end the child, because it may still run on a member that this node does not
-            // see. Once that member is reachable, conflict resolution decides which process keeps
-            // the name.
+            // see. Once that member is reachable, conflict resolution decides whether the child or
+            // the other process with the same name keeps that name.
             return;
         }
-        // Wait before ending the child, because this node's information may be stale. The child may
-        // already run elsewhere, or the other process may have released the name. Skip the wait
-        // only if this node sees all members, the name's holder is local, and the child was created
-        // within the failure timeout. An older child may run in another cluster that this node is
-        // just discovering.
+        // Another process holds the child's name. Wait before ending the child, because this node's
+        // information may be stale. The child may already run elsewhere, or the other process may
+        // have released the name. Skip the wait only if this node sees all members, the name's
+        // holder is local, and the child was created within the failure timeout. The age matters
+        // because an older child may run in another cluster that this node is just discovering.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let is_certain = u128::from(age_ms) < self.detection_time.as_millis()
@@ -147,22 +148,25 @@ impl Supervisor {
         }
     }
 
-    /// Claims the child `key` for this node, or assigns the child to the member that its placement
-    /// strategy chooses. The strategy is not called if it has already chosen this node.
+    /// Claims the child `key` for this node, or assigns the child to another member. The child's
+    /// placement strategy chooses the member. If the child is already assigned to this node, the
+    /// strategy is not called again.
     ///
     /// Does nothing if the child's name is claimed. When a claim on the name changes, this node
     /// checks the child again.
     fn claim_if_free(&mut self, context: &mut Context<'_>, key: ChildKey, turn: ClaimTurn) {
         if self.is_full() {
-            // This node announces that it is full, so another member will claim the child.
+            // This node has no room for more children. The other members learn this from its
+            // journal, so one of them will claim the child.
             return;
         }
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         if let Some((scope, name)) = spec.name.clone()
             && context.claim_index.processes(&ClaimKey::Name(scope, name)).next().is_some()
         {
-            // Members delay their lease requests by different amounts. Restart this node's delay,
-            // so that they do not all request the lease as soon as the name is free.
+            // Each member waits a different time before it requests the child's lease. Restart this
+            // node's wait. Otherwise the waits could all expire while the name is taken, and all
+            // members would request the lease at once when the name becomes free.
             self.lease_retries.stop_waiting(&key);
             return;
         }
@@ -172,8 +176,8 @@ impl Supervisor {
         let verdict = if spec.placement.is_ring() || is_chosen() {
             Some(context.me.node().clone())
         } else if self.has_assigned_rival(context, key) {
-            // Check the child again at the next heartbeat, because another child is about to take
-            // the name.
+            // Another child is about to take the name that this child needs. Check this child again
+            // at the next heartbeat.
             self.declined.insert(key);
             return;
         } else {
@@ -185,7 +189,8 @@ impl Supervisor {
                 let choice = AssignedEntry { stamp: context.clock.stamp(), to };
                 self.effects.push_back(Effect::put(&Key::Assigned(key.0, key.1), &choice));
             }
-            // The strategy rejects this node, but may accept another member.
+            // This node only substitutes for the preferred member, so the placement strategy could
+            // choose only this node. The strategy may still accept another member.
             None if turn == ClaimTurn::StandsIn => (),
             None => {
                 self.declined.insert(key);
@@ -194,12 +199,14 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether this node has already assigned another child that needs the same name as the
-    /// child `key`. Ignores assignments to members that can no longer claim the child.
+    /// Returns whether this node has already chosen a member for another child with the same name
+    /// as the child `key`. Ignores an assignment if the chosen member can no longer claim that
+    /// other child.
     fn has_assigned_rival(&self, context: &Context<'_>, key: ChildKey) -> bool {
         let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let reservers = spec.name.iter().flat_map(|name| self.children.reservers(name));
-        // The limit bounds the cost. A missed rival only causes a conflict, which one child wins.
+        // To bound the cost, check at most `MEMBERS_MAX` other children that need the same name.
+        // Missing one only causes a name conflict, which conflict resolution settles.
         let mut rivals = reservers.filter(|rival| **rival != key).take(MEMBERS_MAX);
         let can_claim = |node: &NodeId| self.can_claim(context, key.0, node);
         rivals.any(|rival| {
@@ -219,8 +226,9 @@ impl Supervisor {
         unclaimed.filter(is_stranded).map(|key| key.1).collect()
     }
 
-    /// Records that no member can run the child `key`. To avoid duplicate events, only the child's
-    /// first member on the ring emits an event, and only once.
+    /// Records that no member can run the child `key`. To avoid duplicates, only one member emits
+    /// `ChildStranded`, and only once. Consistent hashing of the child's placement key selects that
+    /// member.
     fn mark_stranded(&mut self, context: &Context<'_>, key: ChildKey) {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let is_new =
@@ -234,8 +242,9 @@ impl Supervisor {
     }
 
     /// Calls the placement strategy of the child `key`, and returns the chosen member, if any. If
-    /// `turn` is [`ClaimTurn::StandsIn`], the strategy can only choose this node. If the strategy
-    /// is not registered on this node, returns this node.
+    /// the preferred member has not claimed the child in time (`turn` is [`ClaimTurn::StandsIn`]),
+    /// the strategy can only choose this node. If the strategy is not registered on this node,
+    /// returns this node.
     fn choose(&mut self, context: &Context<'_>, key: ChildKey, turn: ClaimTurn) -> Option<NodeId> {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let me = context.me.node();
@@ -260,9 +269,10 @@ impl Supervisor {
     }
 }
 
-/// Describes all members for the placement strategy of `child`, in the order of the ring. The
-/// callback `is_able` decides whether a member can run the child. The callback's second argument is
-/// the reason to exclude the member, if any.
+/// Returns a `Candidate` for each member, as input to the placement strategy of `child`. The
+/// candidates are in the hash ring's order of preference for the child. The callback `is_able`
+/// decides whether a member can run the child. The callback's second argument is the reason to
+/// exclude the member, if any.
 pub(crate) fn describe_candidates<'a>(
     key: ChildKey,
     child: &'a Child,
@@ -298,7 +308,8 @@ fn is_held_here(context: &Context<'_>, name: Option<&(Scope, Name)>) -> bool {
 /// Returns the outcome with which the child `key` must end if another process holds its name.
 /// Returns `None` if no other process holds the name.
 ///
-/// If `was_blocked` is `false`, only a process that has already run can hold the name.
+/// `was_blocked` tells whether the child has already been waiting for the name to become free. If
+/// it is `false`, the function ignores claims on the name by processes that have never run.
 pub(super) fn name_conflict_outcome(
     claim_index: &ClaimIndex,
     key: ChildKey,

@@ -32,8 +32,9 @@ impl Supervisor {
         self.drop_instance(number, DeletionReason::GivenUp);
     }
 
-    /// Handles the end of a node's refusal to restart the child `key`. If the child runs here,
-    /// schedules rebalancing, because the child may belong on that node.
+    /// Handles the news that a node may run the child `key` again, after the child exceeded its
+    /// restart budget there. If the child runs here, schedules rebalancing, because placement may
+    /// prefer that node.
     pub(crate) fn handle_release(&mut self, now: Time, key: &ChildKey) {
         if self.process_of(key).is_some() {
             self.misplaced_since.get_or_insert(now);

@@ -1,9 +1,10 @@
 //! Finds the newest copy of a child's state before the child starts.
 //!
-//! The node asks every member that is up, because the members that keep copies change with the hash
-//! ring. Each member gets one query, which lists all children that are about to start. If a child
-//! needs a lease, the node gets the lease before it asks. An earlier process then cannot save a
-//! newer state after the members have answered.
+//! A hash ring selects the members that keep copies, and the ring may have changed since the state
+//! was saved. The node therefore asks every member that is up. Each member gets one query, which
+//! lists all children that are about to start. If a child needs a lease, the node gets the lease
+//! before it asks. The lease prevents an earlier process of the child from saving a newer state
+//! after the members have answered.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -21,13 +22,14 @@ use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{ChildKey, Map, MemberId, NodeId, Set, Time, WallTime};
 use crate::wire::message::{CopyHeader, CopyList, CopyQuery, CopyVersion, Message};
 
-/// The children that wait for the newest copy of their state.
+/// The children that wait for the newest copy of their state before they start.
 ///
-/// Invariant: the instance of each child is in the phase [`RunPhase::Fetching`].
+/// Invariant: this node's `Instance` of each listed child is in the phase [`RunPhase::Fetching`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Recoveries {
     by_child: Map<ChildKey, Recovery>,
-    /// The children that the next `send_queries` handles.
+    /// The children for which the next call of `send_queries` continues the search for a saved
+    /// state.
     due: Set<ChildKey>,
     last_query: u64,
 }
@@ -35,24 +37,28 @@ pub(super) struct Recoveries {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Recovery {
     began: Time,
-    /// The id of the last query before this recovery began. Only answers to later queries are used.
+    /// The id of the last `CopyQuery` that this node sent before this recovery began. Only answers
+    /// to later queries are used.
     after_query: u64,
-    /// The members that have answered, each with its copy.
+    /// The members that have answered, each with the header of its copy of the child's state, if it
+    /// has a copy.
     answers: Map<MemberId, Option<CopyHeader>>,
-    /// The members that have a copy, but did not send it.
+    /// The members that reported a copy of the child's state, but did not send the copy when this
+    /// node requested it.
     silent: Set<MemberId>,
-    /// The copy that this node is fetching, if it has chosen one.
+    /// The copy of the child's state that this node is fetching, if it has chosen one.
     chosen: Option<Source>,
 }
 
-/// A copy that a child can start from.
+/// A copy of a child's state, from which the child can start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Source {
     version: CopyVersion,
     member_id: MemberId,
     number: u64,
     bytes: u64,
-    /// The time when the copy was saved. `None` if the state was handed over in a planned move.
+    /// The time when this copy of the child's state was saved. `None` if the state was handed over
+    /// in a planned move.
     saved_at: Option<WallTime>,
 }
 
@@ -76,7 +82,8 @@ impl Recoveries {
 }
 
 impl Recovery {
-    /// Returns `chosen`, unless that state was handed over in a planned move.
+    /// Returns `chosen` if it is a saved copy of the child's state. Returns `None` for a state that
+    /// was handed over in a planned move.
     fn chosen_copy(&self) -> Option<&Source> {
         self.chosen.as_ref().filter(|source| source.saved_at.is_some())
     }
@@ -106,11 +113,12 @@ impl Recovery {
 }
 
 impl Supervisor {
-    /// The maximum number of children in one query.
+    /// The maximum number of children in one `CopyQuery`, which asks a member for copies of their
+    /// saved states.
     pub(super) const QUERY_MAX: usize = 1_024;
 
-    /// Begins the search for the newest copy of a state, from which the process `number` will
-    /// start.
+    /// Begins to search for the newest copy of a child's state. The child's process, which has the
+    /// local id `number`, will start from that copy.
     pub(super) fn recover(&mut self, now: Time, number: u64) {
         let key = self.instances[&number].key;
         let recovery = Recovery {
@@ -125,15 +133,16 @@ impl Supervisor {
         self.set_phase(number, RunPhase::Fetching);
     }
 
-    /// Continues the recoveries in the set `due`, and queries the members that have not answered.
+    /// Continues the search for the newest saved state of each child in `recoveries.due`. Queries
+    /// the members that have not yet reported which copy of that state they have.
     pub(super) fn send_queries(&mut self, context: &mut Context<'_>) {
         let mut queries: Map<MemberId, Vec<ChildKey>> = Map::new();
         for key in mem::take(&mut self.recoveries.due) {
             self.check_recovery(context, key);
             let Some(recovery) = self.recoveries.by_child.get(&key) else { continue };
             let unanswered = recovery.unanswered(context).filter(|_| recovery.chosen.is_none());
-            // Ask the holder of the chosen copy again, because the holder may have replaced that
-            // copy with a newer one.
+            // If this node has chosen a copy of the child's state to fetch, query the member with
+            // that copy again. The member may have replaced the copy with a newer one.
             let holder = recovery.chosen_copy().map(|source| &source.member_id);
             for member_id in unanswered.chain(holder.filter(|holder| *holder != context.me)) {
                 queries.get_or_default(member_id.clone()).push(key);
@@ -171,18 +180,19 @@ impl Supervisor {
         }
     }
 
-    /// Chooses a copy for the child `key` once all members have answered, or after a timeout.
-    /// Chooses again if the member with the chosen copy is down.
+    /// Chooses the copy of the state from which the child `key` starts. The choice is made once all
+    /// members have reported their copies, or after a timeout. Chooses again if the member with the
+    /// chosen copy is down.
     fn check_recovery(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let Some(recovery) = self.recoveries.by_child.get(&key) else { return };
         let is_complete = match &recovery.chosen {
             Some(source) => !context.visible.contains(&source.member_id),
             None => {
-                // A planned move already provides the latest state. In that case, do not wait for
-                // answers from members that are not connected.
+                // If the child is in a planned move, its previous node already offers the latest
+                // state. In that case, do not wait for answers from members that are not connected.
                 let is_move = self.child(&key).is_some_and(|of| 0 < of.open_handovers().count());
                 let is_awaited = |of: &MemberId| !is_move || context.membership.is_open(of.node());
-                // This limit is long enough to detect that a silent member has crashed.
+                // Wait for answers long enough to detect that a member has crashed.
                 let limit = context.config.failure_timeout.saturating_mul(2);
                 limit <= context.now.since(recovery.began)
                     || !recovery.unanswered(context).any(is_awaited)
@@ -193,8 +203,8 @@ impl Supervisor {
         }
     }
 
-    /// Chooses another copy for the child `key`, because the member `source` has not sent the
-    /// chosen copy.
+    /// Chooses another copy of the saved state of the child `key`, because the member `source` has
+    /// not sent the copy that this node chose earlier.
     pub(super) fn skip_copy(
         &mut self,
         context: &mut Context<'_>,
@@ -207,8 +217,8 @@ impl Supervisor {
         }
     }
 
-    /// Fetches the newest copy for the child `key`. Starts the child at once if this node has that
-    /// copy, or if no copy exists.
+    /// Fetches the newest copy of the state of the child `key`. Starts the child at once if this
+    /// node has that copy, or if no copy exists.
     fn choose_copy(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let (Some(number), Some(child)) = (self.process_of(&key), self.child(&key)) else { return };
         let (recovery, own) = (&self.recoveries.by_child[&key], self.usable_copy(&key).cloned());
@@ -226,8 +236,9 @@ impl Supervisor {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if let Some(newest) = newest {
             if instance.claim.rank_inputs.ballot.is_some_and(|own| Some(own) < newest.ballot) {
-                // An existing copy has a higher lease ballot than this process. The members with
-                // that copy would reject every state that this process saves.
+                // An existing copy of the child's state was saved under a lease with a higher
+                // ballot than the lease of this process. The members with that copy would reject
+                // every state that this process saves.
                 return self.withdraw_request(number);
             }
             instance.claim.epoch = instance.claim.epoch.max(newest.epoch.saturating_add(1));
@@ -246,8 +257,8 @@ impl Supervisor {
         }
     }
 
-    /// Ends the recovery for the process `number`, which starts now. If the process starts from a
-    /// saved copy, returns the age of that copy.
+    /// Ends the search for the newest saved copy of a child's state, because the child's process
+    /// `number` starts now. If the process starts from a saved copy, returns the age of that copy.
     pub(super) fn end_recovery(
         &mut self,
         context: &mut Context<'_>,
@@ -261,12 +272,13 @@ impl Supervisor {
         let saved_at = recovery.chosen.as_ref().and_then(|source| source.saved_at);
         let age = saved_at.map(|at| now.as_millis().saturating_sub(at.as_millis()));
         let age = age.map(Duration::from_millis);
-        // A `Temporary` child never fails over, so its start reason stays `Fresh`. Its saved state
-        // can come from a process that still runs on an unseen member.
+        // A `Temporary` child never fails over, so its start reason stays `Fresh`. A saved state
+        // does not prove a failover: the process that saved it may still run on a member that this
+        // node does not see.
         let may_fail_over = instance.spec.restart != Restart::Temporary;
         if instance.reason == StartReason::Fresh && recovery.chosen.is_some() && may_fail_over {
-            // The state proves that the child has run before. The start looked like a first start
-            // only because all nodes that knew of that run have stopped.
+            // The recovered state proves that the child has run before. The reason was `Fresh` only
+            // because all nodes that knew of the earlier run have stopped.
             (instance.reason, instance.has_run) = (StartReason::FailedOver, true);
         }
         let silent = recovery.unanswered(context).chain(&recovery.silent);

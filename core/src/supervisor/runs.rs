@@ -19,22 +19,22 @@ use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId, RankInputs};
 
 /// A child that this node has claimed, with its current process.
 ///
-/// An instance exists exactly as long as the claim is in this node's journal, even while the
-/// process restarts.
+/// An `Instance` exists exactly as long as the claim is in this node's journal. It therefore
+/// outlives a restart of the process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Instance {
     pub(crate) key: ChildKey,
     pub(crate) spec: Arc<ChildSpec>,
-    /// The claim on the child, as last written into the journal. Each restart assigns a new process
-    /// number, and resets `claim.value` to `spec.value`.
+    /// The claim on the child, as last written into the journal. Each restart gives the child's
+    /// process a new local id, and resets `claim.value` to `spec.value`.
     pub(crate) claim: ClaimEntry,
     pub(crate) phase: RunPhase,
     /// Why the current process was started.
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
-    /// The id of the handed-over state that the process started from, if any. Cleared once the id
-    /// is in `claim.includes`.
+    /// Identifies the state that the process started from, if an earlier process of the child
+    /// handed that state over. The field becomes `None` once `claim.includes` records the id.
     pub(crate) initial_state: Option<HandoverId>,
     /// The number of failed runs in a row. The number is reset if a run lasts at least as long as
     /// the maximum back-off.
@@ -54,12 +54,12 @@ pub(crate) struct Instance {
 pub(crate) enum RunPhase {
     /// The instance waits for its lease, and no process runs.
     AwaitingLease,
-    /// The instance waits for the state of the child's previous process, and no process runs.
+    /// The child waits for the state of its previous process. No process runs.
     Fetching,
     /// The process is executing its start function.
     Starting,
     Running,
-    /// The instance waits for its next start, and no process runs.
+    /// No process runs. The child waits for its next start on this node.
     Waiting {
         until: Time,
     },
@@ -67,7 +67,8 @@ pub(crate) enum RunPhase {
     Stopping {
         then: AfterStop,
     },
-    /// The process has lost a conflict and stopped, but the winner has not merged its state yet.
+    /// The process has lost a conflict and stopped, but the winner has not merged the loser's state
+    /// yet.
     Frozen,
 }
 
@@ -83,13 +84,15 @@ impl RunPhase {
     }
 }
 
-/// What happens to an instance after its process has stopped.
+/// What happens to an `Instance` (a child that this node has claimed) after its process has
+/// stopped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum AfterStop {
-    /// The instance is removed, and its claim is deleted for this reason.
+    /// This node removes the child's `Instance`, and deletes its claim on the child with the given
+    /// reason.
     Removed(DeletionReason),
-    /// The process has lost a conflict. The instance is kept until the winner has merged the
-    /// loser's state.
+    /// The process has lost a conflict. This node keeps the child's `Instance` until the winner has
+    /// merged the loser's state.
     Frozen,
     Restarted,
     /// The stop is handled as a failure of the child.
@@ -103,21 +106,24 @@ impl Instance {
     }
 }
 
-/// Indexes of the instances, by child and by phase.
+/// Indexes for looking up this node's `Instance` records by child and by `RunPhase`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(super) struct InstanceIndex {
     pub(super) by_child: Map<ChildKey, u64>,
-    /// The instances that do not run, or that wait for nested children before they stop.
+    /// The instances that are not in `RunPhase::Running`, and those that delay their stop until
+    /// their nested children have stopped.
     pub(super) not_running: Set<u64>,
-    /// The instances that are starting, or are fetching their state.
+    /// The process numbers of the local children that are starting, or are fetching their state.
     pub(super) starting: Set<u64>,
     pub(super) awaiting_lease: Set<ChildKey>,
-    /// The deadlines of restart back-offs and of waits for nested children.
+    /// The deadlines of the processes that wait, either for a restart back-off to end or for their
+    /// nested children to stop.
     pub(super) timers: Set<(Time, u64)>,
 }
 
 impl InstanceIndex {
-    /// Adds the instance `number` to the indexes, or removes it.
+    /// Adds the instance `number` to the indexes if `is_present` is `true`, and removes it
+    /// otherwise.
     pub(super) fn set(&mut self, number: u64, instance: &Instance, is_present: bool) {
         let (before, expected) = if is_present {
             (self.by_child.insert(instance.key, number), None)
@@ -128,8 +134,8 @@ impl InstanceIndex {
         self.set_phase(number, instance, is_present);
     }
 
-    /// Adds the instance `number` to the indexes by phase, or removes it. Remove an instance before
-    /// it changes, and add it again afterwards.
+    /// Adds the instance `number` to the per-phase indexes if `is_present` is set, and removes it
+    /// otherwise. Remove an instance before it changes, and add it again afterwards.
     pub(super) fn set_phase(&mut self, number: u64, instance: &Instance, is_present: bool) {
         let (key, phase) = (instance.key, instance.phase);
         if phase != RunPhase::Running || instance.deferred_stop.is_some() {
@@ -185,9 +191,10 @@ impl Supervisor {
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
                 let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
-                // The process has lost a conflict, and the winner will merge its final state. The
-                // final state derives from the state that the process started from. Record that
-                // initial state in the claim, so that the winner does not also fetch and merge it.
+                // The process has lost a conflict, and the winner will merge its final state. If
+                // the process started from a state that an earlier process handed over, the final
+                // state already includes that state. Note this in the claim, so that the winner
+                // does not also fetch and merge the earlier state.
                 let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
                 if fits && self.include_initial_state(number) {
                     self.write_claim(number);
@@ -255,8 +262,8 @@ impl Supervisor {
         let includes = Vec::new();
         let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
         if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
-            // An aborted move has assigned this child to a specific member. The hash ring may
-            // prefer another node, so schedule rebalancing.
+            // An earlier node could not fetch this child's state, and assigned the child to a
+            // specific member. The hash ring may prefer another node, so schedule rebalancing.
             self.misplaced_since = Some(context.now);
         }
         let instance = Instance {
@@ -344,8 +351,8 @@ impl Supervisor {
         let config = context.config;
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if let Outcome::StartFailed { reason } = &end {
-            // The claim carries the reason to the node that received the user's start request. If
-            // the request is still pending, that node ends the child.
+            // Store the failure reason in the claim, which is replicated to the node that received
+            // the user's start request. If the request is still pending, that node ends the child.
             instance.claim.failure = Some(reason.clone());
         }
         if config.backoff_max <= context.now.since(instance.since) {
@@ -401,8 +408,8 @@ impl Supervisor {
         self.start_or_request_lease(context, next, instance);
     }
 
-    /// Marks the process `number` as the stopped loser of a conflict. The node keeps the instance
-    /// until the winner has merged `state`.
+    /// Records that the process `number` has lost a conflict and has stopped. The supervisor keeps
+    /// its `Instance` record until the winning process has merged `state`.
     pub(super) fn set_frozen(&mut self, number: u64, state: Option<Blob>) {
         self.set_phase(number, RunPhase::Frozen);
         self.effects.push_back(Effect::Frozen { number, state });
@@ -421,7 +428,8 @@ fn end_of_run(event: ProcessEvent, has_run: bool) -> Option<Outcome> {
         }
         ProcessEvent::Exited { failure: None } => Some(Outcome::Finished),
         ProcessEvent::Ignored => Some(Outcome::Ignored),
-        // Neither event means that the process ended by itself. `Stopped` answers a stop request.
+        // Neither event means that the process ended by itself. `Stopped` is the response to a stop
+        // request.
         ProcessEvent::Started | ProcessEvent::Stopped { .. } => None,
     }
 }

@@ -17,8 +17,8 @@ use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time, WallTime};
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{CopyHeader, CopyId, CopyVersion, Message};
 
-/// The maximum number of copies in transit. Each takes only a small message, so this number also
-/// limits the bytes in the send queues.
+/// The maximum number of copies of saved states that are sent but not yet confirmed. The message
+/// that offers a copy is small, so this number also limits the bytes in the send queues.
 const IN_TRANSIT_MAX: usize = 512;
 
 /// The saved states of the children that run on this node.
@@ -28,31 +28,35 @@ const IN_TRANSIT_MAX: usize = 512;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Saves {
     by_child: Map<ChildKey, Save>,
-    /// The children with a state to send, because the state is new or its holders may have changed.
+    /// The children with a saved state that this node must send. Either the state is new, or the
+    /// set of members that keep a copy may have changed.
     due: Set<ChildKey>,
-    /// The children with a sent but unconfirmed copy, each with the time of the last send.
+    /// The children for which this node has sent a copy of the state and still waits for
+    /// confirmation. The value is the time of the last send.
     in_transit: Map<ChildKey, Time>,
-    /// The children that may have too few copies, because the child has just started or the
-    /// membership has changed.
+    /// The children for which too few members may have a copy of the saved state. This happens when
+    /// a child has just started or the membership has changed.
     incomplete: Set<ChildKey>,
-    /// The children for which a holder has a newer copy from another process. The value is the
-    /// highest such version, and the time of the first report.
+    /// The children for which a member has reported that it keeps a newer copy of the state, saved
+    /// by another process. The value is the highest reported version, and the arrival time of the
+    /// first report.
     outranked: Map<ChildKey, (CopyVersion, Time)>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Save {
-    /// The copy that this node offers to the holders.
+    /// The copy of the child's state that this node offers to the members in `holders`.
     current: StateCopy,
-    /// A later state, which this node has not offered yet.
+    /// A state that was saved after `current`. This node has not yet offered it to the members that
+    /// keep copies.
     next: Option<StateCopy>,
     /// The time of the last save.
     updated_at: Time,
-    /// The members that must keep a copy, including this node. The flag is set once the holder has
-    /// confirmed `current`.
+    /// The members that must keep a copy, including this node. The value is whether the member has
+    /// confirmed that it has the copy `current`.
     holders: Map<MemberId, bool>,
-    /// The sequence number of the last copy that all holders have confirmed. The second value is
-    /// the number of these holders, without this node.
+    /// The sequence number of the last copy that all `holders` have confirmed, and how many other
+    /// members confirmed that copy.
     confirmed: Option<(u64, usize)>,
 }
 
@@ -71,7 +75,8 @@ impl Saves {
         self.incomplete.len()
     }
 
-    /// Returns the copy that this node offers for the child `key`.
+    /// Returns the saved state of the child `key` that this node currently replicates to other
+    /// members.
     pub(super) fn offered(&self, key: &ChildKey) -> Option<&StateCopy> {
         self.by_child.get(key).map(|save| &save.current)
     }
@@ -80,7 +85,8 @@ impl Saves {
         self.by_child.get(key).map(|save| save.latest().header.version)
     }
 
-    /// Schedules a new choice of holders for all children.
+    /// Marks all children as due, so that this node chooses again which members keep copies of
+    /// their states.
     pub(super) fn recheck(&mut self) {
         self.in_transit.clear();
         self.due.extend(self.by_child.keys().copied());
@@ -123,8 +129,9 @@ impl Supervisor {
         Ok(self.saves.latest_version(&key).map(|version| (key, version.sequence)))
     }
 
-    /// Returns the result of the save `sequence` by the process `number`, or `None` while the
-    /// holders have not confirmed the save.
+    /// Returns the result of a request by the process `number` to save its state. `sequence`
+    /// identifies the save. Returns `None` until all members that must keep a copy have confirmed
+    /// the save.
     pub(crate) fn save_result(
         &self,
         number: u64,
@@ -138,8 +145,9 @@ impl Supervisor {
         (sequence <= confirmed).then_some(Ok(members))
     }
 
-    /// Makes `state` the newest copy of the child that the process `number` runs. Does nothing if
-    /// the child is not configured to have copies, or if the state is too large.
+    /// Saves `state` as the newest backup copy of the state of the child that the process `number`
+    /// runs. Does nothing if the child is not configured to have backup copies, or if the state is
+    /// too large.
     pub(super) fn save(
         &mut self,
         context: &Context<'_>,
@@ -152,8 +160,9 @@ impl Supervisor {
             return;
         }
         let (key, sequence) = (*key, self.copies.next_number());
-        // A child that needs no lease may have needed one earlier. New copies then reuse the
-        // highest known ballot, so that they do not rank below the old copies.
+        // A child that needs no lease may have needed one earlier. Copies of its state are ranked
+        // by the ballot of the lease first. So a copy saved without a lease reuses the highest
+        // known ballot, and does not rank below the old copies.
         let inherited = || Some(self.child(&key)?.ballot).filter(|ballot| *ballot != 0);
         let ballot = claim.rank_inputs.ballot.or_else(inherited);
         let (epoch, writer) = (claim.epoch, context.me.key());
@@ -178,8 +187,8 @@ impl Supervisor {
         }
     }
 
-    /// Saves the final state of the process `number`, if its child is configured to have copies.
-    /// Returns the version of the state.
+    /// Saves the final state of the process `number`, if its child is configured to replicate its
+    /// state to other members. Returns the version of the state.
     pub(super) fn save_final_state(
         &mut self,
         context: &mut Context<'_>,
@@ -193,8 +202,8 @@ impl Supervisor {
         self.saves.latest_version(&key)
     }
 
-    /// Stops sending the copies of the child `key`, because its process has ended. This node keeps
-    /// the latest state for the next process.
+    /// Stops sending copies of the state of the child `key` to other members, because the child's
+    /// process has ended. This node keeps the latest state for the next process.
     pub(super) fn end_saves(&mut self, key: ChildKey) {
         let Some(save) = self.saves.by_child.remove(&key) else { return };
         self.saves.due.remove(&key);
@@ -204,7 +213,8 @@ impl Supervisor {
         self.hold(save.updated_at, key, save.next.unwrap_or(save.current));
     }
 
-    /// Offers the copies of the children in `saves.due`, up to the limit of copies in transit.
+    /// Offers the saved state of each child in `saves.due` to the members that should keep a copy.
+    /// Stops at the limit of copies in transit.
     pub(super) fn send_due_copies(&mut self, context: &Context<'_>) {
         while self.saves.is_due()
             && let Some(key) = self.saves.due.pop_first()
@@ -221,10 +231,12 @@ impl Supervisor {
         }
     }
 
-    /// Returns the members that must keep a copy for the child `key`: this node, and the first
-    /// connected workers in the child's order on the hash ring.
+    /// Returns the members that must keep a copy of the state of the child `key`: this node, and up
+    /// to `Copies::members` connected workers (members that run children). The hash ring decides
+    /// which workers are preferred for the child.
     ///
-    /// Returns `None` if fewer workers are connected than configured, except in these cases:
+    /// Returns `None` if fewer than `Copies::members` other workers are connected, except in these
+    /// cases:
     ///
     /// * The child needs a lease, a majority of the voters is up, and all live workers are
     ///   connected.
@@ -247,7 +259,8 @@ impl Supervisor {
         (count < holders.len() || is_enough).then_some(holders)
     }
 
-    /// Offers the current copy of the child `key` to the holders that have not confirmed it.
+    /// Offers the current copy of the state of the child `key` to each member that must keep the
+    /// copy and has not confirmed it.
     fn offer(&mut self, context: &Context<'_>, key: ChildKey) {
         let Save { current, holders, .. } = &self.saves.by_child[&key];
         for (to, _) in holders.iter().filter(|(_, has_copy)| !**has_copy) {
@@ -257,7 +270,8 @@ impl Supervisor {
         self.saves.in_transit.insert(key, context.now);
     }
 
-    /// Completes the save of the child `key` if all holders have confirmed its current copy.
+    /// Marks the saved state of the child `key` as replicated, if every member that must keep a
+    /// copy has confirmed the current copy.
     fn check_confirmed(&mut self, key: ChildKey) {
         let save = self.saves.by_child.get_mut(&key).expect("the child has a save");
         if save.holders.values().all(|has_copy| *has_copy) {
@@ -277,7 +291,8 @@ impl Supervisor {
         }
     }
 
-    /// Handles the report that the member `from` keeps the copy `id`.
+    /// Handles a message in which the member `from` reports that it holds the copy `id` of a
+    /// child's saved state.
     pub(crate) fn handle_copy_held(&mut self, now: Time, from: &MemberId, id: CopyId) {
         let key = (id.scope, id.child);
         let Some(save) = self.saves.by_child.get_mut(&key) else {
@@ -300,8 +315,10 @@ impl Supervisor {
         }
     }
 
-    /// Resends unconfirmed copies. Calls `overrule` one failure timeout after a holder has reported
-    /// a newer copy from another process. Runs at every heartbeat.
+    /// Resends the copies of saved states that the receiving members have not confirmed. A receiver
+    /// may report that it has a newer copy from another process of the same child. One failure
+    /// timeout after that report, this method calls `overrule` to resolve the conflict. Runs at
+    /// every heartbeat.
     pub(super) fn check_saves(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let sent = self.saves.in_transit.iter();
@@ -317,11 +334,12 @@ impl Supervisor {
         }
     }
 
-    /// Handles a conflict: a holder has the copy `newer` from another process of the child `key`.
+    /// Handles a conflict between two processes of the child `key`. A node holds a copy of the
+    /// other process's state, and its version `newer` is above that of the local process's state.
     ///
     /// If the local process has a lower fencing token than `newer`, the process stops, and the
     /// child restarts from the newest copy. In all other cases, the process raises its run number
-    /// (`epoch`), so that its state replaces `newer`.
+    /// (`epoch`), so that its state replaces that copy.
     fn overrule(&mut self, context: &Context<'_>, key: ChildKey, newer: CopyVersion) {
         let Some(number) = self.process_of(&key) else { return };
         self.raise_ballot(key, newer);
@@ -343,7 +361,8 @@ impl Supervisor {
                 self.effects.push_back(Effect::event(Event::StateLost { child, number, reason }));
             }
         } else {
-            // Offer the copy again. The holder's answer then triggers this check again later.
+            // Offer the local state again to the nodes that hold copies. If a node still answers
+            // with a newer copy, `overrule` runs again later.
             self.saves.in_transit.remove(&key);
             self.saves.due.insert(key);
         }

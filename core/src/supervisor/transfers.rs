@@ -16,14 +16,16 @@ use crate::wire::message::{ChunkId, Message, StateChunk};
 /// The limit keeps the member's send queue from overflowing.
 const WINDOW_BYTES: usize = 4 * CHUNK_BYTES_MAX;
 
-/// The size of a frame without its chunk, in bytes, rounded up.
+/// The bytes that a frame needs in addition to the chunk of state that it carries, rounded up.
 const FRAME_OVERHEAD: usize = 128;
 
-/// The states that this node is fetching, at most one for each child.
+/// The states of children that this node is fetching from other members, at most one for each
+/// child.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Transfers {
     by_child: Map<ChildKey, Transfer>,
-    /// Contains a member only while this node fetches a state from it.
+    /// The flow control window for each member. A member has an entry only while this node fetches
+    /// a child's state from that member.
     windows: Map<MemberId, Window>,
 }
 
@@ -36,14 +38,16 @@ pub(super) struct Transfer {
     /// The length of the whole state.
     bytes: usize,
     chunks: Vec<Blob>,
-    /// The time since which the transfer has waited for its next chunk. Retries do not reset it.
+    /// The time at which the transfer began to wait for its next chunk. Retries do not reset this
+    /// time.
     active_at: Time,
 }
 
 /// Limits the bytes that this node has requested from one member and not yet received.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Window {
-    /// The sum of [`Transfer::cost`] over the transfers that have sent a request.
+    /// The bytes of the window that are in use: the sum of [`Transfer::cost`] over the transfers
+    /// that have requested data.
     used: usize,
     /// The transfers that wait for room in the window.
     queued: Set<ChildKey>,
@@ -106,8 +110,8 @@ impl Transfers {
         self.fill_window(&from, effects);
     }
 
-    /// Ends the transfer for the child `key`, and starts the transfers that waited for room in the
-    /// window.
+    /// Ends the transfer of the state of the child `key`. Then starts queued transfers from the
+    /// same member, as far as the limit on bytes in flight allows.
     pub(super) fn remove(
         &mut self,
         key: &ChildKey,
@@ -175,8 +179,8 @@ impl Transfers {
     /// includes how long the transfer has been stalled.
     ///
     /// A transfer is stalled while the source member sends no chunks at all. If the member sends
-    /// chunks only for other transfers, the requested chunk may be queued behind them. Only a
-    /// quarter of that wait counts as a stall.
+    /// chunks only for other transfers, the requested chunk may be queued behind them. In that
+    /// case, only a quarter of the time spent waiting for the chunk counts as stalled time.
     pub(super) fn stalled(
         &self,
         now: Time,

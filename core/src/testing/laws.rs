@@ -1,4 +1,4 @@
-//! Functions for property tests, which check that a conflict rule is a consistent order.
+//! Property-test helpers that check whether a conflict rule orders processes consistently.
 
 use crate::spec::{ConflictRule, Contender, Rank};
 

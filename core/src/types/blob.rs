@@ -65,9 +65,9 @@ impl Ord for Blob {
     }
 }
 
-/// Returns the first 16 and the last 8 bytes as big-endian integers. Comparing these pairs gives
-/// the same order as comparing the arrays, but needs no call to `memcmp`. Bytes 14 and 15 are part
-/// of both integers, which does not affect the order.
+/// Returns the first 16 and the last 8 bytes of the 22-byte array as two big-endian integers.
+/// Comparing these pairs gives the same order as comparing the arrays, but needs no call to
+/// `memcmp`. Bytes 14 and 15 are part of both integers, which does not affect the order.
 #[inline]
 fn as_integers(bytes: &[u8; INLINE_MAX]) -> (u128, u64) {
     let head = bytes.first_chunk().expect("the array has more than 16 bytes");

@@ -34,7 +34,7 @@ impl Stamp {
         self.0
     }
 
-    /// Returns the stamp for a number from [`as_u64`](Self::as_u64).
+    /// Converts a result of [`as_u64`](Self::as_u64) back into a stamp.
     pub const fn from_u64(number: u64) -> Self {
         Self(number)
     }
@@ -48,10 +48,10 @@ impl fmt::Display for Stamp {
 
 /// A hybrid logical clock, which respects causality and stays close to wall time.
 ///
-/// Invariant: a peer's stamp never moves the field `last` more than [`AHEAD_MAX`](Self::AHEAD_MAX)
-/// past the highest reading of the wall clock. Creating a stamp always increases `last`, even past
-/// this bound. No safety guarantee depends on `AHEAD_MAX`, because nodes use stamps only to break
-/// ties.
+/// Invariant: a timestamp (`Stamp`) from a peer can advance the field `last` only up to a bound.
+/// The bound is the highest reading of the wall clock plus [`AHEAD_MAX`](Self::AHEAD_MAX). Creating
+/// a stamp always increases `last`, even past this bound. No safety guarantee depends on
+/// `AHEAD_MAX`, because nodes use stamps only to break ties.
 ///
 /// Source: Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
 /// Distributed Databases", OPODIS 2014. Unlike in the paper, the time and the counter share one
@@ -63,8 +63,8 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// How far stamps of peers can advance the clock beyond the wall time. The limit is one day,
-    /// which covers the clock error of a peer with a wrong time zone.
+    /// The maximum amount by which a peer's timestamp can push this clock ahead of the wall time.
+    /// The limit is one day, which covers the clock error of a peer with a wrong time zone.
     pub const AHEAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
     /// Records a reading of the wall clock. Stamps keep increasing even if the wall clock went
@@ -73,8 +73,8 @@ impl HybridClock {
         self.wall = wall;
     }
 
-    /// Advances the clock to a peer's stamp, but at most to [`AHEAD_MAX`](Self::AHEAD_MAX) after
-    /// the wall time.
+    /// Advances the clock to a peer's stamp, but no further than the local wall time plus
+    /// [`AHEAD_MAX`](Self::AHEAD_MAX).
     pub fn handle_stamp(&mut self, stamp: Stamp) {
         let ahead_ms = u64::try_from(Self::AHEAD_MAX.as_millis()).unwrap_or(u64::MAX);
         let most = WallTime::from_millis(self.wall.as_millis().saturating_add(ahead_ms));

@@ -16,14 +16,15 @@ pub const METADATA_ENTRIES_MAX: usize = 1_024;
 pub const PRECEDENCE_BYTES_MAX: usize = 64;
 /// Maximum bytes of the name of a conflict rule or placement strategy.
 pub const RULE_BYTES_MAX: usize = 64;
-/// Maximum custom placement strategies of a node.
+/// Maximum number of custom placement strategies on a node.
 pub const STRATEGIES_MAX: usize = 64;
-/// Soft limit on the ended children that a node remembers. A child with an idempotency key is
-/// remembered for ten minutes, so that a repeated request cannot start it again. Above this limit,
-/// the node forgets each child as soon as all members have acknowledged its end. A down member
-/// blocks this cleanup. At twice this limit, the node unblocks the cleanup by forgetting the member
-/// that has been down longest. The node does the same if its journal is full, and the records of
-/// ended children take an eighth of it.
+/// Soft limit on the number of ended children that a node remembers. A child with an idempotency
+/// key is remembered for ten minutes, so that a repeated request cannot start it again. If there
+/// are more than `ENDED_CHILDREN_MAX` ended children, the node instead forgets each one as soon as
+/// all members have acknowledged its end. A down member sends no acknowledgements, so it blocks
+/// this cleanup. At twice the limit, the node unblocks the cleanup: it removes the member that has
+/// been down longest from its membership table. The node does the same if its journal is full and
+/// the records of ended children take at least an eighth of the journal's size limit.
 pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
@@ -37,9 +38,9 @@ pub const FRAME_BYTES_MAX: usize = 1 << 20;
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - (4 << 10);
 /// Maximum bytes of the state that a moving child takes to its next node.
 pub const STATE_BYTES_MAX: usize = 16 << 20;
-/// Maximum bytes of a moving child's state in one frame.
+/// Maximum bytes of state that one frame carries when a child moves to another node.
 pub const CHUNK_BYTES_MAX: usize = 128 << 10;
-/// Maximum bytes of the state that a process hands to the winning process after losing a conflict.
+/// Maximum bytes of the state that the losing process in a conflict hands to the winning process.
 pub const LOSER_STATE_BYTES_MAX: usize = 512 << 10;
 /// Maximum bytes of the entries in one delta, the message that replicates journal entries. An entry
 /// that exceeds this limit is sent alone in its own delta.
@@ -52,16 +53,18 @@ pub const JOURNAL_BYTES_MAX: usize = 1 << 30;
 /// The bytes that each entry or tombstone adds to the size of a journal, besides its key and value.
 /// A limit on the size of a journal therefore also limits the number of entries.
 pub const ENTRY_OVERHEAD_BYTES: usize = 64;
-/// Maximum total bytes of the state backups that arrive at a node before their child's
-/// specification. Each backup counts as its length plus 1 KiB.
+/// Maximum total bytes of the state backups that a node keeps for unknown children. A child is
+/// unknown until its specification arrives. Each backup counts as its length plus 1 KiB.
 pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
-/// Maximum kinds of processes that a node has code for.
+/// Maximum number of process kinds that one node can register in `Config::kinds`.
 pub const KINDS_MAX: usize = 1_024;
-/// Once a name has this many claims, a node ignores further claims of members that already have
-/// one. A correct member claims a name only if it sees no other claim.
+/// The limit on claims for one name. At this limit, a node ignores a new claim if it comes from a
+/// member that already claims the name. The limit guards against faulty members: a correct member
+/// claims a name only if it sees no other claim.
 pub const CLAIMANTS_MAX: usize = 64;
-/// Once members keep this many states for one moving child, a node ignores further states of
-/// members that already keep one. A correct cluster usually keeps one state during a move.
+/// The limit on saved process states that members offer for one moving child. At this limit, a node
+/// ignores a new offer if it comes from a member that already offers a state for the child. Without
+/// faulty members, a moving child usually has one saved state.
 pub const HANDOVERS_MAX: usize = 64;
 /// Maximum labels of a member.
 pub const LABELS_MAX: usize = 32;
@@ -71,9 +74,10 @@ pub const LABEL_KEY_BYTES_MAX: usize = 64;
 pub const LABEL_VALUE_BYTES_MAX: usize = 256;
 /// Maximum voters (the nodes that grant leases) in a cluster.
 pub const VOTERS_MAX: usize = 7;
-/// Maximum hashes of earlier voter sets in `VoterSet::lineage`.
+/// Maximum length of `VoterSet::lineage`, which lists the hashes of earlier voter sets.
 pub const LINEAGE_MAX: usize = 16;
-/// Maximum refused leases that a voter lists in one reply. A longer list takes several replies.
+/// The maximum number of refused leases that a voter lists in one reply. A longer list takes
+/// several replies.
 pub const REFUSALS_MAX: usize = 1_024;
 /// Maximum members in a cluster.
 pub const MEMBERS_MAX: usize = 1_024;

@@ -2,8 +2,8 @@
 //!
 //! The maps in this crate use about 70 combinations of key and value types. The compiler generates
 //! the code of a `BTreeMap` once for each combination. That code would make up half of the compiled
-//! crate. A list of sorted chunks needs far less code. The Python library Sorted Containers uses
-//! the same structure.
+//! crate. This map instead stores its sorted entries in a list of short vectors (chunks), which
+//! needs far less code. The Python library Sorted Containers uses the same structure.
 
 use alloc::vec::{self, Vec};
 use core::borrow::Borrow;
@@ -22,8 +22,9 @@ const SCAN_MAX: usize = 4;
 
 /// A map that iterates in the order of its keys. The methods work like those of a `BTreeMap`.
 ///
-/// A lookup takes O(log n) time for n entries. An insertion or a removal also moves up to
-/// [`CHUNK_MAX`] entries. Splitting or merging a chunk shifts up to n / 16 other chunks.
+/// The map stores its entries in a list of sorted chunks. A lookup takes O(log n) time for n
+/// entries. An insertion or a removal also moves up to [`CHUNK_MAX`] entries. Splitting or merging
+/// a chunk shifts up to n / 16 other chunks.
 #[derive(Clone)]
 pub(crate) struct Map<K, V> {
     /// The entries in ascending order. A chunk can be empty only if it is the only chunk.
@@ -368,7 +369,8 @@ impl<K: Ord, V> FromIterator<(K, V)> for Map<K, V> {
     }
 }
 
-/// Serializes the map as a list of pairs. The binary encoding gives the same bytes as for a map.
+/// Serializes the map as a list of pairs. In the binary encoding, a list of pairs has the same
+/// bytes as a serde map.
 impl<K: Serialize, V: Serialize> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self)

@@ -157,7 +157,7 @@ impl fmt::Debug for Name {
     }
 }
 
-/// The process or child that already has a name, so that the name is not available.
+/// The process or child that already holds the requested name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum NameHolder {

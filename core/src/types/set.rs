@@ -1,4 +1,4 @@
-//! An ordered set that is cheap to compile.
+//! An ordered set for which the compiler generates far less code than for a `BTreeSet`.
 
 use alloc::vec::Vec;
 use core::borrow::Borrow;

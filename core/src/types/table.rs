@@ -1,4 +1,4 @@
-//! A hash map for frequent lookups, and the secret for hashing its keys.
+//! A hash map for frequent lookups, and the secret seed of its hash function.
 
 use alloc::vec::Vec;
 use core::fmt;

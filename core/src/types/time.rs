@@ -84,7 +84,8 @@ impl fmt::Display for Time {
 pub struct WallTime(u64);
 
 impl WallTime {
-    /// The latest reading that the hybrid clock can hold, in the year 10889.
+    /// The latest time that fits into a timestamp of the hybrid logical clock. This time is in the
+    /// year 10889.
     pub const MAX: Self = Self((1 << 48) - 1);
 
     /// Returns the reading `ms` milliseconds after 1970, but at most [`WallTime::MAX`].

@@ -13,9 +13,10 @@ pub struct CopyVersion {
     /// The fencing token of the process that saved the state. A process without a lease uses the
     /// highest token known for its child, or `None` if there is no such token.
     pub ballot: Option<u64>,
-    /// The epoch of the process: a counter that increases with each new run of the child.
+    /// The epoch of the process that saved the state. The epoch is a counter that increases with
+    /// each new run of the child.
     pub epoch: u64,
-    /// The incarnation of the node on which the process ran.
+    /// The incarnation of the node on which the state was saved.
     pub writer: MemberKey,
     /// The sequence number of the save. `writer` uses one counter for all its children.
     pub sequence: u64,
@@ -26,8 +27,9 @@ pub struct CopyVersion {
 pub struct CopyHeader {
     /// The version of the copy.
     pub version: CopyVersion,
-    /// The time at which the cluster accepted the child. A later child can have the same id. This
-    /// time lets the later child ignore the copies of the earlier child.
+    /// The time at which the cluster accepted the request to create the child. A later child can
+    /// have the same id. Nodes compare `origin` to recognize and ignore the copies of the earlier
+    /// child.
     pub origin: Stamp,
     /// The time at which the process saved the state.
     pub saved_at: WallTime,
@@ -61,7 +63,8 @@ pub struct CopyOffer {
     pub state: Option<Blob>,
 }
 
-/// Asks which copies the receiver keeps for the listed children. The sender is about to start them.
+/// Asks the receiver which copies of the listed children's saved states it keeps. The sender is
+/// about to start these children.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CopyQuery {
     /// The number of the query. Later queries of the sender have higher numbers.
@@ -73,8 +76,9 @@ pub struct CopyQuery {
 /// The answer to a [`CopyQuery`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CopyList {
-    /// The number of the query.
+    /// The `id` of the `CopyQuery` that this message answers.
     pub id: u64,
-    /// Each child of the query, with the copy that the sender keeps, if any.
+    /// Each child in the query, with the header of the sender's copy of the child's state. The
+    /// header is `None` if the sender has no copy.
     pub copies: Vec<((Scope, ChildId), Option<CopyHeader>)>,
 }

@@ -3,11 +3,13 @@
 //! An *owned* entry, such as a registered name, belongs to one incarnation. The entry is deleted
 //! when the process that it describes ends. A *shared* entry, such as the specification of a child,
 //! outlives its writer, because other members copy the entry into their journals. The first byte of
-//! a key is its class, which identifies the kind of entry. The first byte of an entry is the
-//! version of its format. A node also stores and relays entries that it cannot decode.
+//! a key is its class, which identifies the kind of entry. The first byte of an encoded entry (the
+//! value under a key) is its format version. A node also stores and relays entries that it cannot
+//! decode.
 //!
 //! The classes 17 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
-//! An older node can thus tell from the class whether an unknown entry must outlive its writer.
+//! A node with an older software version can thus tell from the class whether an unknown entry must
+//! outlive its writer.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -35,7 +37,8 @@ const FORMAT: u8 = 1;
 pub(crate) enum Key {
     /// The [`MemberEntry`] of the node.
     Member,
-    /// A name of one of the node's processes. The process holds the name, or waits for its lease.
+    /// A name of one of the node's processes. The process holds the name, or waits for the lease on
+    /// the name.
     Name(Scope, Name),
     /// A claim, which announces that the node starts, runs or stops this child.
     Claim(Scope, ChildId),
@@ -46,11 +49,11 @@ pub(crate) enum Key {
     /// fields are the incarnation and the local id of the losing process.
     Merged(MemberKey, u64),
     /// A process in a group, identified by its local id. The entry contains the metadata of the
-    /// membership.
+    /// process in that group.
     Group(Scope, Name, u64),
     /// One write to a key that any member may write. The [`Dot`] identifies the write.
     SharedEntry(SharedKey, Dot),
-    /// A child that the node has assigned to a member.
+    /// Records that the journal's owner has chosen a member to run this child.
     Assigned(Scope, ChildId),
     /// The state of a moving child, with the local id of the process that produced the state.
     Handover(Scope, ChildId, u64),
@@ -169,26 +172,28 @@ impl Key {
         rest.0.is_empty().then_some(key)
     }
 
-    /// Returns whether `bytes` are the key of an entry that outlives its writer. Reads only the
-    /// class byte.
+    /// Returns whether `bytes` are the key of an entry that outlives the incarnation that wrote it.
+    /// Reads only the first byte, which identifies the kind of entry.
     pub(crate) fn is_shared_key(bytes: &[u8]) -> bool {
         matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14..=16))
     }
 
-    /// Returns whether `key` and `value` are a shared entry of a newer class or format, which this
-    /// version cannot decode.
+    /// Returns whether `key` and `value` are a shared entry (one that outlives its writer) of a
+    /// newer kind or format, which this version of Ordu cannot decode.
     pub(crate) fn is_unknown_shared(key: &[u8], value: &[u8]) -> bool {
         matches!(key.first(), Some(128..=254))
             || Self::is_shared_key(key) && value.first().is_some_and(|format| FORMAT < *format)
     }
 
-    /// Returns whether `bytes` are the key of an [`EndedEntry`]. Reads only the class byte.
+    /// Returns whether `bytes` are the key of an [`EndedEntry`]. Reads only the first byte, which
+    /// identifies the `Key` variant.
     pub(crate) fn is_end_key(bytes: &[u8]) -> bool {
         bytes.first() == Some(&4)
     }
 }
 
-/// Returns an encoded key: the class byte, followed by `parts`.
+/// Returns an encoded key: the byte `class`, which identifies the kind of entry, followed by
+/// `parts`.
 fn concat(class: u8, parts: &[&[u8]]) -> Blob {
     let mut bytes = Vec::with_capacity(32);
     bytes.push(class);
@@ -232,8 +237,8 @@ impl KeyReader<'_> {
     }
 }
 
-/// Maximum length of the `includes` lists. A list has at most one item for each state that members
-/// keep for the child.
+/// Maximum length of `ClaimEntry::includes` and `HandoverEntry::includes`. Each list has at most
+/// one item for each state that members keep for a moving child.
 const INCLUDES_MAX: usize = 4 * HANDOVERS_MAX;
 
 /// Deserializes a list, and keeps its first `MAX` items. Only a faulty member writes more.
@@ -271,16 +276,17 @@ impl<T: Serialize + DeserializeOwned> Entry for T {}
 /// child is stored in the child's [`ClaimEntry`] instead.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
-    /// The rank of the process, which decides conflicts over the name. If the name needs a lease,
-    /// all competing processes get the same `origin`, so that the ballots of their leases decide
-    /// the winner.
+    /// The rank of the process, which decides conflicts over the name. Ranks are compared by
+    /// `origin` first. If the name needs a lease, all competing processes get the same `origin`, so
+    /// that the process with the highest lease ballot wins.
     pub(crate) rank_inputs: RankInputs,
     /// Whether the lease on the name was granted; `None` if the name needs no lease.
     pub(crate) granted: Option<bool>,
     pub(crate) value: Blob,
 }
 
-/// A claim: the announcement of a node that it starts, runs or stops a child.
+/// A claim: a journal entry in which a node announces that it is starting, running or stopping a
+/// child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClaimEntry {
     pub(crate) rank_inputs: RankInputs,
@@ -295,7 +301,8 @@ pub(crate) struct ClaimEntry {
     pub(crate) value: Blob,
     /// Why the last start of the child failed; `None` once the child has run.
     pub(crate) failure: Option<String>,
-    /// Identifies the states that this run received from earlier processes when the child moved.
+    /// The ids of the states that earlier processes of the child have handed over to the current
+    /// process.
     #[serde(deserialize_with = "truncated::<_, _, INCLUDES_MAX>")]
     pub(crate) includes: Vec<HandoverId>,
 }
@@ -313,8 +320,8 @@ impl ClaimEntry {
     }
 }
 
-/// The [`Rank`] of a process, without the incarnation. The incarnation is not stored, because the
-/// process always runs on the incarnation that writes the journal.
+/// The [`Rank`] of a process, as stored in a journal entry. The entry omits the node incarnation on
+/// which the process runs, because that incarnation is always the writer of the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RankInputs {
     /// The local id of the process.
@@ -348,10 +355,11 @@ impl RankInputs {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
     pub(crate) stamp: Stamp,
-    /// The specification, shared with the running child if that runs on this node.
+    /// The child's specification. If the child runs on this node, its `Instance` shares this `Arc`.
     pub(crate) spec: Arc<ChildSpec>,
-    /// Whether another start request can have the same child id. The id can repeat if it comes from
-    /// an idempotency key, or if the child was restored from an export.
+    /// Whether another start request can have the same child id. The id can repeat if it is derived
+    /// from an idempotency key, or if the child was restored from an `Export` of the cluster's
+    /// state.
     pub(crate) is_repeatable: bool,
 }
 
@@ -370,8 +378,9 @@ impl SpecEntry {
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
     pub(crate) outcome: Outcome,
-    /// Whether another start request can have the same child id, as in [`SpecEntry`]. If so, this
-    /// entry is kept for longer.
+    /// Whether another start request can have the same child id, for example because of an
+    /// idempotency key (see [`SpecEntry`]). If so, members keep this entry longer than the entries
+    /// of other ended children.
     pub(crate) is_repeatable: bool,
 }
 
@@ -385,31 +394,32 @@ pub(crate) struct MergedEntry {
     pub(crate) round: u64,
 }
 
-/// Identifies the state of a moving child by the incarnation and the local id of the process that
-/// produced the state.
+/// Identifies the state that a child hands over when it moves to another node. Consists of the
+/// incarnation and the local id of the process that produced the state.
 pub(crate) type HandoverId = (MemberKey, u64);
 
 /// Announces that the writer of this entry holds the state of a moving child. Only the child's next
 /// node needs the state, so the state itself is not replicated in the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HandoverEntry {
-    /// The time at which the process stopped.
+    /// The time at which the child's process stopped for the move.
     pub(crate) stamp: Stamp,
-    /// The ballot of the lease that the process ran under.
+    /// The ballot (fencing token) of the lease that the child's process held before the move.
     pub(crate) ballot: Option<u64>,
-    /// The length of the state.
+    /// The length of the child's state in bytes.
     pub(crate) bytes: u64,
     /// The version of the state, if the child replicates its state to other members.
     pub(crate) version: Option<CopyVersion>,
-    /// Identifies the states that the stopped process had received from earlier processes. This
-    /// entry's state replaces them.
+    /// The earlier handovers from which the child's stopped process had received state. This
+    /// handover supersedes them.
     #[serde(deserialize_with = "truncated::<_, _, INCLUDES_MAX>")]
     pub(crate) includes: Vec<HandoverId>,
 }
 
-/// The member that must run a child. A node writes this entry when its placement strategy has
-/// chosen another member. A node that cannot fetch the state of a moving child also writes this
-/// entry, to pass the child to another member.
+/// A journal entry that names the member that must run a child. A node writes this entry when the
+/// child's placement strategy chooses a member other than that node. The destination node of a
+/// moving child also writes this entry if it cannot fetch the child's state. The entry then passes
+/// the child to another member.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AssignedEntry {
     /// The time at which the member was chosen. If a child has several such entries, the latest one
@@ -442,12 +452,12 @@ pub(crate) struct EvictionEntry {
 #[non_exhaustive]
 pub enum DeletionReason {
     /// The process or child of the entry has ended or restarted, or the entry is no longer needed.
-    /// Also reported if the tombstone with the real reason was dropped before this node received
-    /// it.
+    /// This variant also stands for an unknown reason, if the entry's tombstone was dropped before
+    /// it reached this node.
     Ended,
     /// A request removed the name or the group membership.
     Unregistered,
-    /// The process lost a conflict.
+    /// The process lost a conflict with another process for the same name or child.
     LostConflict,
     /// The child was moved to another member by rebalancing.
     Moved,
@@ -463,8 +473,8 @@ pub enum DeletionReason {
     LeaseExpired,
     /// The node lacks the quorum to run the child or to hold the name.
     NoQuorum,
-    /// The node is down, has stopped, or runs as a new incarnation. The entry is invalid although
-    /// the node never deleted it.
+    /// The node that wrote the entry is down, has stopped, or runs as a new incarnation. The entry
+    /// is invalid although that node never deleted it.
     NodeLost,
 }
 
@@ -494,7 +504,7 @@ pub(crate) struct MemberEntry {
     pub(crate) labels: Labels,
     /// Whether the member runs its maximum number of children.
     pub(crate) is_full: bool,
-    /// The names of the user-defined placement strategies that the member has code for.
+    /// The names of the user-defined placement strategies in the member's `Config::strategies`.
     #[serde(deserialize_with = "truncated::<_, _, STRATEGIES_MAX>")]
     pub(crate) strategies: Vec<String>,
     pub(crate) weight: Weight,
@@ -505,8 +515,8 @@ pub(crate) struct MemberEntry {
 }
 
 impl MemberEntry {
-    /// Returns the kind that replaces `kind` on this member, or `kind` itself if it is not
-    /// replaced.
+    /// Returns the process kind that this member uses to run children of `kind`. The result is
+    /// `kind` itself, unless `replaced_kinds` maps it to a new kind.
     pub(crate) fn code_of<'a>(&'a self, kind: &'a str) -> &'a str {
         self.replaced_kinds.iter().find(|(old, _)| old == kind).map_or(kind, |(_, new)| new)
     }

@@ -26,8 +26,9 @@ pub(crate) const fn frame_header(kind: u8) -> [u8; HEADER_BYTES] {
     [kind, if matches!(kind, 48..=63 | 192..) { SKIPPABLE } else { 0 }]
 }
 
-/// Defines the type byte and the queue ([`Lane`]) of each message. Two messages are handled
-/// separately: [`Message::Hello`] uses the flags, and [`Message::Join`] has no body.
+/// Defines the type byte and the queue ([`Lane`]) of each message. Two messages are special cases.
+/// [`Message::Hello`] stores its protocol versions in the flags byte of the frame header.
+/// [`Message::Join`] has no body.
 macro_rules! message_types {
     ($($lane:ident: $($kind:literal $message:ident),*;)*) => {
         /// Encodes `envelope` as a frame.
@@ -70,7 +71,8 @@ message_types! {
         28 CopyRelease, 29 CopyQuery, 30 CopyList;
 }
 
-/// Decodes `frame`. Returns `None` if the message type is unknown and the frame may be skipped.
+/// Decodes `frame`. Returns `None` if the message type is unknown and the sender has flagged the
+/// frame as skippable.
 ///
 /// # Errors
 ///
@@ -111,7 +113,8 @@ pub enum Plane {
     Data,
 }
 
-/// Frames with this type byte or a higher one belong to the data plane.
+/// Frames with this type byte or a higher one belong to the data plane, which carries messages to
+/// processes and their replies.
 const DATA_TYPE_MIN: u8 = 64;
 
 /// Returns the part of the node that handles `frame`. Reads only the first byte. An empty frame
@@ -161,8 +164,9 @@ fn decode_hello(flags: u8, body: &[u8]) -> Result<Envelope, WireError> {
     })
 }
 
-/// Packs a range into the flags of a `Hello`. Bits 3 to 7 hold `max - 1`, and bits 1 and 2 hold
-/// `max - min`. A node that supports only protocol 1 ignores these bits, and sends zeros.
+/// Packs a range of protocol versions into the flags of a `Hello`. Bits 3 to 7 hold `max - 1`, and
+/// bits 1 and 2 hold `max - min`. A node that supports only protocol 1 ignores these bits, and
+/// sends zeros.
 fn flags_of_range(ProtocolRange { min, max }: ProtocolRange) -> u8 {
     (max.saturating_sub(1).min(31) << 3 | max.saturating_sub(min).min(3) << 1) as u8
 }

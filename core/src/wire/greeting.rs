@@ -32,7 +32,8 @@ impl ProtocolRange {
     /// The versions that this release supports.
     pub const OURS: Self = Self { min: PROTOCOL_MIN, max: PROTOCOL_MAX };
 
-    /// Returns the version of a session with the peer `node`, which supports `theirs`.
+    /// Returns the highest protocol version that both this node and the peer `node` support.
+    /// `theirs` is the peer's range of versions.
     pub(crate) fn agree(self, node: &NodeId, theirs: Self) -> Result<u16, GreetingError> {
         let version = self.max.min(theirs.max);
         if version < self.min.max(theirs.min) {

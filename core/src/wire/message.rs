@@ -25,9 +25,9 @@ pub struct Envelope {
     pub incarnation: Incarnation,
     /// The sender's heartbeat counter.
     pub heartbeat: u64,
-    /// The only incarnation of the receiver that may handle the message; `None` if any may. The
-    /// restriction is needed because a later incarnation can reuse the ids of processes and
-    /// requests.
+    /// The only incarnation of the receiver that may handle the message; `None` if any incarnation
+    /// may handle it. The restriction is needed because a later incarnation can reuse the ids of
+    /// processes and requests.
     pub to: Option<MemberKey>,
     /// The content of the envelope.
     pub message: Message,
@@ -58,7 +58,7 @@ pub enum Message {
     Ack(Ack),
     /// Notifies a process that it has lost a conflict.
     ConflictNotice(ConflictNotice),
-    /// Carries the state of the loser of a conflict to the winner.
+    /// Carries the state of a process that lost a conflict to the node of the winning process.
     LoserState(LoserState),
     /// Asks the receiver to change one of its own processes or children, for example to register a
     /// name.
@@ -87,11 +87,11 @@ pub enum Message {
     StateChunk(StateChunk),
     /// Asks the receiver to keep a copy of a child's saved state.
     CopyOffer(CopyOffer),
-    /// Reports that the sender keeps a copy of a state. Answers [`Message::CopyOffer`].
+    /// Reports that the sender keeps a copy of a child's state. Answers [`Message::CopyOffer`].
     CopyHeld(CopyId),
     /// Allows the receiver to delete a copy of a state, because other members keep the state.
     CopyRelease(CopyId),
-    /// Asks which copies of states the receiver keeps.
+    /// Asks which copies of the listed children's saved states the receiver keeps.
     CopyQuery(CopyQuery),
     /// Answers [`Message::CopyQuery`].
     CopyList(CopyList),
@@ -118,7 +118,8 @@ pub struct Hello {
     /// Set if two nodes with the receiver's name were up at the same time. The pair contains the
     /// incarnations of these two nodes, the earlier one first. The earlier incarnation must stop.
     pub superseded: Option<(Incarnation, Incarnation)>,
-    /// The protocol versions that the sender supports. The flags of the frame carry this field.
+    /// The protocol versions that the sender supports. This field is encoded in the flags byte of
+    /// the frame header, not in the body.
     pub protocols: ProtocolRange,
 }
 
@@ -128,7 +129,7 @@ pub struct Hello {
 pub struct LeaseRequest {
     /// The epoch (version number) of the sender's voter set.
     pub epoch: u64,
-    /// The number of the request.
+    /// The sequence number of the request.
     pub attempt: u64,
 }
 
@@ -147,8 +148,8 @@ pub struct LeaseReply {
     pub part: u32,
     /// How many parts the answer has: 1 to 64.
     pub parts: u32,
-    /// The voter grants all leases that the requester's journal asks for up to this version, except
-    /// those in `refused`.
+    /// A version of the requester's journal. The voter grants a lease for each claim in the journal
+    /// up to this version, except the claims in `refused`.
     pub have: Version,
     /// The claims for which the voter grants no lease.
     pub refused: Vec<UngrantedClaim>,
@@ -161,10 +162,12 @@ pub struct LeaseReply {
 pub struct UngrantedClaim {
     /// The supervisor of the child, or the registry of the name.
     pub scope: Scope,
-    /// The id of the child, or a hash of the name.
+    /// The id of the claimed child. If the claim is on a name, this field contains a hash of the
+    /// name.
     pub child: ChildId,
     /// How long the voter still reserves the lease for another incarnation, in milliseconds. The
-    /// value is 0 if the claim's ballot is too low, or if the voter cannot decode the claim.
+    /// value is 0 if the voter refuses the lease for another reason: the claim's ballot is too low,
+    /// or the voter cannot decode the claim.
     pub remaining_ms: u64,
     /// The highest ballot for which the voter has granted a lease on this child or name.
     pub ballot: u64,
@@ -186,7 +189,7 @@ pub struct Welcome {
     pub replaces: bool,
 }
 
-/// Why the receiver is not a member.
+/// Why the node that receives this message is excluded from the cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Excluded {
     /// The receiver asked to join, but is not on the list of allowed members.
@@ -201,7 +204,7 @@ pub enum Excluded {
 /// A heartbeat: what the sender knows about every member, including itself.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// One row for each incarnation that may still send heartbeats.
+    /// One row for each incarnation that the sender considers alive, suspect or down.
     pub heartbeat_rows: Vec<HeartbeatRow>,
 }
 
@@ -213,7 +216,7 @@ pub struct HeartbeatRow {
     /// The highest heartbeat counter of the incarnation that the sender has received, directly or
     /// from other members.
     pub counter: u64,
-    /// The time since the sender last heard from the incarnation, directly or through other
+    /// The time since the sender last heard from this row's incarnation, directly or through other
     /// members, in milliseconds.
     pub age_ms: u64,
     /// The version up to which the sender has copied the incarnation's journal.
@@ -229,7 +232,7 @@ pub struct HeartbeatRow {
 /// The state of a node's session with another node.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub enum Link {
-    /// A session is open, or the other node is the sender itself.
+    /// A session is open. A node also reports this state for its link to itself.
     Open,
     /// No session is open.
     Closed,
@@ -254,8 +257,8 @@ pub struct DigestRow {
     pub member_id: MemberId,
     /// The copy includes all changes to the journal up to this version.
     pub head: Version,
-    /// A hash of the keys, versions and values of all entries that are not deleted. In protocol 1,
-    /// the hash does not cover the values.
+    /// A hash of the keys, versions and values of all entries that are not deleted. In protocol
+    /// version 1, the hash does not cover the values.
     pub fingerprint: u64,
     /// All tombstones up to and including this version have been removed from the copy.
     pub floor: Version,
@@ -312,10 +315,11 @@ pub struct LoserState {
     pub winner: u64,
     /// The local id of the losing process, which was stopped on the sender.
     pub loser: u64,
-    /// The sequence number of the conflict on the sender. The number is needed because a losing
-    /// process can resume, and then lose another conflict.
+    /// The sequence number of the conflict on the sender. A losing process can resume, and then
+    /// lose another conflict. The number tells these conflicts apart.
     pub round: u64,
-    /// The final state of the loser; `None` if the loser returned no state.
+    /// The final state of the process that lost the conflict. `None` if that process returned no
+    /// state.
     pub state: Option<Blob>,
 }
 
@@ -326,7 +330,8 @@ pub struct ChunkId {
     pub scope: Scope,
     /// The moving child.
     pub child: ChildId,
-    /// The local id of the process that produced the state.
+    /// The local id of the process that produced the child's state. If `COPY_NUMBER_BIT` is set,
+    /// the number identifies a saved copy of the state instead.
     pub number: u64,
     /// The position of the chunk in the state, counted from 0.
     pub index: u64,
@@ -335,13 +340,13 @@ pub struct ChunkId {
 /// A part of the state of a moving child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct StateChunk {
-    /// The chunk that the receiver has requested.
+    /// The id of this chunk, as given in the request for it.
     pub id: ChunkId,
     /// Each chunk except the last has [`CHUNK_BYTES_MAX`](crate::limits::CHUNK_BYTES_MAX) bytes.
     pub bytes: Blob,
 }
 
-/// A request that the receiver change one of its own processes or children.
+/// Asks the receiving node to change one of its own processes or children.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Forward {
     /// The id of the request, chosen by the sender.
@@ -378,11 +383,12 @@ pub enum Operation {
     Update {
         /// The registry of the name.
         scope: Scope,
-        /// The name that has the value.
+        /// The name for which the stored value is replaced.
         name: Name,
         /// The local id of the process.
         number: u64,
-        /// The expected current value. The change is refused if the name has a different value.
+        /// The expected current value. The change is refused if a different value is stored with
+        /// the name.
         expected: Blob,
         /// The new value.
         value: Blob,
@@ -395,7 +401,7 @@ pub enum Operation {
         group: Name,
         /// The local id of the process.
         number: u64,
-        /// Metadata that is stored with the membership.
+        /// The metadata of the process in this group.
         metadata: Blob,
     },
     /// Removes a process of the receiver from a group.
@@ -426,7 +432,7 @@ pub struct Forwarded {
     pub result: Result<Version, Refusal>,
 }
 
-/// Why a forwarded change was refused.
+/// Why a node refused a change to a name or group that another node forwarded to it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Refusal {
     /// The process does not run on the node.
@@ -468,14 +474,14 @@ pub enum CallFailure {
     OtherKind {
         /// The kind of the process.
         kind: String,
-        /// The kind that the sender expects.
+        /// The process kind that the sender expects.
         expected: String,
     },
     /// The process received the message, and dropped it without a reply.
     #[error("dropped the message without a reply")]
     NoReply,
-    /// The reply exceeds the size limit. The message was handled. Send a smaller reply, or a
-    /// reference to the data.
+    /// The reply exceeds the size limit. The called process did handle the message. Send a smaller
+    /// reply, or a reference to the data.
     #[error("replied with {bytes} bytes, over the limit of {PAYLOAD_BYTES_MAX}")]
     ReplyTooLarge {
         /// The size of the reply in bytes.
@@ -497,7 +503,7 @@ pub struct Probe {
 /// The answer to a [`Probe`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Condition {
-    /// The id of the probe.
+    /// The id of the `Probe` that this message answers.
     pub id: u64,
     /// A hash of the latest version and checksum of each journal, except those of down members.
     /// Nodes with the same state have equal hashes.

@@ -1,8 +1,8 @@
 //! Messages between nodes, entries of journals, and their encoding in frames.
 //!
 //! A frame consists of a type byte, a flags byte and a body. The lowest flag bit allows a receiver
-//! to skip a frame of unknown type. The other flags of a [`Hello`](message::Hello) contain a
-//! [`ProtocolRange`]. A receiver ignores all further flags.
+//! to skip a frame of unknown type. In a [`Hello`](message::Hello) frame, the other flag bits
+//! encode a [`ProtocolRange`]. In all other frames, a receiver ignores those bits.
 
 mod copies;
 pub(crate) mod entry;

@@ -63,19 +63,19 @@ pub enum StartChildError {
         /// The child.
         child: ChildId,
     },
-    /// No member that is up has code for the kind of the child. Nothing was started. Correct the
-    /// kind, or start a node that has code for it.
+    /// No live member can run this kind of child: none lists the kind in `Config::kinds`. Nothing
+    /// was started. Correct the kind, or start a node that lists it.
     #[error("no member has code for kind {kind:?}; correct it, or start a node with the code")]
     UnknownKind {
         /// The requested kind.
         kind: String,
     },
     /// No member can run the child. The child stays pending, and starts once a member can run it.
-    /// Start a node with code for the child's kind, reduce the child's requirements, free some
-    /// capacity, or terminate the child.
+    /// Start a node that lists the child's kind in `Config::kinds`, reduce the child's
+    /// requirements, free some capacity, or terminate the child.
     ///
-    /// The node returns this error at the deadline. It replies at once only if the child already
-    /// existed and no member has code for its kind.
+    /// The node normally returns this error when the request times out. It replies at once only if
+    /// the child already existed and no member supports the child's kind.
     #[error("child {child} is kept, but no member can run it: {}", listed(members))]
     NoEligibleMember {
         /// The child.
@@ -116,8 +116,8 @@ pub enum StartChildError {
         max: usize,
     },
     /// The [`Mode`](crate::Mode) of the supervisor requires a quorum, and this node sees too few
-    /// members or voters. If `child` is `None`, nothing was started. Ask a node that sees more
-    /// members, repair the network, or wait.
+    /// members or voters. If the `child` field is `None`, nothing was started. Ask a node that sees
+    /// more members, repair the network, or wait.
     #[error("no quorum: {up} of {of} are up, as seen by this node; {}", kept(*child))]
     NoQuorum {
         /// The number of members or voters that are up.
@@ -125,8 +125,8 @@ pub enum StartChildError {
         /// The total number of members or voters. With [`Quorum::Static`](crate::Quorum::Static),
         /// this field is instead the number of members that must be up.
         of: usize,
-        /// The child, if the request was accepted. The child starts once there is a quorum. Wait
-        /// for the child, or terminate it by its id.
+        /// The id of the child, if the start request was accepted despite the missing quorum. The
+        /// child starts once there is a quorum. Wait for the child, or terminate it by its id.
         child: Option<ChildId>,
     },
     /// Children cannot hold names in this registry, because the registry's [`Mode`](crate::Mode)
@@ -137,7 +137,7 @@ pub enum StartChildError {
         /// The registry.
         registry: Scope,
     },
-    /// The node did not carry out the request.
+    /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -175,7 +175,7 @@ pub enum ChildError {
         /// The child.
         child: ChildId,
     },
-    /// The node did not carry out the request.
+    /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -202,16 +202,18 @@ fn nodes_with_reasons(given_up: &[GivenUp]) -> String {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum CopyError {
-    /// The process is unsupervised, or it runs a child that is not configured to keep copies.
+    /// The process is unsupervised, or it runs a child that is not configured to keep copies of its
+    /// state.
     #[error("the process runs no child with copies; request them in the specification")]
     NoCopies,
     /// The process has ended, or its lease has expired. The state may have been saved.
     #[error("the process has ended, or has lost its lease")]
     Ended,
-    /// A member or a disk has not confirmed the copy in time. The node continues to save the state.
+    /// A member or a disk has not confirmed in time that it stores the copy. The node keeps trying
+    /// to save the state.
     #[error("the deadline passed before all copies were stored")]
     TimedOut,
-    /// The node did not carry out the request.
+    /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
 }

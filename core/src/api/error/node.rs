@@ -26,8 +26,8 @@ pub enum LeaveError {
         remaining: usize,
         /// The connected members that had not acknowledged this node's departure.
         unaware: Vec<NodeId>,
-        /// Nodes that stopped earlier. Some of their writes may now be lost: this node stored these
-        /// writes, and no remaining member had acknowledged all of them.
+        /// Nodes that stopped before this node, and may now have lost writes. This node stored
+        /// their writes, and no remaining member had acknowledged all of these writes.
         unshared: Vec<NodeId>,
     },
     /// The node has left, but the remaining members did not receive the states of some children.
@@ -35,7 +35,7 @@ pub enum LeaveError {
     /// member remains, the node does not return this error.
     #[error("the node has left, but {children} children lost their state; the log has the reasons")]
     StateLost {
-        /// Number of lost states.
+        /// Number of children that lost their state.
         children: usize,
     },
 }
@@ -63,12 +63,12 @@ pub enum ChangeVotersError {
     /// first.
     #[error("the last voter cannot be removed; add another one first")]
     Last,
-    /// A majority of the voters must have a durable store, both before and after the change. Too
-    /// few voters have a store. The voter set is unchanged. Start the voters in `nodes` with a
-    /// store.
+    /// A majority of the voters must have a durable store, both before and after the change. The
+    /// request failed because too few voters have a store. The voter set is unchanged. Start the
+    /// voters in `nodes` with a store.
     #[error("too many voters have no store; start these with one: {}", listed(nodes))]
     NoStore {
-        /// The voters without a store.
+        /// The voters that have no durable store.
         nodes: Vec<NodeId>,
     },
     /// The voters did not agree on the change before the deadline. The change may still take
@@ -77,12 +77,12 @@ pub enum ChangeVotersError {
     TimedOut {
         /// The voters that did not answer.
         silent: Vec<NodeId>,
-        /// The remaining time until the voters can accept a change. Each voter first waits until
-        /// all leases from before its own start, or before the last change of the voter set, have
-        /// expired.
+        /// The remaining time until the voters can accept a change. Before a voter accepts a
+        /// change, it waits for old leases to expire. A lease is old if it was granted before the
+        /// voter started, or before the voter set last changed.
         leases_expire_in: Option<Duration>,
     },
-    /// The node did not carry out the request.
+    /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -113,7 +113,7 @@ pub enum EvictError {
         /// The node to evict.
         node: NodeId,
     },
-    /// The node did not carry out the request.
+    /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -128,9 +128,9 @@ pub enum WaitError {
     NotCaughtUp {
         /// The member that made the missing writes.
         journal: MemberId,
-        /// The number of the last write that this node has received from that member.
+        /// The version of the last write that this node has received from the member `journal`.
         here: Version,
-        /// The number of the write that the token requires.
+        /// The version of the member's journal that the causal token requires.
         demanded: Version,
     },
     /// The deadline passed while work was still in progress in the cluster.
@@ -148,7 +148,7 @@ pub enum WaitError {
         /// members, up or down, [except clients](crate::Role::counts).
         of: usize,
     },
-    /// The node did not carry out the request.
+    /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
 }

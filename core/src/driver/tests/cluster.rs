@@ -27,7 +27,7 @@ use crate::wire::entry::{Entry as _, Key, MemberEntry, Presence};
 use crate::wire::message::{Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message};
 use crate::wire::{Plane, decode_frame, encode_frame, plane_of};
 
-/// The value of `journal_bytes_max` on the correct nodes.
+/// The value of `journal_bytes_max` on the honest nodes `a` and `b`.
 pub(super) const LIMIT: usize = 1 << 20;
 
 const NODES: [&str; 2] = ["a", "b"];
@@ -54,16 +54,18 @@ enum Work {
     Frame(NodeId, Blob),
 }
 
-/// What has happened since the last [`Cluster::mark`]. Most fields describe only the victim.
+/// What has happened since the last [`Cluster::mark`]. Most fields describe only the victim, which
+/// is the attacked node `a`.
 #[derive(Default)]
 pub(super) struct Seen {
     /// The reason of each `Event::Refused`.
     pub(super) refusals: Vec<String>,
-    /// Why the victim has ended sessions with the attacker.
+    /// The reason for each time that the attacked node `a` ended a session with the attacker `x`.
     pub(super) closes: Vec<String>,
     /// The errors of requests and calls, on any node.
     pub(super) errors: Vec<String>,
-    /// The control messages and the data frames that the attacker has received from the victim.
+    /// The control messages and the data frames that the simulated attacker `x` has received from
+    /// the attacked node `a`.
     pub(super) messages: Vec<Message>,
     pub(super) frames: Vec<Blob>,
     pub(super) events: Vec<Event>,
@@ -76,33 +78,35 @@ pub(super) struct Seen {
     pub(super) answers: usize,
 }
 
-/// The victim `a`, the correct node `b`, and the attacker `x`. Frames arrive without delay.
+/// A test cluster of three nodes: the attacker `x`, its victim `a`, and the correct node `b`.
+/// Frames arrive without delay.
 ///
-/// The attacker answers greetings, sends heartbeats, and connects again when a session ends. A
-/// process replies to each call, unless the message is empty. A child of the kind `crash` fails.
+/// The attacker answers `Hello` messages, sends heartbeats, and connects again when a session ends.
+/// A process replies to each call, unless the message is empty. A child of the kind `crash` fails.
 pub(super) struct Cluster {
     now: Time,
     drivers: BTreeMap<NodeId, Driver<u64>>,
     queue: VecDeque<(NodeId, Work)>,
     sessions: BTreeSet<(NodeId, NodeId)>,
     replies: BTreeMap<u64, Reply>,
-    /// The last id of a request, and the last sequence number of a frame.
+    /// A counter that generates both request ids and sequence numbers of frames.
     serial: u64,
-    /// The reason to record in `seen.closes` when the victim next disconnects.
+    /// The reason to record in `seen.closes` when the attacked node `a` next ends a session with
+    /// the attacker.
     reason: Option<String>,
     marked: Vec<u8>,
     heartbeat: u64,
     next_heartbeat: Time,
     is_silent: bool,
-    /// The version up to which the attacker has sent its journal.
+    /// The version up to which the simulated attacker `x` has sent `journal`.
     pushed: u64,
     pub(super) journal: Journal,
     pub(super) a: MemberId,
     pub(super) b: MemberId,
     pub(super) x: MemberId,
-    /// The last greeting of the victim.
+    /// The attacker's answer to the last `Hello` from `a`, the attacked node.
     pub(super) hello: Option<Hello>,
-    /// A process on the victim that holds the name `cart`.
+    /// A process that runs on the attacked node and holds the name `cart`.
     pub(super) cart: ProcessId,
     pub(super) seen: Seen,
 }
@@ -162,29 +166,31 @@ impl Cluster {
         self.drivers[&id(node)].node()
     }
 
-    /// Returns the status of `node` as the victim sees it.
+    /// Returns the status of `node` as seen by node `a`, the target of the attacks.
     pub(super) fn status(&self, node: &str) -> Option<MemberStatus> {
         let mut members = self.node("a").members();
         members.find(|(other, _)| other.as_str() == node).map(|(_, view)| view.status)
     }
 
-    /// Returns the holder of a name as the victim sees it.
+    /// Returns the process that holds the name `text`, as node `a` sees it.
     pub(super) fn holder(&self, text: &str) -> Option<ProcessId> {
         let mut names = self.node("a").names();
         names.find(|(_, other, _)| **other == name(text)).map(|(.., holder)| holder.process)
     }
 
-    /// Returns the victim's copy of a journal.
+    /// Returns the copy of a journal on the attacked node `a`.
     pub(super) fn copy(&self, of: &MemberId) -> &Journal {
         self.node("a").journal(of).expect("the victim has the journal")
     }
 
-    /// Counts the control messages that the attacker has received.
+    /// Counts the control messages that the attacking node has received and that match the filter
+    /// `counts`.
     pub(super) fn received(&self, counts: impl Fn(&Message) -> bool) -> usize {
         self.seen.messages.iter().filter(|message| counts(message)).count()
     }
 
-    /// Ends the preparation of an attack: records the victim's state, and clears `seen`.
+    /// Ends the preparation of an attack: records the state of the attacked node `a`, and clears
+    /// `seen`.
     pub(super) fn mark(&mut self) {
         (self.marked, self.seen) = (self.state(), Seen::default());
     }
@@ -193,7 +199,8 @@ impl Cluster {
         self.marked == self.state()
     }
 
-    /// Encodes the victim's journals, members, names, voters and saved child states.
+    /// Encodes the journals, members, names, voters and saved child states of the attacked node
+    /// `a`.
     fn state(&self) -> Vec<u8> {
         let node = self.node("a");
         let mut state = encode(&node.voter_set());
@@ -206,7 +213,8 @@ impl Cluster {
         state
     }
 
-    /// Disconnects the attacker. Checks that the correct nodes then replicate, converge and answer.
+    /// Disconnects the attacker. Checks that the honest nodes then replicate a write, answer a call
+    /// and converge.
     pub(super) fn assert_recovery(&mut self) {
         assert_eq!(self.seen.exit, None);
         self.disconnect();
@@ -223,7 +231,7 @@ impl Cluster {
         assert_eq!((self.seen.answers, &self.seen.errors), (1, &Vec::new()));
     }
 
-    /// Opens new sessions between the attacker and both correct nodes.
+    /// Opens new sessions between the attacker `x` and each of the two well-behaved nodes.
     pub(super) fn connect(&mut self) {
         self.disconnect();
         self.is_silent = false;
@@ -237,24 +245,24 @@ impl Cluster {
         self.settle();
     }
 
-    /// Makes the attacker stop its heartbeats and greetings.
+    /// Makes the simulated malicious node stop sending heartbeats and `Hello` messages.
     pub(super) fn fall_silent(&mut self) {
         self.is_silent = true;
     }
 
-    /// Gives the attacker a higher incarnation, with an empty journal.
+    /// Gives the attacking node `x` a higher incarnation, with an empty journal.
     pub(super) fn reincarnate(&mut self) {
         self.x = member("x", self.x.incarnation().counter + 1);
         (self.journal, self.pushed) = (Journal::new(), 0);
         self.write_member("x", Presence::Active);
     }
 
-    /// Returns a message of the attacker.
+    /// Wraps `message` in an envelope from the attacking node `x`.
     pub(super) fn envelope(&self, message: Message) -> Envelope {
         Envelope { incarnation: self.x.incarnation(), heartbeat: self.heartbeat, to: None, message }
     }
 
-    /// Sends a message of the attacker to the victim.
+    /// Sends `message` from the scripted attacker (node `x`) to its victim (node `a`).
     pub(super) fn send(&mut self, message: Message) {
         self.send_frame(encode_frame(&self.envelope(message)));
     }
@@ -269,7 +277,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Sends a frame of the data plane to the victim.
+    /// Sends a frame of the data plane from the attacker `x` to the node under attack, `a`.
     pub(super) fn send_data(&mut self, kind: u8, fields: &impl Serialize, payload: &[u8]) {
         self.serial += 1;
         let mut frame = encode(&(kind, 0_u8, self.serial, fields));
@@ -278,7 +286,8 @@ impl Cluster {
         self.send_frame_as("x", frame);
     }
 
-    /// Sends a control message of the type `kind` with any body, which must end the session.
+    /// Sends a control message of the type `kind` with an arbitrary `body`, and asserts that the
+    /// receiver ends the session.
     pub(super) fn send_invalid(&mut self, kind: u8, body: &impl Serialize) {
         let (mut frame, closes) =
             (encode_frame(&self.envelope(Message::Join)), self.seen.closes.len());

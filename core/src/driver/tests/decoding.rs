@@ -42,7 +42,7 @@ const STRUCTURE: &[Row] = &[
         c.send(Message::Delta(delta(&c.x, 1, 3, entries)));
         assert_eq!((c.copy(&c.x).len(), c.copy(&c.x).get(b"~")), (2, Some(&bytes(2))));
     }),
-    // No type in a message is recursive.
+    // Deep nesting cannot overflow the decoder's stack, because no type in a message is recursive.
     ("D-5", "100,000 nested variants", Closes("unexpected bytes"), |c| {
         c.send_invalid(FORWARDED, &Blob::from(vec![1; 100_000]));
     }),
@@ -103,7 +103,7 @@ const VALUES: &[Row] = &[
     ("D-9", "a value above the maximum length", Ignored, |c| {
         c.forward_name(1, bytes(VALUE_BYTES_MAX + 1));
     }),
-    // No message contains a float.
+    // No message has a float field, so this case puts the bits of floats into an integer field.
     ("D-11", "the bits of NaN and infinity as durations", Ignored, |c| {
         for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
             c.send(heartbeat(&c.b, 1_000, number.to_bits(), Link::Open));

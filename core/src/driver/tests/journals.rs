@@ -90,13 +90,14 @@ const FORGERIES: &[Row] = &[
     }),
 ];
 
-/// Returns the size of the journals on `node`, except those that the correct nodes write.
+/// Returns the total size of the journals on `node`, except the journals of the honest nodes `a`
+/// and `b`.
 fn foreign_bytes(c: &Cluster, node: &str) -> usize {
     let foreign = c.node(node).journals().filter(|(of, _)| **of != c.a && **of != c.b);
     foreign.map(|(_, journal)| journal.size()).sum()
 }
 
-/// Adds three times `LIMIT` bytes to the attacker's journal.
+/// Adds `3 * LIMIT` bytes to the journal of the attacking node `x`.
 fn write_much(c: &mut Cluster) {
     for number in 0..24 {
         c.journal.put(opaque_key(number), bytes(LIMIT / 8));
@@ -192,7 +193,8 @@ const SIZES: &[Row] = &[
             let spec = ChildSpec { value: bytes(VALUE_BYTES_MAX), ..ChildSpec::new("cart", "") };
             c.write_spec(&format!("{number}"), spec);
         }
-        // Once x has left, the correct nodes copy its specifications into their journals.
+        // Once the attacker `x` has left, the other nodes copy its child specifications into their
+        // journals.
         c.write_member("x", Presence::Left);
         c.run_for(6 * SECOND);
         assert!(40 < c.seen.starts, "{}", c.seen.starts);
@@ -214,7 +216,8 @@ const SIZES: &[Row] = &[
     }),
 ];
 
-/// Makes each kind of request that adds to the victim's journal, on both correct nodes.
+/// Asserts that each kind of request that adds to the journal of the attacked node `a` fails. Some
+/// requests are made on `a`, and the others on `b`.
 fn assert_all_additions_fail(c: &mut Cluster) {
     let (scope, process, value) = (scope(), c.cart.clone(), bytes(1));
     let (key, replicas, expected) = (name("cart"), Replicas::One, bytes(0));

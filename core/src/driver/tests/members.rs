@@ -1,4 +1,4 @@
-//! Lies about members, incarnations and voters.
+//! Tests in which an attacker sends false information about members, incarnations and voters.
 
 use super::*;
 use crate::api::{Event, ExitReason, MemberStatus};

@@ -1,4 +1,5 @@
-//! Tables of bad inputs. Each row attacks a new [`Cluster`], and states what the victim must do.
+//! Tables of bad inputs. Each row attacks one node (the victim) of a new [`Cluster`], and states
+//! how that node must react.
 //!
 //! The letter in the id of a row names its subject: decoding (D), frames (W), journals (C),
 //! membership (M), supervisors and leases (Q), messages to processes (G), resources (R), and
@@ -31,27 +32,32 @@ use crate::wire::message::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The id of an input, its description, the expected outcome, and the attack.
+/// A test case for a bad input: its id, its description, the expected outcome, and the function
+/// that performs the attack.
 type Row = (&'static str, &'static str, Expect, fn(&mut Cluster));
 
-/// What the victim does with an input. Only `Bounded` and `Harms` may change its replicated state.
+/// How the attacked node (the victim) must react to an input. The victim's replicated state may
+/// change only with `Bounded` and `Harms`.
 #[derive(Clone, Copy, Debug)]
 enum Expect {
-    /// The victim ignores the input, and keeps the session.
+    /// The attacked node ignores the input, and keeps its session with the attacker.
     Ignored,
-    /// The victim keeps the session, and reports a refusal that contains this text.
+    /// The attacked node keeps the session open, and reports that it refused the input. The report
+    /// contains this text.
     Reported(&'static str),
-    /// The victim ends the session, for a reason that contains this text.
+    /// The attacked node ends the session, with a reason that contains this text.
     Closes(&'static str),
-    /// The request fails with an error that contains this variant.
+    /// The request fails with an error that contains this text, the name of an error variant.
     Fails(&'static str),
-    /// The victim accepts the input. The row asserts the bound on its effect.
+    /// The attacked node accepts the input. The test case asserts that the effect of the input
+    /// stays within a limit.
     Bounded,
-    /// The input does harm that the user guide documents. The row asserts the harm.
+    /// The input does harm that the user guide documents. The test case asserts that this harm
+    /// occurs.
     Harms,
 }
 
-/// Runs all rows, and panics with the names of those that fail.
+/// Runs all test cases in `rows`, and panics with the names of those that fail.
 fn run(rows: &[Row]) {
     let fails = |row: &&Row| {
         eprintln!("{} {}: {:?}", row.0, row.1, row.2);
@@ -99,7 +105,7 @@ fn opaque_key(number: u64) -> Blob {
     Blob::from(format!("~{number}").as_str())
 }
 
-/// Returns a delta that completes a transfer.
+/// Returns a delta with `until` equal to `to`, so that the receiver waits for no further delta.
 fn delta(of: &MemberId, from: u64, to: u64, entries: Vec<DeltaEntry>) -> Delta {
     Delta { member_id: of.clone(), from, to, until: to, floor: 0, silence_ms: 0, entries }
 }
@@ -136,20 +142,20 @@ impl Cluster {
         self.write(&Key::Spec(scope(), child(key)), entry.encode());
     }
 
-    /// Stores `write` for `key` in the attacker's journal.
+    /// Stores `write` for `key` in the journal of the attacking node `x`.
     fn write_shared(&mut self, key: SharedKey, stamp: u64, write: &Write) {
         let dot = Dot { stamp: Stamp::from_u64(stamp), writer: self.x.key() };
         self.write(&Key::SharedEntry(key, dot), write.encode());
     }
 
-    /// Asks the victim to register a name for its process.
+    /// Asks the attacked node to register a name for its own process `self.cart`.
     fn forward_name(&mut self, id: u64, value: Blob) {
         let (name, number) = (name(&format!("forwarded/{id}")), self.cart.number);
         let operation = Operation::Register { scope: scope(), name, number, value };
         self.send(Message::Forward(Forward { id, operation }));
     }
 
-    /// Returns the command that registers a name for the victim's process.
+    /// Returns the command that registers a name for the process `cart` on the attacked node.
     fn register(&self, text: &str, value: Blob) -> Command {
         let (process, replicas) = (self.cart.clone(), Replicas::One);
         Command::Register { scope: scope(), name: name(text), process, value, replicas }

@@ -5,7 +5,7 @@ use alloc::collections::BTreeSet;
 use super::*;
 use crate::types::WallTime;
 
-/// Asks the victim to store `length` bytes of saved state for a child.
+/// Asks the attacked node `a` to store `length` bytes of saved state for a child.
 fn offer(c: &mut Cluster, number: u64, length: usize, state: Option<Blob>) {
     let version = CopyVersion { ballot: None, epoch: 1, writer: c.x.key(), sequence: 1 };
     let (origin, saved_at, bytes) = (Stamp::default(), WallTime::default(), length as u64);
@@ -14,7 +14,8 @@ fn offer(c: &mut Cluster, number: u64, length: usize, state: Option<Blob>) {
     c.send(Message::CopyOffer(CopyOffer { scope: scope(), child, header, state }));
 }
 
-/// Returns the offers for which the victim has requested a chunk.
+/// Returns the numbers of the `CopyOffer` messages for which the attacked node has requested a
+/// chunk of the offered state.
 fn fetched(c: &Cluster) -> BTreeSet<u64> {
     let number =
         |of: &Message| if let Message::ChunkRequest(id) = of { Some(id.number) } else { None };
@@ -32,7 +33,7 @@ const FLOODS: &[Row] = &[
         let held = c.node("a").held_copies().count() * LIMIT / 2;
         assert!((STATE_BYTES_MAX..=UNKNOWN_COPIES_BYTES_MAX).contains(&held), "{held}");
 
-        // `UNKNOWN_COPIES_BYTES_MAX` does not apply to a known child.
+        // `UNKNOWN_COPIES_BYTES_MAX` does not apply once the node has the child's specification.
         c.write_spec("100", ChildSpec::new("cart", ""));
         offer(c, 100, LIMIT / 2, Some(bytes(LIMIT / 2)));
         assert!(c.node("a").held_copies().any(|key| key == (scope(), child("100"))));
@@ -50,7 +51,6 @@ const FLOODS: &[Row] = &[
         let deltas = c.received(|message| matches!(message, Message::Delta(_)));
         assert!((1..=33).contains(&deltas), "{deltas}");
     }),
-    // Ordu has no subscriptions to flood, so this row floods a group.
     ("R-9", "one process joins one group, again and again", Bounded, |c| {
         let head = c.copy(&c.a).head();
         for id in 0..500 {
@@ -95,7 +95,8 @@ const FLOODS: &[Row] = &[
         }
         assert_eq!(c.seen.events.len(), 16);
 
-        // The victim reports the suppressed clock difference once the rate limit allows.
+        // The rate limit has suppressed an event about the clock difference. The node under attack
+        // reports that event once the limit allows it.
         for events in [16, 17, 17] {
             c.send(Message::Hello(Hello { wall: WallTime::MAX, ..hello.clone() }));
             assert_eq!(c.seen.events.len(), events);

@@ -1,4 +1,4 @@
-//! Invalid children, forged leases, and invalid settings.
+//! Tests how a node handles invalid children, forged leases, and invalid settings.
 
 use super::*;
 use crate::api::Config;
@@ -93,7 +93,7 @@ fn with_voter(voter: &str) -> Cluster {
     })
 }
 
-/// Sends the victim a lease grant, modified by `change`. Returns whether the victim gets the lease.
+/// Sends node `a` a forged lease grant, modified by `change`. Returns whether `a` gets the lease.
 fn is_granted(c: &mut Cluster, change: fn(&mut LeaseReply)) -> bool {
     let (process, value, replicas) = (c.cart.clone(), bytes(0), Replicas::One);
     let (scope, name) = (Scope::named("locks"), name("lock"));

@@ -1,4 +1,5 @@
-//! Many entries about one name, child or key, which must not cost quadratic time or leak.
+//! Tests that many journal entries about one name, child or key neither take quadratic time nor
+//! leak memory.
 
 use alloc::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {
     c.push();
 }
 
-/// Returns the claim of a child that wants `text` as its name, and loses it to the victim.
+/// Returns a child's claim that asks for the name `text`. The claim loses the name to a process on
+/// the attacked node.
 fn losing_claim(number: u64, text: &str) -> (Key, Blob) {
     let rank_inputs = name_entry(number, u64::MAX >> 1, bytes(0)).rank_inputs;
     let (name, value, includes) = (Some((scope(), name(text))), bytes(0), vec![]);
@@ -88,7 +90,8 @@ const CROWDS: &[Row] = &[
     }),
 ];
 
-/// Runs `attack` for the numbers 0 to 199, and checks that the second hundred leaves no state.
+/// Runs `attack` for the numbers 0 to 199, and checks that the last 100 calls add less than 1,000
+/// bytes to the serialized state of node `a`.
 fn assert_no_leak(c: &mut Cluster, attack: impl Fn(&mut Cluster, u64)) {
     let [before, after] = [0..100, 100..200].map(|numbers| {
         numbers.for_each(|number| attack(c, number));
@@ -107,7 +110,8 @@ fn write_and_delete(c: &mut Cluster, key: &Key, value: Blob) {
     c.write(&Key::Assigned(scope(), child("none")), bytes(0));
 }
 
-/// Starts a cluster that needs leases in `domain`. The node `b` waits for one lease at a time.
+/// Starts a cluster in which the names or children of `domain` need leases. Node `b` requests the
+/// lease for only one child at a time.
 fn with_leases(domain: Domain) -> Cluster {
     Cluster::new(|config| {
         config.modes.insert(domain, Mode::Exclusive);
@@ -169,7 +173,8 @@ fn long_lists_in_entries_are_truncated() {
     let decoded = MemberEntry::decode(&with(10_000, 10_000).encode());
     assert_eq!(decoded, Some(with(KINDS_MAX, STRATEGIES_MAX)));
 
-    // A correct node cannot have more kinds than its peers read.
+    // `Config::check` rejects more than `KINDS_MAX` process kinds, so peers never truncate the list
+    // of a correct node.
     let mut config = Config::new(id("c"), Address::new("c").unwrap());
     config.kinds = (0..=KINDS_MAX).map(|number| format!("{number}")).collect();
     assert!(format!("{:?}", config.check()).contains("TooLarge"));

@@ -10,32 +10,33 @@ use crate::spec::{Accepted, VoterRecord, VoterSet, VoterStore};
 use crate::types::{NodeId, Time, millis};
 use crate::wire::message::{Proposal, Vote, VoteAnswer};
 
-/// How long a voter waits for the proposer to complete an accepted change. After this time, the
-/// voter completes the change itself.
+/// How long a voter waits for the proposer to complete a change of the voter set, after the voter
+/// has accepted the change. After this time, the voter completes the change itself.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The voter set that a node uses, and the node's votes on the next voter set.
 ///
 /// A node persists each promise and acceptance before it sends them.
 ///
-/// Invariant: in `record`, `promised` is not lower than the ballot of `accepted`, and both fields
-/// refer to a change of the current voter set.
+/// Invariants: `record.promised` is not lower than the ballot of `record.accepted`. Both fields
+/// belong to the vote on the successor of the current voter set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Acceptor {
     record: VoterRecord,
-    /// The time at which this node accepted a proposal, or `unfinished` last returned that
-    /// proposal. `COMPLETION_TIMEOUT` runs from this time.
+    /// The start of the `COMPLETION_TIMEOUT`. The timeout starts when this node accepts a proposal,
+    /// and restarts each time `unfinished` returns that proposal.
     accepted_at: Time,
     has_store: bool,
-    /// How long a voter keeps its promises to lease holders.
+    /// How long a voter reserves a lease for its holder after granting or renewing the lease.
     promise: Duration,
     /// The time by which all leases granted under the previous voter set have expired.
     old_leases_expire_at: Time,
-    /// The sequence number of the last request to persist the record.
+    /// The sequence number of the last request to persist the field `record`.
     stored: u64,
-    /// The vote to send once a record is persisted. The tuple holds the sequence number of the
-    /// write, the recipient, and the vote. A new vote replaces a vote that is still waiting here.
-    /// Losing a vote is harmless, because a proposer repeats unanswered proposals.
+    /// The vote to send once `self.record` is persisted. The tuple holds the sequence number of the
+    /// request to persist it, the recipient of the vote, and the vote. A new vote replaces a vote
+    /// that is still waiting here. Losing a vote is harmless, because a proposer repeats unanswered
+    /// proposals.
     waiting: Option<(u64, NodeId, Vote)>,
 }
 
@@ -61,8 +62,8 @@ impl Acceptor {
         &self.record.voter_set
     }
 
-    /// Switches to `voter_set`, which is the current voter set or a later one. Returns the request
-    /// to persist the voter set, if the node has a store.
+    /// Switches to `voter_set`, which must be the current voter set or a later one. Returns the
+    /// request to persist the voter set, if the node has a persistent store.
     pub(crate) fn handle_voter_set(&mut self, now: Time, voter_set: VoterSet) -> Option<Output> {
         assert!(self.record.voter_set.epoch <= voter_set.epoch, "epochs never decrease");
         if self.record.voter_set.epoch < voter_set.epoch {
@@ -81,8 +82,8 @@ impl Acceptor {
     ///
     /// # Errors
     ///
-    /// Returns the vote as an error if the vote is a refusal. The node can send a refusal without
-    /// persisting it.
+    /// Returns a refusing vote if this node refuses the proposal. The node can send a refusal
+    /// without persisting it.
     pub(crate) fn handle_proposal(
         &mut self,
         now: Time,

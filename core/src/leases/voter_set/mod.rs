@@ -12,8 +12,8 @@
 //! ```
 //!
 //! Each change adds or removes one voter, so any majority of the old set shares a voter with any
-//! majority of the new set. The shared voter promises each lease to one holder at a time, so the
-//! two sets never grant conflicting leases. A voter that has switched to the new set grants no
+//! majority of the new set. That common voter grants each lease to only one holder at a time, so
+//! the two sets never grant conflicting leases. A voter that has switched to the new set grants no
 //! leases under the old one.
 //!
 //! Voter sets that differ by more than one change can have disjoint majorities. Two disjoint
@@ -24,8 +24,8 @@
 //! no longer a voter. If the data is lost, the operator must rename the node, or configure the
 //! current voter set with its epoch (version number).
 //!
-//! Each voter set has only one successor. If a proposer fails after voters have accepted its
-//! change, the next proposer completes that change. If there is no next proposer, one of the
+//! At most one change is decided for each voter set. If a proposer fails after voters have accepted
+//! its change, the next proposer completes that change. If there is no next proposer, one of the
 //! accepting voters completes the change.
 //!
 //! Source: each change is decided by Paxos, as in Lamport, "Paxos Made Simple", 2001. The

@@ -14,10 +14,11 @@ use crate::wire::message::{Proposal, Vote, VoteAnswer};
 /// The interval at which a proposal is repeated to voters that have not answered.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// How long an attempt to complete another node's change may take.
+/// The time limit for one attempt to complete a voter set change that another node has left
+/// unfinished.
 const COMPLETION_ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
-/// How many times the delay between attempts can double.
+/// How many times the delay between attempts to change the voter set can double.
 const DOUBLINGS_MAX: u32 = 5;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -41,7 +42,8 @@ pub(crate) struct Proposer {
     pub(crate) next: Option<Time>,
     /// The highest known ballot round.
     round: u64,
-    /// How many attempts in a row failed because of a higher ballot.
+    /// How many attempts to change the voter set failed in a row because a voter had seen a higher
+    /// ballot.
     rejections: u32,
     /// The voters that cannot persist their votes because they have no store.
     without_store: BTreeSet<NodeId>,
@@ -66,7 +68,7 @@ struct Attempt {
     /// The proposed voters. If the first phase finds a proposal that was accepted earlier, the
     /// attempt continues with the voters of that proposal.
     nodes: BTreeSet<NodeId>,
-    /// Whether the attempt is in the second phase.
+    /// Whether the attempt is in the second phase of Paxos, the accept phase.
     is_accepting: bool,
     /// The nodes that have agreed in the current phase. In the first phase, the map value is the
     /// proposal that the node accepted earlier, if any.
@@ -98,14 +100,15 @@ impl Proposer {
         }
     }
 
-    /// Completes an accepted change that its proposer has left unfinished. `nodes` contains the
-    /// proposed voters. Does nothing if another change is queued or running here, because its first
-    /// Paxos phase finds the unfinished change.
+    /// Schedules the completion of a change of the voter set. This node has accepted the change,
+    /// but the original proposer has not finished it. `nodes` contains the proposed voters. Does
+    /// nothing if another change is queued or running on this node. The first Paxos phase of that
+    /// other change discovers the unfinished one.
     pub(crate) fn finish(&mut self, now: Time, nodes: BTreeSet<NodeId>) {
         if self.attempt.is_none() && self.requests.is_empty() {
             self.unfinished = Some(nodes);
-            // All nodes that accepted the change try to complete it. The random delay avoids
-            // competing ballots.
+            // Every node that has accepted this unfinished change of the voter set tries to
+            // complete it. The random delay avoids competing ballots.
             self.next = Some(now + self.random.jittered(PERIOD.saturating_mul(4)));
         }
     }
@@ -131,8 +134,8 @@ impl Proposer {
         error
     }
 
-    /// Handles this node's switch to a new voter set. Answers each queued request if the new set
-    /// already includes the requested change.
+    /// Handles this node's switch to a new voter set. Reports success for each queued change
+    /// request that the new set already fulfills.
     pub(crate) fn handle_voter_set(&mut self, now: Time, voter_set: &VoterSet) {
         self.unfinished = None;
         if self.attempt.as_ref().is_some_and(|own| own.before.epoch < voter_set.epoch) {
@@ -173,8 +176,8 @@ impl Proposer {
         }
     }
 
-    /// Starts an attempt for the first queued change. If no change is queued, starts an attempt for
-    /// another node's unfinished change.
+    /// Starts a Paxos round for the first queued change of the voter set. If no change is queued,
+    /// proposes the change that another node left unfinished, if any.
     fn begin(&mut self, now: Time, me: MemberKey, before: &VoterSet) {
         let mut wanted = self.unfinished.take();
         while let Some((request_id, change)) = self.requests.front() {
@@ -216,7 +219,7 @@ impl Proposer {
                 attempt.answers.insert(from.clone(), None);
                 self.advance(now);
             }
-            // The vote belongs to the other phase of the attempt.
+            // Ignore a vote for a Paxos phase other than the current one.
             VoteAnswer::Promised { .. } | VoteAnswer::Accepted => (),
             VoteAnswer::Rejected { ballot } => {
                 self.round = self.round.max(ballot.round.min(EPOCHS_MAX));
@@ -237,12 +240,12 @@ impl Proposer {
         }
     }
 
-    /// Completes the current phase if a majority of the old voters and a majority of the new voters
-    /// have agreed.
+    /// Completes the current Paxos phase if a majority of the old voters and a majority of the new
+    /// voters have agreed.
     ///
     /// Even the first phase needs a majority of the new voters, as proof that they are reachable.
-    /// An accepted proposal cannot be withdrawn. With unreachable new voters, such a proposal could
-    /// never be decided, and would block all other changes.
+    /// An accepted proposal cannot be withdrawn. If its new voters were unreachable, the proposal
+    /// could never be decided, and would block all other changes of the voter set.
     fn advance(&mut self, now: Time) {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.is_answered()) else {
             return;
@@ -252,8 +255,8 @@ impl Proposer {
             (self.attempt, self.next) = (None, None);
             return self.outputs.push_back(ProposerOutput::Decided(after));
         }
-        // Continue with the highest-ballot proposal that an old voter accepted earlier, if any.
-        // Ignore the report of a voter that is being added.
+        // If voters of the old set have accepted earlier proposals, continue with the proposal that
+        // has the highest ballot. Ignore the answers of voters that are only in the new set.
         let voters =
             attempt.answers.iter().filter(|(node, _)| attempt.before.nodes.contains(*node));
         let accepted = voters.filter_map(|(_, accepted)| accepted.as_ref());
@@ -265,8 +268,9 @@ impl Proposer {
         self.next = Some(now);
     }
 
-    /// Refuses the first queued request if too few voters can persist their votes. A majority of
-    /// both the old and the new voters must have a store.
+    /// Refuses the first queued request to change the voters if too few voters have a store to
+    /// persist their votes. A change needs stores on a majority of the old voters and on a majority
+    /// of the new voters.
     fn give_up_without_stores(&mut self, now: Time) {
         let Some(attempt) = &self.attempt else { return };
         let is_impossible = [&attempt.before.nodes, &attempt.nodes].iter().any(|nodes| {
@@ -283,7 +287,8 @@ impl Proposer {
         }
     }
 
-    /// Drops the current attempt, and starts a new one if there are requests.
+    /// Abandons the current attempt to change the voter set. Schedules a new attempt at once if
+    /// requests are pending.
     pub(crate) fn begin_again(&mut self, now: Time) {
         self.attempt = None;
         self.next = (!self.requests.is_empty()).then_some(now);

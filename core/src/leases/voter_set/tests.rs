@@ -48,7 +48,8 @@ struct Member {
     counter: u64,
     acceptor: Acceptor,
     proposer: Proposer,
-    /// The record on disk. `saving` contains the records that are not written yet.
+    /// The voter's record on the simulated disk. `saving` contains the records that are not written
+    /// yet.
     disk: VoterStore,
     saving: Vec<Output>,
     configured: VoterSet,
@@ -199,9 +200,10 @@ impl Model {
         }
     }
 
-    /// Checks that voter sets with disjoint majorities cannot both grant leases now. A voter can
-    /// grant leases under its current voter set. After a restart, the voter could also use an older
-    /// set from its disk, or any set between these two.
+    /// Checks that any two voter sets that can grant leases now have overlapping majorities. A
+    /// voter can grant leases under its current voter set. After a restart, the voter could also
+    /// use an older set from its disk, or any set with an epoch between the stored set and the
+    /// current set.
     fn check_grants(&self) {
         let live = |voter_set: &&VoterSet| {
             let goes_by = |member: &&Member| {
@@ -361,8 +363,8 @@ fn votes_are_sent_only_after_persisting() {
     assert_eq!(outbid.answer, VoteAnswer::Rejected { ballot });
 }
 
-/// While a slow disk persists a vote, a repeated proposal causes no further write. The vote is sent
-/// once the first write is done.
+/// If a proposal arrives again while a slow disk is still writing the vote, the voter starts no
+/// second write. The voter sends the vote once the write is done.
 #[test]
 fn repeated_proposal_is_persisted_once() {
     let now = Time::ZERO + PROMISE;
@@ -386,7 +388,8 @@ fn repeated_proposal_is_persisted_once() {
     }
 }
 
-/// If a majority of the voters has no store, the request fails at once instead of timing out.
+/// If a majority of the voters has no persistent store, a request to change the voter set fails at
+/// once instead of timing out.
 #[test]
 fn change_fails_without_a_majority_of_stores() {
     let mut proposer = Proposer::new(Random::new(1));

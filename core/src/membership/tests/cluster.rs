@@ -1,8 +1,9 @@
 //! A simulated network that tests [`Membership`] in isolation. It models sessions, delays, lost
 //! messages, broken links, and nodes that are killed or paused.
 //!
-//! Journals are not modelled. Instead, each node sends rows to all peers once a second, one row for
-//! each remembered incarnation. A row contains the `MemberEntry` and the latest journal version.
+//! Journals are not modelled. Instead, each node sends a table to all peers once a second. The
+//! table has one row for each incarnation that the node knows. A row contains the incarnation's
+//! `MemberEntry` and latest journal version.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::format;
@@ -51,8 +52,8 @@ pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     Hello { sent, wall, rule, echo, ring, shared_settings, superseded: None, protocols }
 }
 
-/// Connects `membership` with `peer`, and delivers the peer's answer to the greeting of
-/// `membership`. The peer uses the conflict rule `rule`.
+/// Connects `membership` with `peer`. Then passes `membership` a `Hello` from the peer, as the
+/// answer to its own `Hello`. The peer uses the conflict rule `rule`.
 pub(super) fn answer_greeting(membership: &mut Membership, now: Time, peer: usize, rule: &str) {
     membership.at(now).handle_connected(&id(peer));
     membership.at(now).handle_hello(&id(peer), &greeting(rule, Some(now)));
@@ -94,7 +95,7 @@ pub(super) struct Machine {
     pub(super) frozen: bool,
     alive: bool,
     wall_ahead_ms: i64,
-    /// The delay of the node's timers.
+    /// How late the node's timers fire.
     pub(super) timer_delay: Duration,
     backlog: VecDeque<Delivery>,
     dialling: BTreeSet<Address>,
@@ -115,15 +116,16 @@ pub(super) struct TestCluster {
     /// The id of each open session. The key is the pair of node numbers, in ascending order.
     sessions: BTreeMap<(usize, usize), u64>,
     sessions_made: u64,
-    /// The time at which both nodes learn that their last session has ended. No new session opens
-    /// before that time.
+    /// For each pair of nodes, the time at which both nodes learn that their last session has
+    /// ended. No new session opens before that time.
     ended: BTreeMap<(usize, usize), Time>,
     /// The broken links, as pairs of sender and receiver.
     cut: BTreeSet<(usize, usize)>,
     pub(super) loss_percent: u64,
-    /// Whether nodes stop sending the rows that simulate journal replication. Heartbeats continue.
+    /// Whether the simulated journal replication between nodes is paused. Heartbeats continue.
     pub(super) hold_rows: bool,
-    /// The outputs that tests inspect, with the time and the number of the node.
+    /// The outputs that tests inspect. Each comes with its time and the index of the node that
+    /// produced it.
     pub(super) log: Vec<(Time, usize, MembershipOutput)>,
 }
 
@@ -222,7 +224,7 @@ impl TestCluster {
         self.cut.clear();
     }
 
-    /// Ends the session of two nodes, like a reset connection.
+    /// Ends the session between two nodes, as if their connection was reset.
     pub(super) fn end_session(&mut self, a: usize, b: usize) {
         let (a, b) = (a.min(b), a.max(b));
         if self.sessions.remove(&(a, b)).is_some() {

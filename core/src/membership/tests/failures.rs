@@ -196,8 +196,8 @@ fn own_pause_does_not_count_as_silence() {
         // as down for one heartbeat interval.
         now = now + ms(500) + ms(stopped_ms);
         assert_eq!(step(now, now + ms(499)), 0, "{silent_ms} ms, then {stopped_ms} ms");
-        // After that interval, the measured silence includes the time before and after the pause,
-        // but not the pause itself.
+        // One heartbeat interval after its pause, the node can mark silent members as down again.
+        // Their silence includes the time before and after the pause, but not the pause itself.
         let downs = if silent_ms < 1_000 { 0 } else { 2 };
         let later = step(now + ms(500), now + ms(1_400));
         assert_eq!(later, downs, "{silent_ms} ms, then {stopped_ms} ms");
@@ -212,7 +212,8 @@ fn resumed_node_waits_before_it_trusts_a_refusal() {
         cluster.run_for(ms(40));
         assert_eq!(cluster.all_downs(), [], "seed {seed}");
 
-        // n1 is paused between the refused connections and its check for silent members.
+        // n3 is dead, so n1's connections to it have been refused. n1 is now paused before it can
+        // check for silent members.
         let membership = &mut cluster.machines.get_mut(&1).unwrap().membership;
         let resume = cluster.now + ms(10_000);
         let mut at = resume;
@@ -332,7 +333,7 @@ fn outdated_relay_does_not_make_a_member_visible() {
         cluster.run_for(TIMEOUT + HEARTBEAT);
         cluster.write(3, 5);
 
-        // Only n2 hears n3 again, and n2 lacks the latest part of the journal of n3.
+        // n3 reconnects, but only to n2. n2 still lacks the latest part of n3's journal.
         cluster.hold_rows = true;
         cluster.heal();
         cluster.cut_link(1, 3);
@@ -472,7 +473,8 @@ fn only_a_higher_counter_ends_the_silence() {
     let now = cluster.now + ms(10);
     let membership = &mut cluster.machines.get_mut(&1).unwrap().membership;
 
-    // Only a counter that is higher than the known one ends the silence.
+    // Only a heartbeat counter above the last known one resets the time for which the peer has been
+    // silent.
     let _ = membership.at(now).handle_sender(&peer, incarnation, heartbeat);
     let member_id = membership.current(&peer).unwrap().clone();
     assert_eq!(membership.silence(&member_id, now).unwrap(), before + ms(10));

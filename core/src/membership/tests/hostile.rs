@@ -18,8 +18,8 @@ fn forged_heartbeat(member_id: MemberKey, counter: u64) -> Message {
     Message::Heartbeat(Heartbeat { heartbeat_rows })
 }
 
-/// S15. A faulty peer reports `u64::MAX` as the heartbeat counter of a node. The other members must
-/// still accept the real heartbeats of that node.
+/// Tests invariant S15 of the simulator. A faulty peer reports `u64::MAX` as the heartbeat counter
+/// of a node. The other members must still accept the real heartbeats of that node.
 #[test]
 fn impossible_counter_does_not_silence_a_node() {
     for seed in 0..20 {
@@ -211,8 +211,8 @@ fn each_peer_can_force_one_new_incarnation() {
     assert_eq!(cluster.live(3).len(), 3);
 }
 
-/// A node refuses reports of `Incarnation::NONE`. Otherwise, a faulty peer could exhaust the limit
-/// on journals with invented nodes, which would never be marked as down.
+/// A node refuses a peer's report of a member with `Incarnation::NONE`. Otherwise, a faulty peer
+/// could exhaust the limit on journals with invented nodes, which would never be marked as down.
 #[test]
 fn incarnation_that_never_joined_is_refused() {
     let mut cluster = TestCluster::converged(1, 2);

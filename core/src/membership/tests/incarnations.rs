@@ -51,7 +51,8 @@ fn restart_retires_the_old_incarnation_at_once() {
 }
 
 /// A node restarts while its peers still consider the old process up. The new process listens at
-/// the same address, so the old process must have ended. The node therefore need not wait.
+/// the same address, so the old process must have ended. The node can therefore place children
+/// without waiting for the old process to stop its children.
 #[test]
 fn restarted_node_may_place_children_at_once() {
     for seed in 0..20 {
@@ -172,7 +173,8 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
     cluster.drain(3);
     cluster.run_for(ms(1_000));
 
-    // n3 ignores the first heartbeat, because the rival sent it before n3 knew of the rival.
+    // The incarnation `higher` is a rival of n3: it has the same node id. n3 ignores the rival's
+    // first heartbeat, because that heartbeat was sent before n3 learned of the rival.
     let incarnation = cluster.of(1).incarnation();
     let row = |counter, age_ms| {
         let (member_id, link) = (higher.key(), Link::Open);
@@ -189,12 +191,12 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
     cluster.replay(3, 1, incarnation, 50, row(7, 1_100));
     assert!(cluster.of(3).is_joined());
 
-    // A single heartbeat does not prove that the rival is alive, because the heartbeat may be
-    // delayed.
+    // A single heartbeat does not prove that the rival (a higher incarnation of n3) is alive,
+    // because the heartbeat may be delayed.
     cluster.replay(3, 1, incarnation, 51, row(8, 40));
     assert!(cluster.of(3).is_joined());
 
-    // A rival that keeps sending heartbeats is alive.
+    // The higher incarnation of n3 keeps sending heartbeats, so n3 considers it alive and stops.
     for heartbeat in 1..6 {
         cluster.run_for(ms(500));
         assert!(cluster.of(3).is_joined(), "heartbeat {heartbeat}");
@@ -227,19 +229,21 @@ fn late_report_does_not_prove_a_rival_alive() {
     cluster.drain(3);
     let incarnation = cluster.of(1).incarnation();
 
-    // n1 also knows the rival, but has received no heartbeat from it.
+    // n1 also knows the rival (`higher`, another incarnation of n3), but has received no heartbeat
+    // from it.
     cluster.run_for(ms(2_040));
     cluster.replay(3, 1, incarnation, 50, row(0, 2_039));
-    // n1 then reports the last heartbeat of the rival. The rival sent that heartbeat before n3 knew
-    // of the rival. The heartbeat seems more recent than it is, because `age_ms` does not include
-    // the time that the report spent in transit.
+    // n1 then reports the last heartbeat of the rival, another incarnation with the node id of n3.
+    // The rival sent that heartbeat before n3 knew of the rival. The heartbeat seems more recent
+    // than it is, because `age_ms` does not include the time that the report spent in transit.
     cluster.run_for(ms(900));
     cluster.replay(3, 1, incarnation, 51, row(8, 2_930));
     cluster.run_for(ms(100));
     cluster.replay(3, 1, incarnation, 52, row(9, 3_030));
     assert!(cluster.of(3).is_joined(), "one delayed report proves nothing");
 
-    // A single delayed report does not prove a rival alive, even if its counter is much higher.
+    // n1 reports one more heartbeat of the rival, a higher incarnation of n3. A single delayed
+    // report does not prove that the rival is alive, even if the heartbeat counter has jumped.
     cluster.replay(3, 1, incarnation, 53, row(30, 200));
     assert!(cluster.of(3).is_joined());
     cluster.run_for(ms(3_500));
@@ -306,8 +310,8 @@ fn forgotten_member_is_not_learned_again() {
     let stopped = cluster.member_id(3);
     cluster.unplug(3);
     cluster.run_for(ms(4_500));
-    // A member is forgotten after a day of silence. After that, a node accepts reports of the
-    // member only if the reported silence is shorter than half a day.
+    // A member is forgotten after a day of silence. After that, a node learns the member again from
+    // a peer only if the peer reports that the member has been silent for less than half a day.
     let day = Duration::from_secs(24 * 60 * 60);
     for number in [1, 2] {
         let machine = cluster.machines.get_mut(&number).unwrap();
@@ -370,7 +374,8 @@ fn only_the_latest_incarnation_is_remembered() {
     );
 }
 
-/// A client takes over nothing from stopped members, and does not count toward a majority.
+/// A node with the role `Client` takes over no children from stopped members, and does not count
+/// toward a majority.
 #[test]
 fn client_is_not_counted_and_gets_no_children() {
     for seed in 0..20 {

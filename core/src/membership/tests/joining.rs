@@ -23,7 +23,8 @@ fn node_without_seeds_starts_a_cluster_at_once() {
     assert!(cluster.of(1).may_take_over(cluster.now));
 }
 
-/// A node must join before it leaves, because it needs an incarnation to announce the leave.
+/// A node that is not on the member list must leave the cluster. The node joins first, because it
+/// needs an incarnation to announce the leave.
 #[test]
 fn node_that_is_not_listed_joins_before_it_leaves() {
     let (config, now) = (Config::new(id(1), address(1)), Time::from_millis(5));
@@ -64,8 +65,9 @@ fn node_with_seeds_waits_before_starting_a_cluster() {
     }
 }
 
-/// Only a node's `MemberEntry` tells whether it has finished joining. Counting the node earlier
-/// could produce a quorum that is lost again when the entry arrives.
+/// Only a node's `MemberEntry` tells whether it has finished joining. The node must not count
+/// towards a quorum before the entry arrives. Otherwise, the quorum could be lost again if the
+/// entry shows that the node is still joining.
 #[test]
 fn joining_node_is_not_ready_before_its_entry_arrives() {
     for seed in 0..20 {

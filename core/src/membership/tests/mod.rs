@@ -1,4 +1,4 @@
-//! Tests of several nodes on a model network.
+//! Tests of several nodes on a simulated network.
 
 mod cluster;
 mod failures;

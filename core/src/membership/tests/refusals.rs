@@ -98,8 +98,8 @@ fn next_greeting(peer: &mut Membership, now: Time) -> Hello {
 }
 
 /// n2 joins through n1 and stops at once. The next incarnation of n2 joins through another member,
-/// which does not know of the stopped incarnation. Both incarnations therefore get the same
-/// counter.
+/// which does not know of the stopped incarnation. The incarnation counter therefore does not
+/// increase, and is the same in both incarnations.
 #[test]
 fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
     let mut cluster = TestCluster::converged(1, 1);

@@ -107,7 +107,7 @@ fn hostile_frames_change_nothing() {
     for frame in [reply, ended] {
         assert_eq!(a.handle_frame(key(0), &frame), Ok(Arrival::Nothing));
     }
-    // The peer uses an id twice.
+    // The peer reuses the key of an open call for a monitor.
     let monitor = Header::Monitor { to: key(1), key: call.key, number: 1 };
     let frame = a.encode(&monitor, &[]);
     assert_eq!(b.handle_frame(key(1), &frame), Err(WireError::Malformed));
@@ -205,7 +205,7 @@ enum Step {
     Cancel(Index),
     /// Answers a call of the other node.
     Answer(Index),
-    /// Reports the end of the process to a monitor of the other node.
+    /// Notifies one of the other node's monitors that the monitored process has ended.
     End(Index),
     /// Delivers one of the frames in flight from this node, possibly out of order.
     Deliver(Index),
@@ -234,7 +234,7 @@ fn steps() -> impl Strategy<Value = (usize, Step)> {
     (0..2_usize, step)
 }
 
-/// A node, its users and its process.
+/// One of the two simulated nodes, with its calls, its monitors and its test process.
 #[derive(Default)]
 struct Side {
     peer: Peer<u32>,
@@ -242,10 +242,11 @@ struct Side {
     in_flight: Vec<Blob>,
     /// The tags of the open calls and monitors.
     open: BTreeMap<u32, CallKey>,
-    /// The unanswered calls of the other node, each with its message. Includes calls from ended
-    /// sessions.
+    /// The calls from the other node that this node has not answered, each with its message.
+    /// Includes calls from ended sessions.
     calls: Vec<(RemoteCall, u32)>,
-    /// The monitors of the other node, including those of ended sessions.
+    /// The monitors that the other node has set on this node's process, including those from ended
+    /// sessions.
     monitors: BTreeSet<RemoteCall>,
     /// The last message that the process received.
     received: u32,
@@ -306,7 +307,8 @@ impl Side {
 #[derive(Default)]
 struct World {
     sides: [Side; 2],
-    /// The number of tags and messages so far.
+    /// The number of steps so far. Each step uses this number as the unique id of its call, monitor
+    /// or message.
     tags: u32,
 }
 

@@ -241,7 +241,8 @@ fn monitors_report_one_end() {
         assert_eq!(net.handle(at, RouterInput::Started { number: NUMBER }), []);
     }
 
-    // A monitor continues in the next session, even if the monitor was created without a session.
+    // A monitor stays active after a reconnect, even if it was created while the nodes were
+    // disconnected.
     assert_eq!(net.handle(0, monitor(4, 1)), []);
     assert_eq!(net.disconnect(), []);
     assert_eq!(net.handle(0, monitor(5, 1)), []);

@@ -112,7 +112,8 @@ impl SingleNode {
     }
 }
 
-/// The node must not recurse for each granted name, because test threads have a small stack.
+/// One input grants the leases on 5,000 names. If the node recursed once per name, it would
+/// overflow the small stack of the test thread.
 #[test]
 fn many_names_are_granted_in_one_input() {
     let mut cluster = SingleNode::new();
@@ -184,8 +185,9 @@ fn conflict_loser_gets_and_keeps_no_leased_names() {
     assert!(held(&cluster).is_none());
 }
 
-/// The loser of a conflict unregisters the contested name, so the winner can no longer merge the
-/// loser's state. The loser must therefore not wait for the winner.
+/// The process that has lost a name conflict normally waits until the winner has merged its state.
+/// Here, the loser unregisters the name, which makes the merge impossible. The loser must therefore
+/// stop waiting.
 #[test]
 fn conflict_loser_can_unregister_the_contested_name() {
     let mut cluster = SingleNode::new();

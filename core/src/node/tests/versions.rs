@@ -1,8 +1,8 @@
 //! Clusters with nodes of other protocol versions, and with a relay that changes values.
 //!
-//! An impostor simulates a node of another version: the test changes the version range in its
-//! `Hello` messages. Ids such as `C-3` label kinds of bad input: `C` for copies of journals, and
-//! `D` for decoding.
+//! To simulate a node of another version, a test changes the version range in the node's `Hello`
+//! messages. The comments of some tests name a kind of bad input with an id such as `C-3`. `C`
+//! stands for a faulty copy of a journal, and `D` for a decoding problem.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -38,7 +38,7 @@ fn number(name: &str) -> usize {
 struct Cluster {
     now: Time,
     nodes: BTreeMap<usize, Node>,
-    /// The versions that each node announces.
+    /// The protocol versions that each node announces.
     ranges: Vec<ProtocolRange>,
     sessions: BTreeSet<[usize; 2]>,
     /// Two nodes that cannot connect.
@@ -52,7 +52,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts one node for each range. `n1` is the seed of the others.
+    /// Starts one node for each range of protocol versions. `n1` is the seed of the others.
     fn new(ranges: &[ProtocolRange], cut: Option<[usize; 2]>) -> Self {
         let mut cluster = Self { ranges: ranges.to_vec(), cut, ..Self::default() };
         let address = |node| Address::new(id(node).as_str()).unwrap();
@@ -106,7 +106,8 @@ impl Cluster {
             return;
         }
         if let Message::Hello(hello) = &mut envelope.message {
-            // An impostor of an old version must not see the newer versions of its peer.
+            // A node that simulates an old protocol version must not see that its peer supports
+            // newer versions.
             hello.protocols = if self.ranges[to] == OLDEST { OLDEST } else { self.ranges[from] };
         }
         let mut frame = encode_frame(&envelope);
@@ -140,7 +141,7 @@ impl Cluster {
         self.run_for(1);
     }
 
-    /// Sets the only metadata of the cluster to `right`.
+    /// Writes the value `"right"` to the cluster's only metadata key.
     fn write_metadata(&mut self, node: usize) {
         let (scope, key) = (Scope::named("default"), Name::new("key").unwrap());
         let (value, replicas) = (Some(Blob::from("right")), Replicas::One);
@@ -151,7 +152,8 @@ impl Cluster {
         self.nodes[&node].metadata().next().unwrap().1
     }
 
-    /// Writes entries that only a newer version would write.
+    /// Writes `entries` directly into the journal of `node`, to simulate a node with newer
+    /// software.
     fn put(&mut self, node: usize, entries: &[(Blob, Blob)]) {
         for (key, value) in entries.iter().cloned() {
             self.nodes.get_mut(&node).unwrap().replication.put(key, value);
@@ -179,7 +181,8 @@ impl Cluster {
         self.nodes[&node].member_id().unwrap().clone()
     }
 
-    /// Checks that `n2` shows a forged value until it has a session with the writer `n0`.
+    /// Checks that `n2` has a forged metadata value. Then connects `n2` to `n0`, which wrote the
+    /// real value, and checks that `n2` gets the real value.
     #[track_caller]
     fn assert_owner_repairs_the_copy(&mut self) {
         assert_eq!(self.metadata(2), Blob::from("wrong"));
@@ -263,7 +266,8 @@ fn node_without_a_common_version_is_refused() {
     assert!(cluster.reports.contains(&(1, Output::Event(event))), "{:?}", cluster.reports);
     assert_eq!(cluster.nodes[&1].members().count(), 1);
 
-    // A node that can only join such a cluster stops, and reports the reason.
+    // If a node has no protocol version in common with its only seed, the node stops and reports
+    // the reason.
     let mut cluster = Cluster::new(&[OURS, DISTANT], None);
     cluster.run_for(30);
     let reason = cluster.reports.iter().find_map(|(node, output)| {
@@ -273,8 +277,9 @@ fn node_without_a_common_version_is_refused() {
     assert!(reason.is_some_and(|reason| reason.contains(&expected(1))), "{reason:?}");
 }
 
-/// Returns entries that this version cannot decode: first those that end with their writer, then
-/// those that must outlive it.
+/// Returns two lists of journal entries that this version of Ordu cannot decode. The entries in the
+/// first list disappear when the member that wrote them stops. The entries in the second list must
+/// outlive that member.
 fn future_entries() -> [Vec<(Blob, Blob)>; 2] {
     let (scope, name) = (Scope::named("default"), Name::new("cart").unwrap());
     let child = ChildId::from_bytes([1; 16]);
@@ -291,7 +296,7 @@ fn future_entries() -> [Vec<(Blob, Blob)>; 2] {
     [owned.iter().map(entry).collect(), shared.iter().map(entry).collect()]
 }
 
-/// D-10: an entry has an unknown format.
+/// Bad input D-10: a journal entry has an unknown format.
 #[test]
 fn unknown_entries_are_relayed_and_shared_ones_outlive_their_writer() {
     let [owned, shared] = future_entries();
@@ -374,7 +379,8 @@ fn unknown_entries_count_once_in_each_incarnation() {
     cluster.run_for(10);
     assert_eq!(adopted(&cluster), 60);
 
-    // The report of a later incarnation makes the node begin a new journal.
+    // When the node hears of a later incarnation of itself, it starts a new incarnation with a new
+    // journal.
     let before = cluster.member_id(1);
     let later = Incarnation { counter: before.incarnation().counter + 1, nonce: 1 };
     let node = cluster.nodes.get_mut(&1).unwrap();
@@ -384,7 +390,7 @@ fn unknown_entries_count_once_in_each_incarnation() {
     assert_eq!(adopted(&cluster), 60);
 }
 
-/// C-3: two copies have different values at the same version.
+/// Bad input C-3: two copies of a journal have different values at the same version.
 #[test]
 fn value_that_a_relay_has_changed_is_fetched_again() {
     let mut cluster = Cluster::new(&[OURS; 3], Some([0, 2]));
@@ -394,8 +400,9 @@ fn value_that_a_relay_has_changed_is_fetched_again() {
     cluster.assert_owner_repairs_the_copy();
 }
 
-/// C-19: a value changes without a new version. A relay reports that tombstones were removed, so
-/// the receiver replaces its whole correct copy by the relay's forged copy.
+/// Threat C-19: a value in a journal changes without a new version. A node relays another member's
+/// journal, forges a value in it, and reports that old tombstones were dropped. The receiver could
+/// have missed deletions, so it replaces its whole correct copy with the forged one.
 #[test]
 fn value_that_a_relay_has_replaced_is_fetched_again() {
     let mut cluster = Cluster::new(&[OURS; 3], Some([0, 2]));
@@ -403,7 +410,8 @@ fn value_that_a_relay_has_replaced_is_fetched_again() {
     cluster.run_for(3);
     assert_eq!(cluster.metadata(2), Blob::from("right"));
 
-    // The journal's writer really deletes an entry, so the version that the relay reports exists.
+    // The relay will report that tombstones were removed up to some version. The journal's owner
+    // writes and deletes an entry, so that this version really exists.
     let (owner, key) = (cluster.member_id(0), Blob::from([127]));
     let replication = &mut cluster.nodes.get_mut(&0).unwrap().replication;
     replication.put(key.clone(), Blob::default());

@@ -79,7 +79,8 @@ fn members_share_keys_evenly() {
     }
 }
 
-/// Members with short names that differ in one character must get even shares and distinct points.
+/// Members with short names that differ in one character must get even shares of the keys, and
+/// distinct points on the ring.
 #[test]
 fn members_with_similar_names_share_keys_evenly() {
     let numbers = || (0..10).map(|number: u16| number.to_string());
@@ -125,8 +126,8 @@ fn double_weight_gets_double_share() {
 
 #[test]
 fn key_at_a_point_belongs_to_it() {
-    // Test the exact position of each point and the positions beside it, which random keys rarely
-    // hit.
+    // Test the exact position of each point on the hash ring, and the two adjacent positions.
+    // Random keys rarely hit these positions.
     let ring = ring_of(0..4);
     for &point in &ring.points {
         let place = point & !0xffff;
@@ -140,8 +141,8 @@ fn key_at_a_point_belongs_to_it() {
     assert_eq!(ring.next_at(u64::MAX), 0, "the top wraps to the bottom");
 }
 
-/// Reference implementation of [`Ring::candidates`]: compares all points with all positions of the
-/// key.
+/// Reference implementation of [`Ring::candidates`]: compares every ring point of every member with
+/// each of the 16 ring positions to which `key` hashes.
 fn candidates_by_scan(ring: &Ring, key: &[u8]) -> Vec<NodeId> {
     let hash = hash128(key);
     let (first, step) = (hash as u64, (hash >> 64) as u64 | 1);

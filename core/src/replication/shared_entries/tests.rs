@@ -201,8 +201,8 @@ impl Simulation {
         values.max().map(|(_, value)| value)
     }
 
-    /// Checks that the given node no longer shows a value after receiving a write that supersedes
-    /// the value. Key 0 is never deleted, so it must have a value once any write of it has arrived.
+    /// Checks that the node `at` has no visible value for which it has received a superseding
+    /// write. Key 0 is never deleted, so it must have a value once any write of it has arrived.
     fn check(&self, at: usize, seed: u64) {
         let site = &self.sites[at];
         for (key, value) in site.entries.values() {

@@ -87,7 +87,8 @@ fn relays_bridge_missing_session_with_writer() {
         world.disconnect(0, index);
         world.put(0, &blob("cart"), &blob("1"));
         world.run_until_idle();
-        // In both trees, n0 sends to n1 directly, so no relay forwards the write to n1.
+        // Each write is relayed along two trees. In both trees, n0 sends to n1 directly, so no
+        // relay forwards the write to n1.
         let late: &[usize] = if index == 1 { &[1] } else { &[] };
         assert_eq!(lacking(&world), late);
         world.advance(HEARTBEAT_INTERVAL);
@@ -208,7 +209,8 @@ fn relaying_bounds_messages_per_node() {
     for (count, writer, busiest, deltas, hops) in relayed {
         let expected = Cost { writer, busiest, deltas, acks: count - 1, hops };
         assert_eq!(cost(count, 16, &[]), expected);
-        // A silent relay does not increase the number of hops.
+        // If one node forwards nothing, the write still reaches all nodes in the same number of
+        // hops.
         assert_eq!(cost(count, 16, &[count / 2]).hops, hops);
     }
 }

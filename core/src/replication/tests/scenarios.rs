@@ -86,7 +86,7 @@ fn joiner_never_sees_partial_journal() {
 
 /// A joining node loses its session while it receives a large journal. If the node reconnects to
 /// another peer, that peer sends only the missing entries. If the node reconnects to the journal's
-/// owner, the owner may also repeat one send window of deltas.
+/// owner, the owner may also resend deltas, at most as many as can be in flight at once.
 #[test]
 fn bootstrap_resumes_after_broken_session() {
     for owner_returns in [false, true] {
@@ -115,8 +115,9 @@ fn bootstrap_resumes_after_broken_session() {
         assert_eq!(world.nodes[2].closed_head(&member_id(0)), 2_000);
         let missing = usize::try_from(2_000 - need).expect("at most 2,000") / SMALL_BUDGET.entries;
         let again = world.deltas_sent - sent;
-        // n2 does not acknowledge the entries of the unfinished transfer. The owner therefore
-        // resends them until n2 requests the missing ones.
+        // n2 does not acknowledge the entries of the unfinished transfer. The journal's owner
+        // therefore resends even the entries that n2 already has, until n2 requests the missing
+        // ones.
         let window = if owner_returns { 256 } else { 0 };
         assert!(again <= missing + window + 10, "{again} deltas for {missing} missing ones");
         world.check();
@@ -191,7 +192,8 @@ fn incomplete_transfer_does_not_block_older_head() {
     for number in 0..20 {
         world.put(0, &blob(&format!("key-{number}")), &blob("1"));
     }
-    // n1 has the first 20 writes of n0. n2 has received only a part of all 40 writes when n0 stops.
+    // n0 makes 40 writes and then stops. By then, n1 has the first 20 writes, and n2 is midway
+    // through a transfer of all 40.
     world.run_until_idle();
     world.disconnect(0, 1);
     for number in 0..20 {
@@ -311,8 +313,8 @@ fn returning_non_member_gets_full_journal() {
     world.assert_converged();
 }
 
-/// Returns a world in which n0 wrote five keys. The copy on node `index` has the correct version,
-/// but one wrong key.
+/// Returns a world in which n0 wrote five keys. Node `index` has a copy of n0's journal with the
+/// correct version, but with one wrong key.
 fn world_with_corrupt_copy(seed: u64, index: usize) -> World {
     let mut world = World::connected(seed, 3, SMALL_BUDGET);
     for key in ["a", "b", "c", "d", "e"] {
@@ -400,7 +402,7 @@ fn full_journal_transfer_resumes_after_lost_session() {
     let missing = usize::try_from(102 - copy.need(0)).unwrap();
     world.isolate(1);
 
-    // n0 repeats no entries that have already arrived.
+    // Node 0 does not resend the entries that node 1 has already received.
     let deltas_sent = world.deltas_sent;
     world.connect(0, 1);
     world.run_for(2 * SECOND);
@@ -456,8 +458,8 @@ fn forged_writes_are_removed_when_owner_returns() {
         );
     }
 
-    // n0 reports its real version, which is below the forged one. n1 and n2 therefore fetch n0's
-    // journal again.
+    // n0 reports the real version of its journal, which is lower than the version of the forged
+    // write. n1 and n2 therefore fetch n0's journal again.
     world.connect_all();
     world.run_for(15 * SECOND);
     assert!(!world.refused.is_empty(), "n0 receives writes that it did not make");
@@ -470,8 +472,8 @@ fn forged_writes_are_removed_when_owner_returns() {
     assert_eq!(value_on(&world, 1, 0, "c"), Some(blob("1")), "new writes are accepted again");
 }
 
-/// A delayed heartbeat from a journal's owner reports a lower version than n1's copy has. n1 must
-/// not fetch the journal again.
+/// n1 has a copy of n0's journal, and receives a delayed heartbeat in which n0 reports an older
+/// version of that journal. n1 must not fetch the journal again.
 #[test]
 fn late_heartbeat_does_not_invalidate_newer_copy() {
     let mut world = World::connected(1, 3, DeltaLimits::default());
