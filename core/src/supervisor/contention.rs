@@ -25,7 +25,7 @@ use core::time::Duration;
 use crate::api::{Event, Output, StopReason};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateSet;
-use crate::supervisor::children::Child;
+use crate::supervisor::child::Child;
 use crate::supervisor::runs::{AfterStop, Instance, RunPhase};
 use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildId, ChildKey, NodeId, Scope, Time};

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::StoredValue;
 use crate::effect::Effect;
-use crate::supervisor::children::Child;
+use crate::supervisor::child::Child;
 use crate::supervisor::transfers::Transfers;
 use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::{STATE_BYTES_MAX, UNKNOWN_COPIES_BYTES_MAX};

@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{Config, Event, Output, StateLoss};
 use crate::effect::Effect;
-use crate::supervisor::children::Child;
+use crate::supervisor::child::Child;
 use crate::supervisor::runs::RunPhase;
 use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};

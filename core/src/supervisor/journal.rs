@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::api::{ChildMove, GivenUp, Output, StopReason, ViewChange};
 use crate::effect::Effect;
 use crate::spec::Outcome;
-use crate::supervisor::children::{Assigned, Child, ChildClaim, DeletedClaim, Handover};
+use crate::supervisor::child::{Assigned, Child, ChildClaim, DeletedClaim, Handover};
 use crate::supervisor::runs::AfterStop;
 use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::HANDOVERS_MAX;

@@ -13,6 +13,7 @@
 //! child. A child is *unclaimed* if it has not ended and no member that is up claims it. So when a
 //! member goes down, other members claim the children that ran there.
 
+mod child;
 mod children;
 mod contention;
 mod copies;
@@ -52,7 +53,7 @@ use crate::types::{
 use crate::wire::entry::{DeletionReason, EndedEntry, Key, SpecEntry};
 use crate::wire::message::ClaimKey;
 
-pub(crate) use crate::supervisor::children::Child;
+pub(crate) use crate::supervisor::child::Child;
 use crate::supervisor::children::Children;
 use crate::supervisor::copies::HeldCopies;
 use crate::supervisor::handover::KeptStates;

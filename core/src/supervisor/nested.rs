@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use crate::api::StopReason;
 use crate::placement::candidates::CandidateSet;
-use crate::supervisor::children::Child;
+use crate::supervisor::child::Child;
 use crate::supervisor::runs::{AfterStop, RunPhase};
 use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildId, ChildKey, Set, Time};

@@ -29,7 +29,7 @@ use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateSet;
 use crate::spec::{Candidate, Choice, Exclusion, Outcome, Restart};
-use crate::supervisor::children::Child;
+use crate::supervisor::child::Child;
 use crate::supervisor::contention::ClaimTurn;
 use crate::supervisor::loads::Loads;
 use crate::supervisor::{Context, Supervisor};

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::{Event, StartReason};
 use crate::effect::Effect;
 use crate::spec::Restart;
-use crate::supervisor::children::Child;
+use crate::supervisor::child::Child;
 use crate::supervisor::runs::RunPhase;
 use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::STATE_BYTES_MAX;
