@@ -28,11 +28,12 @@ pub(crate) struct Claimant {
     /// Whether the process is running. `false` while the process is starting, waiting for a lease,
     /// or waiting for a restart.
     pub(crate) running: bool,
-    /// Whether the process has ever run, even if it now waits for a restart.
+    /// Whether the process is known to have run. Unlike `running`, the field can be `true` while
+    /// the process waits for a restart.
     pub(crate) has_run: bool,
     pub(crate) value: Blob,
-    /// For a claim on a name: the fencing token of the lease, which may be granted or only
-    /// requested. `None` if the claim needs no lease, or is a claim on a child.
+    /// The fencing token of the lease on the claimed name. The token is set even before the lease
+    /// is granted. `None` if the claim needs no lease, or is a claim on a child.
     pub(crate) token: Option<FencingToken>,
 }
 
@@ -146,9 +147,8 @@ impl ClaimIndex {
         after: Option<Claimant>,
         loss: DeletionReason,
     ) -> Option<(Option<Holder>, Option<DeletionReason>)> {
-        // Leased names ignore the configured conflict rule, because the latest lease always wins.
-        // For such names, the default rule prefers the highest ballot, which belongs to the latest
-        // lease.
+        // For a leased name, the latest lease must win, whatever conflict rule is configured. So
+        // use the default rule, which picks the lease with the highest ballot.
         let by_ballot = Rule::default();
         let is_name = matches!(claim_key, ClaimKey::Name(..));
         let rule = if is_name && is_leased(config, claim_key) { &by_ballot } else { &config.rule };
@@ -184,7 +184,7 @@ impl ClaimIndex {
         winner != loser && better == Some(winner)
     }
 
-    /// Returns the claimants of `claim_key`, best first.
+    /// Returns the claimants of `claim_key`, sorted by the conflict rule with the winner first.
     pub(crate) fn claimants(&self, claim_key: &ClaimKey) -> Cow<'_, [Claimant]> {
         match self.claim_keys.get(claim_key) {
             Some(Claimants::Plain(process, stamp)) => {
@@ -236,8 +236,8 @@ impl ClaimIndex {
     }
 }
 
-/// Replaces a claim, and keeps `claimants` sorted by the conflict rule. `before` is the process of
-/// the old claim, and `after` is the new claim.
+/// Removes the claim of the process with the id `before`, and inserts the claim `after`. Keeps
+/// `claimants` sorted by `rule`, which decides conflicts between claims.
 fn replace(
     rule: &Rule,
     claimants: &mut Vec<Claimant>,
@@ -260,8 +260,8 @@ fn replace(
     }
 }
 
-/// If the holder of a name has changed, returns the new holder and the reason why the previous
-/// holder lost the name. `was` is the previous holder.
+/// Compares the current holder of a name with the previous holder `was`. If they differ, returns
+/// the current holder and the reason why the previous holder lost the name.
 fn holder_change(
     was: Option<Holder>,
     claimants: &[Claimant],
@@ -283,7 +283,8 @@ fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
 }
 
 /// Sorts `claimants` by a user-defined conflict rule. The result does not depend on the previous
-/// order. Uses an insertion sort, because the standard library's sort can panic on a cyclic rule.
+/// order. Uses an insertion sort, because the standard library's sort can panic if the rule is
+/// cyclic (a beats b, b beats c, c beats a).
 fn sort_by_rule(rule: &Rule, claimants: &mut [Claimant]) {
     if claimants.len() < 2 {
         return;
@@ -313,8 +314,8 @@ pub(crate) fn is_leased(config: &Config, claim_key: &ClaimKey) -> bool {
 
 /// Returns whether `a` and `b` conflict, so that only one of them can keep `claim_key`.
 ///
-/// Two processes that run the same child are not rivals for a *name*. Their conflict over the child
-/// already stops one of them.
+/// Two processes that run the same child do not conflict over a *name*. They already conflict over
+/// the child, and that conflict stops one of them.
 pub(crate) fn are_rivals(claim_key: &ClaimKey, a: &Claimant, b: &Claimant) -> bool {
     let is_name = matches!(claim_key, ClaimKey::Name(..));
     let is_of_one_child = is_name && a.child.is_some() && a.child == b.child;

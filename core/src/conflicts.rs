@@ -10,11 +10,11 @@
 //!     │──── journal ──────────────────────────▶│ sees the record of the merge: is removed
 //! ```
 //!
-//! The loser stops only when it receives a notice from the winner. The loser does not stop merely
-//! because it sees a winning claim, since the process with that claim may not be running. The claim
-//! of the winner or of the loser can disappear before the merge, for example when the winner stops.
-//! In that case, the loser restarts if it is supervised. A process that has lost a conflict sends
-//! no notices and merges no state, so two processes never stop each other.
+//! The loser stops only when it receives a notice from the winner. Seeing the winner's claim is not
+//! enough, because the winner may not be running. The claim of the winner or of the loser can
+//! disappear before the merge, for example when the winner stops. A supervised loser then restarts.
+//! A process that has lost a conflict sends no notices and merges no state, so two processes never
+//! stop each other.
 
 use alloc::collections::VecDeque;
 use core::cell::RefCell;
@@ -38,16 +38,17 @@ pub(crate) struct Conflicts {
     /// The local processes that have lost a conflict and are stopping or stopped, by process
     /// number.
     pub(crate) frozen: Map<u64, FrozenLoser>,
-    /// Conflict notices that arrived before the winner's journal entry. The keys are the loser's
-    /// process number and the winner's incarnation.
+    /// Messages that tell the loser of a conflict to stop, and that arrived before the winner's
+    /// claim or specification. The keys are the loser's process number and the winner's
+    /// incarnation.
     notices: Map<u64, Map<MemberId, ConflictNotice>>,
-    /// One record for each merge of a loser's state into a winner on this node. The key is the
-    /// loser's incarnation and process number.
+    /// The conflict losers that had their state merged into a winning process on this node. The key
+    /// is the loser's incarnation and process number.
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
     rounds: u64,
-    /// The contested children and names on which a claim has changed since this node last sent
-    /// conflict notices. This set batches the changes, so each losing process gets only one notice
-    /// even if a delta changes many claims on a name.
+    /// The children and names for which a conflict has changed since this node last notified the
+    /// losing processes. One delta can change many claims on a name. With this set, each losing
+    /// process still gets only one notice.
     pub(crate) changed: Set<ClaimKey>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -58,23 +59,23 @@ pub(crate) struct Conflicts {
 pub(crate) struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
-    /// The outcome to record for the child that the loser runs; `None` if the child continues.
+    /// How the loser's child ends; `None` if the child continues.
     ///
     /// The child ends only if the conflict is about the name in the child's specification. If the
     /// conflict is about a name registered at run time, the child restarts without that name. If
     /// the winner and the loser run the same child, the winner continues to run it.
     outcome: Option<Outcome>,
     round: u64,
-    /// The state that the loser handed over when it stopped. The outer `None` means that the loser
-    /// has not stopped yet.
+    /// The state that the losing process handed over when it stopped. The outer `None` means that
+    /// the process has not stopped yet.
     state: Option<Option<Blob>>,
 }
 
 /// Records that a local process has won a conflict and merged the state of the losing process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MergedLoser {
-    /// The sequence number of the conflict after which the winner merged the loser's state. The
-    /// loser can restart and lose another conflict, which then has a higher sequence number.
+    /// The sequence number of the conflict that led to this merge. The loser can restart and lose
+    /// another conflict, which then has a higher sequence number.
     round: u64,
     pub(crate) winner: u64,
     /// The journal key of the claim of the process that lost the conflict.
@@ -87,7 +88,8 @@ pub(crate) struct LocalState<'a> {
     pub(crate) claim_index: &'a ClaimIndex,
     pub(crate) registry: &'a Registry,
     pub(crate) supervisor: &'a Supervisor,
-    /// Caches the results of `is_unbeaten`, which visits all names of a process.
+    /// Whether each process wins all its conflicts. This cache avoids repeated scans of all names
+    /// of a process.
     pub(crate) unbeaten: RefCell<Map<u64, bool>>,
 }
 
@@ -123,8 +125,8 @@ impl Conflicts {
         states.flatten().for_each(visit);
     }
 
-    /// Returns whether a process on this node has lost a conflict. A process also counts if this
-    /// node has buffered a winner's conflict notice for it.
+    /// Returns whether a process on this node has lost a conflict. A loss counts once the winner
+    /// reports it, even before the winner's claim arrives.
     pub(crate) fn has_losers(&self) -> bool {
         !self.notices.is_empty() || !self.frozen.is_empty()
     }
@@ -133,11 +135,12 @@ impl Conflicts {
         self.notices.values().map(Map::len).sum()
     }
 
-    /// Resends the unanswered messages of conflicts. A winning process notifies each loser again,
-    /// and a losing process sends its state to the winner again.
+    /// Resends the unanswered messages that resolve conflicts between processes. A winning process
+    /// again tells each loser that it has lost. A losing process again sends its state to the
+    /// winner.
     pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>) {
-        // Dropping the buffered conflict notices is safe. While the winner of a conflict runs, its
-        // node resends the notice at each heartbeat.
+        // Each buffered notice tells a process that it has lost a conflict. Dropping them is safe,
+        // because a running winner's node resends its notices at each heartbeat.
         self.notices.clear();
         for claim_key in &own.claim_index.contested {
             self.notify(own, claim_key);
@@ -148,7 +151,8 @@ impl Conflicts {
         }
     }
 
-    /// Notifies the processes that have lost a conflict over a child or name in `self.changed`.
+    /// For each child or name in `self.changed` with conflicting claims, notifies the losing
+    /// processes.
     pub(crate) fn notify_changed(&mut self, own: &LocalState<'_>) {
         for claim_key in &mem::take(&mut self.changed) {
             if own.claim_index.contested.contains(claim_key) {
@@ -193,8 +197,8 @@ impl Conflicts {
         let loser = own.claim(&notice.claim_key, own.me, notice.loser);
         let Some(loser) = &loser else { return };
         let Some(winner) = &winner else {
-            // This node still lacks the claim of the winning process, or the specification of the
-            // child that this process runs. Keep the notice until both have arrived.
+            // Keep the notice until this node has the winner's claim and, if the winner is a child,
+            // its specification.
             self.notices.get_or_default(notice.loser).insert(from.clone(), notice);
             return;
         };
@@ -234,8 +238,9 @@ impl Conflicts {
         self.offer(own, number);
     }
 
-    /// Passes the state of a process that lost a conflict and stopped to the winning process, which
-    /// runs on this node and merges the state. `from` is the member that ran the loser.
+    /// Handles the state of a process that stopped after losing a conflict. The winning process
+    /// runs on this node, and merges that state into its own. `from` is the member that ran the
+    /// loser.
     pub(crate) fn handle_loser_state(
         &mut self,
         own: &LocalState<'_>,
@@ -269,8 +274,8 @@ impl Conflicts {
         self.effects.push_back(Effect::Merged { number });
     }
 
-    /// Removes the local process `number`, which has lost a conflict. The winning process, on
-    /// `member_id`, has merged the loser's state.
+    /// Handles the news that a conflict's winner on `member_id` has merged the state of the loser,
+    /// the local process `number`. Removes the loser.
     pub(crate) fn handle_merged(&mut self, member_id: &MemberId, number: u64, entry: MergedEntry) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let winner = ProcessId { member_id: member_id.clone(), number: entry.winner };
@@ -280,9 +285,9 @@ impl Conflicts {
         if !is_ours {
             return;
         }
-        // Use the outcome for the loser that this node stored when the conflict began. Computing
-        // the outcome again could give a different result, because the winner's claim may have
-        // changed.
+        // When the conflict began, this node stored the loser's `Outcome`. Use that stored value.
+        // Computing the outcome again could give a different result, because the winner's claim may
+        // have changed.
         let outcome = frozen_loser.outcome.clone();
         self.frozen.remove(&number);
         self.effects.push_back(Effect::Release { number, outcome });
@@ -327,7 +332,8 @@ impl Conflicts {
     }
 
     /// Sends the state of the process `number`, which has lost a conflict, to the winning process.
-    /// Sends nothing unless the loser has stopped and both processes still have their claims.
+    /// Does so only if the loser has stopped and both processes still claim the contested child or
+    /// name.
     fn offer(&mut self, own: &LocalState<'_>, number: u64) {
         self.resume_if_over(own, number);
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
@@ -340,9 +346,9 @@ impl Conflicts {
         self.effects.push_back(Effect::SendToIncarnation { to, message });
     }
 
-    /// Cancels a pending merge if the winner or the loser of the conflict no longer claims the
-    /// contested key. The loser is the stopped process `number`. If the merge is cancelled, a
-    /// supervised loser restarts.
+    /// The process `number` has lost a conflict. Ends that conflict if the winner or the loser no
+    /// longer claims the contested child or name. The winner then does not merge the loser's state.
+    /// The stopped loser restarts if it is supervised.
     fn resume_if_over(&mut self, own: &LocalState<'_>, number: u64) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let FrozenLoser { claim_key, winner, state: Some(state), .. } = frozen_loser else {

@@ -14,9 +14,9 @@ use crate::wire::{Plane, decode_frame, encode_frame, plane_of};
 ///
 /// A driver is the simplest way to run Ordu in your own event loop. The caller owns the clocks, the
 /// sessions and the processes. The caller must
-/// * pass every event to [`handle`](Self::handle), every received frame to
+/// * pass every `Input` to [`handle`](Self::handle), every received frame to
 ///   [`handle_frame`](Self::handle_frame), and every message to [`route`](Self::route);
-/// * when no other event is ready, carry out the outputs that [`poll_output`](Self::poll_output)
+/// * when no further input is ready, carry out the outputs that [`poll_output`](Self::poll_output)
 ///   returns, in order;
 /// * pass [`Input::Tick`] at the time that [`poll_timeout`](Self::poll_timeout) returns, or
 ///   earlier.
@@ -60,7 +60,7 @@ impl<T: Clone + Ord> Driver<T> {
         Self { node, router, now, is_unflushed: false }
     }
 
-    /// Returns the state machine for members, names and children.
+    /// Returns the `Node`, the state machine that manages members, names and children.
     pub const fn node(&self) -> &Node {
         &self.node
     }
@@ -126,8 +126,9 @@ impl<T: Clone + Ord> Driver<T> {
         }
     }
 
-    /// Returns the next output, or `None` if there is none. When the outputs run out, passes
-    /// [`Input::Flush`] to the node if the node needs a flush.
+    /// Returns the next output, or `None` if there is none. When the outputs run out, the driver
+    /// passes [`Input::Flush`] to the node if needed. The node then sends the messages that it has
+    /// batched.
     pub fn poll_output(&mut self) -> Option<DriverOutput<T>> {
         if let Some(output) = self.router.poll_output() {
             return Some(output_of_router(output));
@@ -146,8 +147,8 @@ impl<T: Clone + Ord> Driver<T> {
         node.into_iter().chain(self.router.poll_timeout()).min()
     }
 
-    /// Converts an output of the node. Also forwards changes of members, names and processes to the
-    /// router.
+    /// Converts a node's `Output` to a `DriverOutput`. Also tells the router about changed members,
+    /// names and processes.
     fn output_of_node(&mut self, output: Output) -> DriverOutput<T> {
         let routed = match &output {
             Output::Send { to, envelope } => {

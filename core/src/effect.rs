@@ -1,4 +1,4 @@
-//! Effects that the inner state machines request from the node.
+//! Effects: actions that the components of a node, such as the supervisor, ask the node to perform.
 
 use alloc::string::String;
 
@@ -10,11 +10,11 @@ use crate::types::{Blob, ChildKey, MemberId};
 use crate::wire::entry::{DeletionReason, Entry, Key, RankInputs};
 use crate::wire::message::Message;
 
-/// An effect that an inner state machine requests. [`Node`](crate::Node) carries out effects in
-/// order.
+/// An action that a component of the node, such as the supervisor, requests. [`Node`](crate::Node)
+/// carries out effects in order.
 ///
-/// `number` is the local id of a process. `rank_inputs` decide which process wins a conflict over a
-/// child or name.
+/// In the variants, the field `number` is the local id of a process. The field `rank_inputs`
+/// decides which process wins a conflict over a child or name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Effect {
     /// Write an entry to this node's journal. `key` is already encoded.
@@ -29,8 +29,8 @@ pub(crate) enum Effect {
     /// Write the copy of a child's state to the store, or delete the copy if `value` is `None`.
     /// Does nothing if the node has no store.
     StoreCopy { key: ChildKey, value: Option<StoredValue> },
-    /// All nodes that must keep a copy of a child's saved state have confirmed their copy. This
-    /// node answers the requests that wait for this confirmation.
+    /// A child's saved state has been copied to all required nodes, and each has confirmed it.
+    /// Answer the requests that wait for these copies.
     Copied { key: ChildKey },
     /// Pass an output to the caller of the node, unchanged.
     Emit(Output),
@@ -41,25 +41,26 @@ pub(crate) enum Effect {
     /// A process has stopped. The node releases the process's names, group memberships and pending
     /// requests.
     Removed { number: u64 },
-    /// A process has lost a name conflict and must stop. `conflict` is its stop reason.
+    /// A process has lost a conflict over a child or name, and must stop. `conflict` is its stop
+    /// reason.
     Freeze { number: u64, conflict: NameConflict },
     /// The loser of a conflict has stopped, and hands over `state` to the winner.
     Frozen { number: u64, state: Option<Blob> },
     /// The winner of a conflict has merged the loser's state, so the node removes the losing
-    /// process. `outcome` is set if the child that this process ran also ends permanently.
+    /// process. `outcome` is set if the loser's child also ends permanently.
     Release { number: u64, outcome: Option<Outcome> },
-    /// A conflict between two processes ended before the winner merged the loser's state, because
-    /// one of them no longer claims the child or name. The loser has already stopped. It restarts
-    /// from `state`, or ends if it is unsupervised.
+    /// Restart the stopped process `number` from `state`, or end it if it is unsupervised. The
+    /// process lost a conflict over a child or name. Before the winner merged the loser's state,
+    /// the winner or the loser dropped its claim.
     Resume { number: u64, state: Option<Blob> },
     /// The process `number` has won a conflict and merged the loser's state. The winner gets a
     /// higher epoch (run number) than all other processes that run the same child.
     Merged { number: u64 },
     /// Delete this node's copy of a stopped incarnation's journal.
     DeleteJournal { member_id: MemberId },
-    /// The child of the process `number` has exceeded its restart budget on this node, and must
-    /// move to another node. `failures` is the number of recent failures, and `reason` describes
-    /// the last one.
+    /// The child that runs as process `number` has exceeded its restart budget on this node, and
+    /// must move to another node. `failures` is the number of recent failures, and `reason`
+    /// describes the last one.
     GiveUp { number: u64, failures: u32, reason: String },
 }
 

@@ -40,33 +40,33 @@ pub struct Config {
     /// the code of a process. Maximum: 1,024 kinds.
     pub kinds: Vec<String>,
     /// Code upgrades, as pairs of an old and a new process kind. The node runs children of the old
-    /// kind with the code of the new kind. [`kinds`](Self::kinds) must contain both kinds. These
-    /// children keep their old specifications. The program that drives the node must therefore
-    /// convert their arguments, states and messages between the two kinds.
+    /// kind with the code of the new kind. [`kinds`](Self::kinds) must contain both kinds. An
+    /// upgraded child keeps its old specification. The program that drives the node must therefore
+    /// convert the child's arguments, states and messages between the two kinds.
     pub replaced_kinds: Vec<(String, String)>,
     /// Whether the node has a durable store ([`Output::Store`](crate::Output::Store)). The store
     /// keeps this node's copies of child states. It also keeps cluster-wide data, such as child
     /// specifications and metadata. Default: `false`.
     ///
-    /// If a request changes cluster-wide data, the node replies only after it has stored the
-    /// change, even if the request's timeout has passed. After a restart of the whole cluster, the
-    /// node waits up to `min_members_wait` for the other nodes that run children. The node then
-    /// restores the stored entries.
+    /// If a request changes cluster-wide data, the node stores the change before it replies. The
+    /// reply can therefore come after the request's timeout. After a restart of the whole cluster,
+    /// the node waits up to `min_members_wait` for the other nodes that run children. The node then
+    /// restores the data from its store.
     pub has_store: bool,
     /// The role of the node. Default: [`Role::Worker`], which runs children.
     pub role: Role,
     /// Labels set by the operator, visible to all members.
     pub labels: Labels,
     /// Initial metadata of registries. After joining, the node writes each key that has no value
-    /// yet. Concurrent writes by other members take precedence over this metadata.
+    /// yet. These writes lose to concurrent ones, unless the node knows that the key was deleted.
     pub metadata: BTreeMap<(Scope, Name), Blob>,
     /// The exported state of an earlier cluster. After joining, the node adds the exported
     /// children, metadata and member list to the new cluster. The node skips anything that the new
     /// cluster already has.
     ///
     /// Set this field on one or more members of a new cluster. Do not set it in a running cluster.
-    /// A running cluster may have forgotten children that have ended since the export, so the node
-    /// could start them again.
+    /// There, the node could restart children that have ended since the export and are already
+    /// forgotten.
     pub restore: Export,
     /// The nodes that may be members. The list must include this node. Default: all nodes. Set the
     /// same list on all nodes.
@@ -92,7 +92,7 @@ pub struct Config {
     /// How long the cluster remembers a silent member and its journal. Default: 24 h. A forgotten
     /// node can only join again as a new incarnation.
     ///
-    /// Members keep a record of each ended child until all members have acknowledged it. A silent
+    /// Members keep a record of each ended child until all members acknowledge the record. A silent
     /// member therefore prevents the removal of these records. Each record takes a few hundred
     /// bytes. If more than two million such records pile up, the cluster immediately forgets the
     /// member that has been down the longest.
@@ -120,29 +120,29 @@ pub struct Config {
     /// How many members must have joined before this node starts children. Clients do not
     /// [count](Role::counts). Default: 1.
     ///
-    /// With a value above 1, the first members of a new cluster wait for more members, and do not
-    /// take all children themselves. Once the minimum has been reached, the node keeps starting
-    /// children even if the number of members drops again.
+    /// A value above 1 makes the first members of a new cluster wait for more members, so that they
+    /// do not start all children themselves. Once the minimum has been reached, the node keeps
+    /// starting children even if the number of members drops again.
     pub min_members: usize,
     /// How long a newly started node waits for `min_members` members to join. Default: 30 s.
     ///
-    /// After a restart of the whole cluster, a node with a persistent store also waits up to this
-    /// long for the other workers (nodes that run children). Any worker's store can hold the newest
-    /// copy of a child's state. If a worker is still missing after the wait, the child can
-    /// therefore start from an outdated copy.
+    /// After a restart of the whole cluster, a node with a durable store also waits up to this
+    /// long for the other workers (nodes that run children). The node waits because any worker's
+    /// store may hold the newest copy of a child's state. If a worker is still missing after the
+    /// wait, a child may start from an outdated copy.
     pub min_members_wait: Duration,
     /// Whether a membership change moves running children to the members that their placement
     /// strategy now prefers. Default: [`Rebalance::ACTIVE`].
     pub rebalance: Rebalance,
-    /// The node leaves the cluster once this many children have failed here but run well on other
-    /// nodes. Such failures suggest that this node is unhealthy. By default there is no limit. A
+    /// If this many children fail on this node but run well on other nodes, this node leaves the
+    /// cluster. Such failures suggest that this node is unhealthy. By default there is no limit. A
     /// limit of 0 is treated as 1.
     ///
-    /// A child counts towards this limit if it first exceeded its restart budget on this node, and
-    /// then ran on another node for [`Budget::within`](crate::Budget::within) without a failure.
+    /// To count, a child must first exceed its restart budget on this node. It must then run on
+    /// another node for [`Budget::within`](crate::Budget::within) without a failure.
     pub unfit_after: Option<usize>,
-    /// The weight of the node. With ring, random and bounded placement, the node's share of the
-    /// children is proportional to its weight. Default: [`Weight::DEFAULT`].
+    /// The weight of the node. With `Placement::Ring`, `Random` and `Bounded`, the node's share of
+    /// the children is proportional to its weight. Default: [`Weight::DEFAULT`].
     pub weight: Weight,
     /// Custom placement strategies. Default: none. A child with a custom strategy runs only on
     /// nodes that list the strategy here.
@@ -160,8 +160,8 @@ pub struct Config {
     /// The journal holds all replicated data that the node writes: names, groups, metadata, and the
     /// records of started and ended children. If its journal is full, a node refuses requests that
     /// add to the journal ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). To
-    /// guard against faulty members, a node limits its copy of each other journal to four times
-    /// this size.
+    /// guard against faulty members, a node limits its copy of any member's journal to four times
+    /// `journal_bytes_max`.
     ///
     /// A node can restore the cluster's children and metadata from an export or from its durable
     /// store. The node then writes all of them to its own journal. If they do not fit, the node
@@ -175,8 +175,8 @@ pub struct Config {
     /// members.
     pub all_journals_bytes_max: usize,
     /// Up to this cluster size, a node sends its writes directly to all members. Default: 16. In
-    /// larger clusters, members relay the writes. Set the same value on all nodes, or some writes
-    /// may be delayed until the next heartbeat.
+    /// larger clusters, members relay the writes. Set the same value on all nodes. Otherwise, some
+    /// writes may be delayed until the next heartbeat.
     ///
     /// With relaying, a node in a cluster of n members sends each write to only 2 log₂ n members.
     /// However, the write reaches the last member after log₂ n network delays instead of one.
@@ -190,9 +190,9 @@ pub struct Config {
     /// The durable store for this node's votes on changes of the voter set. Default: none. If the
     /// stored voter set is newer than `voters`, the node uses the stored set.
     pub voter_store: VoterStore,
-    /// What happens to the children of each supervisor, and to the names of each registry, when the
-    /// network splits. Default: each side of the split runs all children, and registers names
-    /// independently. Two nodes reject each other if their `modes` differ.
+    /// How each supervisor and each registry behaves when the network splits. Default: each side of
+    /// the split runs all children, and registers names independently. Two nodes reject each other
+    /// if their `modes` differ.
     ///
     /// In a registry with [`Mode::Exclusive`], a process holds a name only under a lease. In a
     /// registry with [`Mode::Stopping`], a node without a quorum releases the names that its
@@ -262,8 +262,7 @@ impl Config {
         let registries: Vec<Scope> = self.metadata.keys().map(|(scope, _)| *scope).collect();
         let metadata_keys = registries.chunk_by(|a, b| a == b).map(<[_]>::len).max();
         let metadata_bytes = self.metadata.values().map(|value| value.len().max(1)).max();
-        // The loop below rejects zero. If zero is valid for a setting, `max(1)` lets it pass that
-        // check.
+        // The loop below rejects zero. Settings that may be zero use `max(1)` to pass that check.
         let settings = [
             ("heartbeat_interval", ms(self.heartbeat_interval), usize::MAX),
             ("digest_interval", ms(self.digest_interval), usize::MAX),
@@ -366,8 +365,9 @@ impl Config {
         self.mode(Domain::Registry(scope)).is_exclusive()
     }
 
-    /// Returns whether supervised children are forbidden to hold names in the registry `scope`. A
-    /// registry forbids this if its mode can take a name away from a running process.
+    /// Returns whether supervised children are forbidden to hold names in the registry `scope`.
+    /// Every mode except `Eventual` forbids this. Those modes take a name away from a running
+    /// process when the quorum is lost or the lease expires.
     pub(crate) fn excludes_children(&self, scope: Scope) -> bool {
         self.mode(Domain::Registry(scope)) != Mode::default()
     }
@@ -400,8 +400,8 @@ pub enum ConfigError {
         /// The setting.
         what: &'static str,
     },
-    /// A setting is above its limit. If `Config::metadata` is too large, store the data outside the
-    /// cluster instead.
+    /// A setting is above its limit. If the setting is `Config::metadata`, store that data outside
+    /// the cluster instead.
     #[error("{what} of {value} exceeds the limit of {max}")]
     TooLarge {
         /// The setting.

@@ -14,7 +14,7 @@ use crate::wire::message::CallFailure;
 
 pub use crate::api::error::{child::*, node::*};
 
-/// This node has not declared the requested registry or namespace for process groups. The name
+/// The requested registry or process group namespace is not declared on this node. The name
 /// probably has a typo.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("{name:?} is not declared on this node; declared are {}", declared.join(", "))]
@@ -53,7 +53,7 @@ pub enum RequestError {
     #[error(transparent)]
     UnknownRegistry(#[from] UnknownRegistry),
     /// The journal (replicated data) of `node` is full. Nothing was changed. Remove names, groups,
-    /// children or metadata there, use another node, or raise
+    /// children or metadata from `node`, use another node, or raise
     /// [`Config::journal_bytes_max`](crate::Config::journal_bytes_max) on all nodes.
     #[error(
         "the journal of node {node} has reached {max} bytes; remove names or children there, or \
@@ -101,10 +101,9 @@ pub enum WriteError {
     /// unregister a name or change its value.
     #[error("process {process} is not registered as {name}")]
     NotHolder {
-        /// The requested name, or the name of the requested group.
+        /// The registered name or the group that the request refers to.
         name: Name,
-        /// The process that the request gave as the holder of the name, or as a member of the
-        /// group.
+        /// The process that was specified in the request.
         process: ProcessId,
     },
     /// The value of the name differs from the expected value. Retry with the current value.
@@ -132,9 +131,10 @@ pub enum WriteError {
         /// The requested name.
         name: Name,
     },
-    /// Children cannot hold names in this registry, because the registry's [`Mode`](crate::Mode)
-    /// can take a name away from a running process. Register an unsupervised process, or configure
-    /// that mode for the child's supervisor instead of the registry.
+    /// The process runs a supervised child, and this registry accepts only unsupervised processes.
+    /// Every non-default [`Mode`](crate::Mode) has this restriction, because it can take a name
+    /// away from a running process. Register an unsupervised process, or set the mode on the
+    /// child's supervisor instead of the registry.
     #[error("process {process} runs a child, which cannot hold names of this registry")]
     RunsChild {
         /// The process.
@@ -171,8 +171,9 @@ pub enum WriteError {
         /// The node.
         node: NodeId,
     },
-    /// The request would upgrade the children of `kind`, but no member has newer code for them.
-    /// Start a member with that code first.
+    /// The request would upgrade the children of `kind`, but no member is configured to replace
+    /// `kind` with a newer kind. First start a member that lists the replacement in
+    /// `Config::replaced_kinds`.
     #[error("no member has code that replaces the kind {kind}; start such a member first")]
     NotReplaced {
         /// The kind.
@@ -191,18 +192,18 @@ pub enum WriteError {
     /// applies.
     #[error("the member list has {count} names; the maximum is {max}")]
     TooManyMembers {
-        /// Number of names on the list.
+        /// Number of nodes on the member list.
         count: usize,
         /// Maximum number of members.
         max: usize,
     },
     /// The deadline passed before enough members reported that they had stored the change. The
-    /// change may still take effect. If the request changes metadata or the member list, this node
-    /// has already stored the change. Repeat such a request to keep waiting for the other members.
-    /// An update of a name's value also times out if other users keep changing that value.
+    /// change may still take effect. If the request changed metadata or the member list, this node
+    /// has already stored the change. In that case, repeat the request to wait for the other
+    /// members. An update of a name's value also times out if other users keep changing that value.
     #[error("the deadline passed before {wanted} members confirmed the change")]
     TimedOut {
-        /// The required number of members.
+        /// The number of members that had to confirm the change.
         wanted: usize,
     },
     /// The request refers to an unregistered name, or to a child that is not running. Nothing was
@@ -242,9 +243,9 @@ pub enum CallError {
         /// How long the caller waited.
         timeout: Duration,
     },
-    /// The called process is waiting for the result of this call, directly or through other
-    /// processes. The process could therefore never reply. Nothing was delivered. Make the call in
-    /// a separate task, and do not wait for that task in the message handler.
+    /// The called process could never reply, because it is itself waiting for this call, directly
+    /// or through other processes. Nothing was delivered. Make the call in a separate task, and do
+    /// not wait for that task in the message handler.
     #[error("process {process} waits for this call, and cannot reply to it")]
     WouldDeadlock {
         /// The process.

@@ -55,9 +55,9 @@ pub enum Event {
     Conflict(Conflict),
     /// A process of this node lost a conflict, and its state was merged into the winning process.
     Merged {
-        /// The process that continues.
+        /// The process that won the conflict and keeps running.
         winner: ProcessId,
-        /// Local id of the process that lost.
+        /// Local id of the process that lost the conflict.
         loser: u64,
     },
     /// A child has moved. Its old process ran on this node, and its new process has received the
@@ -67,7 +67,8 @@ pub enum Event {
         child: ChildId,
         /// Local id of the stopped process that produced the state.
         number: u64,
-        /// The node of the new process. This can be the local node, if the child has moved back.
+        /// The node that runs the child's new process. This can be the local node, if the child has
+        /// moved back.
         to: NodeId,
         /// The size of the child's state, in bytes.
         bytes: usize,
@@ -91,8 +92,8 @@ pub enum Event {
         child: ChildId,
         /// The node that has the state.
         source: NodeId,
-        /// The node that starts the child instead of this node: `source`, or a member that is
-        /// connected to `source`. With `None`, the child starts on this node without the state.
+        /// The node that now starts the child. It is either `source` or a member that is connected
+        /// to `source`. `None` means that the child starts on this node, without its state.
         next: Option<NodeId>,
     },
     /// This node is starting a child, and has asked the members for the newest
@@ -104,10 +105,11 @@ pub enum Event {
         /// The age of the saved state from which the child starts, or `None` if no copy of the
         /// state was found.
         age: Option<Duration>,
-        /// The members that are up but did not answer. They may have a newer copy.
+        /// The members that are up but did not answer. They may have a newer copy of the child's
+        /// state.
         silent: Vec<NodeId>,
     },
-    /// The process of a child ended or did not start on this node. The node restarts the child
+    /// On this node, the process of a child ended or failed to start. The node restarts the child
     /// after `backoff`.
     ChildFailed {
         /// The child.
@@ -135,9 +137,9 @@ pub enum Event {
         child: ChildId,
         /// The kind of the child.
         kind: String,
-        /// Why the most suitable member cannot run the child; `None` if the placement strategy
-        /// chose no member. [`Node::explain`](crate::Node::explain) lists the reasons for all
-        /// members.
+        /// Why the child cannot run on the member that passes the most placement checks. `None` if
+        /// a member could run the child, but the placement strategy chose no member.
+        /// [`Node::explain`](crate::Node::explain) lists the reasons for all members.
         obstacle: Option<Exclusion>,
     },
     /// This node started its own cluster, because no seed answered. Other nodes that cannot reach
@@ -150,10 +152,11 @@ pub enum Event {
         seeds: Vec<Address>,
     },
     /// After a restart of the whole cluster, this node has stopped waiting for the missing `nodes`.
-    /// If those nodes have stored newer states of children than the restarted nodes, the newer
-    /// states are lost. See [`Config::min_members_wait`](crate::Config::min_members_wait).
+    /// A child's newest state is lost if it is stored only on those nodes. See
+    /// [`Config::min_members_wait`](crate::Config::min_members_wait).
     StoresMissing {
-        /// The worker nodes that have not restarted.
+        /// The workers (nodes that run children) that are still not up after the restart of the
+        /// cluster.
         nodes: Vec<NodeId>,
     },
     /// The wall clocks of this node and a peer differ by more than
@@ -164,12 +167,12 @@ pub enum Event {
         peer: NodeId,
         /// The time on this node's wall clock.
         ours: WallTime,
-        /// The clock of the peer.
+        /// The time on the peer's wall clock.
         theirs: WallTime,
     },
-    /// This node refused a session, because the settings of the peer are incompatible. Nodes with
-    /// different conflict rules, hash ring versions, voters, lease settings or partition modes
-    /// could run the same child twice.
+    /// This node refused a session, because the settings of the peer are incompatible. All nodes
+    /// must have the same conflict rule, hash ring version, voters, lease settings and partition
+    /// modes. Otherwise, they could run the same child twice.
     Incompatible {
         /// The peer.
         peer: NodeId,
@@ -184,11 +187,11 @@ pub enum Event {
     /// This node's lease on a child or a name has expired, because no majority of the voters
     /// renewed the lease.
     LeaseExpired(ClaimKey),
-    /// This node has gained or lost a quorum. The quorum is either the majority of the voters, or
-    /// the quorum of a supervisor or registry in the mode [`Stopping`](crate::Mode::Stopping).
+    /// This node has gained or lost a quorum. The event is about either the majority of the voters,
+    /// or the quorum of a supervisor or registry in [`Stopping`](crate::Mode::Stopping) mode.
     Quorum {
-        /// The supervisor or registry that needs the quorum; `None` if the quorum is the majority
-        /// of the voters.
+        /// The supervisor or registry that needs the quorum. The value is `None` if the quorum is a
+        /// majority of the voters.
         domain: Option<Domain>,
         /// Whether this node has the quorum.
         met: bool,
@@ -206,11 +209,12 @@ pub enum Event {
         /// Why the message was not delivered.
         failure: CallFailure,
     },
-    /// This node ignored an invalid message or session of a peer, or the peer has exceeded a limit.
+    /// A peer has exceeded a limit, or this node has ignored an invalid message or session from a
+    /// peer.
     Refused {
         /// The peer.
         peer: NodeId,
-        /// Why the message or session was invalid, or which limit applies.
+        /// Why the peer's message or session was invalid, or which limit caused the refusal.
         reason: String,
     },
 }
@@ -223,7 +227,7 @@ pub enum StateLoss {
     /// and 512 KiB if the process has lost a conflict.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
-        /// The length of the state.
+        /// The size of the process's final state, in bytes.
         bytes: usize,
         /// The limit.
         max: usize,
@@ -240,8 +244,8 @@ pub enum StateLoss {
     /// The node is leaving, and no other member can run the child.
     #[error("no other member can run the child")]
     NoEligibleMember,
-    /// The node is leaving, and the handover of its children has stalled for too long. The limit is
-    /// the sum of [`failure_timeout`](crate::Config::failure_timeout) and
+    /// The node is leaving, and the handover of its children has stalled for too long. The timeout
+    /// is the sum of [`failure_timeout`](crate::Config::failure_timeout) and
     /// [`start_timeout`](crate::Config::start_timeout).
     #[error("no member started the child from the state in time")]
     TimedOut,

@@ -16,7 +16,7 @@ use crate::wire::entry::DeletionReason;
 pub struct GivenUp {
     /// The node.
     pub node: NodeId,
-    /// Number of failures within the [period](crate::Budget::within) of the budget.
+    /// Number of failures within the [period](crate::Budget::within) of the child's restart budget.
     pub failures: u32,
     /// The error message of the child's last failure, truncated to 1,024 bytes.
     pub reason: String,
@@ -25,10 +25,10 @@ pub struct GivenUp {
 /// A child in quarantine. No node starts the child, because the child exceeded its restart budget
 /// on too many nodes.
 ///
-/// [`Command::Release`](crate::Command::Release) ends the quarantine. A child can also be in
-/// quarantine after exceeding its budget on fewer than [`Budget::nodes`](crate::Budget::nodes)
-/// nodes, if no other member can run it. In that case, the quarantine also ends when a new member
-/// can run the child.
+/// [`Command::Release`](crate::Command::Release) ends the quarantine. A quarantine normally begins
+/// when the child has exceeded its budget on [`Budget::nodes`](crate::Budget::nodes) nodes. It
+/// begins earlier if no other member can run the child. In that case, the quarantine ends by itself
+/// once a new member can run the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Quarantined {
@@ -50,10 +50,12 @@ pub struct CandidateView {
     pub node: NodeId,
     /// Why the member cannot run the child; `None` if it can.
     pub exclusion: Option<Exclusion>,
-    /// Number of other children that run on the member, or are assigned to it.
+    /// The number of children that run on the member or are assigned to it. The count excludes the
+    /// child that the `Explanation` describes.
     pub children: usize,
-    /// Number of other children on the member that have the same supervisor and placement key as
-    /// this child. Always 0 if the child uses ring placement.
+    /// Number of the member's other children with this child's supervisor and
+    /// `ChildSpec::placement_key`. The number is 0 if this child has no such key or uses the `Ring`
+    /// strategy.
     pub with_same_key: usize,
 }
 
@@ -80,17 +82,17 @@ pub struct Explanation {
     /// The key that determines the child's position on the consistent-hash ring.
     pub placement_key: Blob,
     /// One entry for each node that claims to run the child, even if that node is down. There is
-    /// normally one entry, and none during a move.
+    /// normally one entry. There is none while the child moves between nodes.
     pub claims: Vec<ClaimView>,
-    /// The member that starts the child if the child is not running. The placement strategy chooses
-    /// this member. Until the strategy has chosen, `owner` is the member that must call the
-    /// strategy. That member is the first in `candidates` that can run the child.
+    /// The member that is responsible for starting the child. At first, this is the first member in
+    /// `candidates` that can run the child. That member calls the placement strategy, and the
+    /// strategy's choice then becomes the `owner`.
     pub owner: Option<NodeId>,
     /// The member on which the child should run, if the child currently runs on a different member.
     /// [`Rebalance`](crate::placement::Rebalance) determines whether the child moves there.
     pub preferred_node: Option<NodeId>,
-    /// The child's most recent moves, oldest first. The list has at most 8 moves, and only those
-    /// that this node has seen.
+    /// The child's most recent moves between nodes, as seen by this node, oldest first. The list
+    /// has at most 8 moves.
     pub history: Vec<ChildMove>,
     /// All live members, in their order on the consistent-hash ring.
     pub candidates: Vec<CandidateView>,
@@ -119,7 +121,7 @@ pub struct ClaimView {
     pub epoch: u64,
 }
 
-/// Why the member that must start a child does not start it yet.
+/// The reason why the start of a child is delayed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Delay {
@@ -135,7 +137,6 @@ pub enum Delay {
     NoMemberChosen,
     /// This node sees too few members to run the child ([`Mode`](crate::Mode)).
     NoQuorum,
-    /// The child is moving to another node, and has not yet started there with its transferred
-    /// state.
+    /// The child and its state are moving to another node. The child has not yet started there.
     AwaitsState,
 }

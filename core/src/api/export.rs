@@ -13,10 +13,10 @@ use crate::wire::entry::{Entry as _, Key, SpecEntry};
 /// The cluster-wide state: the children that have not ended, the metadata of registries, and the
 /// member list (if the cluster has one).
 ///
-/// [`Node::export`](crate::Node::export) returns an export, and
-/// [`Config::restore`](crate::Config::restore) passes the export to the nodes of a new cluster.
-/// Each child keeps its id, name and creation time. The export does not contain the state of
-/// processes, so each child starts again from its start arguments.
+/// [`Node::export`](crate::Node::export) creates an `Export`, and
+/// [`Config::restore`](crate::Config::restore) passes it to the nodes of a new cluster. Each child
+/// keeps its id, name and creation time. The export does not contain the state of processes, so
+/// each child starts again from its start arguments.
 ///
 /// # Example
 ///
@@ -75,7 +75,7 @@ impl Export {
     /// Decodes an export.
     ///
     /// Never panics. A forged length prefix can make the decoder allocate up to 2 GiB. If `bytes`
-    /// is shorter than 1 MiB, the limit is 16 MiB.
+    /// is shorter than 1 MiB, such a prefix can make it allocate up to 16 MiB.
     ///
     /// # Errors
     ///

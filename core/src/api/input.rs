@@ -51,7 +51,7 @@ pub enum Input {
     /// [`Output::Reply`](crate::Output::Reply), at the latest after `timeout`. The reply has the id
     /// of the request.
     Request {
-        /// A new id, chosen by the caller.
+        /// The id of the request. The caller must choose a new id for each request.
         request_id: u64,
         /// The longest time that the user waits for the reply.
         timeout: Duration,
@@ -75,7 +75,7 @@ pub enum Input {
     Persisted {
         /// The `number` from the `Output::Persist` that this input answers.
         number: u64,
-        /// Whether the record is stored durably.
+        /// Whether the record from the `Output::Persist` is stored durably.
         is_stored: bool,
     },
     /// The new seed addresses, which replace all earlier ones. The node dials the seeds to which it
@@ -89,13 +89,13 @@ pub enum Input {
         /// The value of the record.
         value: StoredValue,
     },
-    /// The combined result of every [`Output::Store`](crate::Output::Store) up to and including the
-    /// output `number`.
+    /// The combined result of every [`Output::Store`](crate::Output::Store) with a number up to and
+    /// including `number`.
     Stored {
         /// The number of the last `Output::Store` that `result` covers.
         number: u64,
-        /// `Ok` if the changes to the store would survive a power loss. After an error, the node
-        /// stops.
+        /// `Ok` if the changes are durable, so that they survive a power loss. If the result is an
+        /// error, the node stops.
         result: Result<(), String>,
     },
 }
@@ -188,7 +188,7 @@ pub enum Command {
         scope: Scope,
         /// The name.
         name: Name,
-        /// The process, which must hold the name.
+        /// The process that holds the name. The request fails if this process is not the holder.
         process: ProcessId,
     },
     /// Replace the value stored with a name, if the current value equals `expected`.
@@ -204,7 +204,7 @@ pub enum Command {
         /// The new value.
         value: Blob,
     },
-    /// Make a process a member of a group, or replace the metadata of an existing member.
+    /// Add a process to a group. If the process is already in the group, replace its metadata.
     JoinGroup {
         /// The namespace of the group.
         scope: Scope,
@@ -224,7 +224,7 @@ pub enum Command {
         /// The process, which must be a member of the group.
         process: ProcessId,
     },
-    /// Wait until this node has received all writes that a causal token refers to.
+    /// Wait until this node has received all writes that `token` identifies.
     CatchUp {
         /// The token.
         token: CausalToken,
@@ -232,8 +232,8 @@ pub enum Command {
     /// Leave the cluster. Other members take over the children of this node, with their states.
     Leave,
     /// Wait until more than half of the members are up and have finished joining. If `SetMembers`
-    /// has set a member list, the majority is computed from the listed nodes. Otherwise, it is
-    /// computed from all members, up or down, [except clients](crate::Role::counts).
+    /// has set a member list, only the listed nodes count. Otherwise, the total includes all
+    /// members, up or down, [except clients](crate::Role::counts).
     AwaitMajority,
     /// Wait until all live members have the same state, and no work is in progress.
     Converged,
@@ -243,7 +243,7 @@ pub enum Command {
         scope: Scope,
         /// The key of the metadata.
         key: Name,
-        /// The new value; `None` deletes it.
+        /// The new value, or `None` to delete the current value.
         value: Option<Blob>,
         /// How many members must store the change before the node replies.
         replicas: Replicas,
@@ -252,7 +252,7 @@ pub enum Command {
     SetMembers {
         /// The nodes that may be members. `None` allows all nodes.
         members: Option<BTreeSet<NodeId>>,
-        /// How many members must store the list before the node replies.
+        /// How many members must store the new member list before the node replies.
         replicas: Replicas,
     },
     /// Remove a member. The node can join again as a new incarnation.
@@ -263,8 +263,8 @@ pub enum Command {
         /// its children first.
         at_once: bool,
     },
-    /// Save [copies](crate::Copies) of a child's state, and wait until the copies are stored. The
-    /// node keeps sending the copies even after a timeout.
+    /// Save [copies](crate::Copies) of a child's state, and wait until the copies are stored. If
+    /// the request times out, the node still keeps sending the copies.
     SaveCopy {
         /// The local id of the child's process.
         number: u64,
@@ -281,7 +281,7 @@ pub enum Command {
     },
     /// Upgrade `percent` percent of the children of `kind` to [newer
     /// code](crate::Config::replaced_kinds). The other children run the old code. If no member can
-    /// run a child with the code (old or newer) selected for it, the child may run the other code.
+    /// run a child's assigned version, the child may run the other version.
     SetRollout {
         /// The process kind to upgrade.
         kind: Name,
@@ -300,7 +300,7 @@ pub enum Replicas {
     One,
     /// This node and one other member must store the change.
     Two,
-    /// More than half of the members must store the change. Clients are not
+    /// More than half of the members must store the change. Members with the client role are not
     /// [counted](crate::Role::counts). A member that is down is counted until the cluster
     /// [forgets](crate::Config::forget_after) it.
     Majority,
@@ -327,9 +327,9 @@ pub enum Target {
 
 /// An event of a process on this node.
 ///
-/// For each [`Output::Start`](crate::Output::Start), the code that drives the node must report
+/// For each [`Output::Start`](crate::Output::Start), the caller of `Node::handle` must report
 /// exactly one of `Started`, `StartFailed` and `Ignored`. If the process is told to stop before it
-/// has started, that code must report `Stopped` instead. After `Started`, that code must report
+/// has started, the caller must report `Stopped` instead. After `Started`, the caller must report
 /// exactly one of `Exited` and `Stopped`.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum ProcessEvent {
@@ -350,9 +350,9 @@ pub enum ProcessEvent {
     },
     /// The process was told to stop and has ended, or was stopped by force after its grace period.
     Stopped {
-        /// The final state of the process. After a move, the child's next process receives the
-        /// state. After a conflict, the winner receives it. After any other stop, the node ignores
-        /// the state.
+        /// The final state of the process. If the child moves to another node, the child's next
+        /// process receives the state. If the process lost a conflict, the winner receives the
+        /// state. After any other stop, the node ignores the state.
         state: Option<Blob>,
     },
 }

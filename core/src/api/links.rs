@@ -10,9 +10,9 @@ use crate::wire::message::Link;
 
 /// The direct link between two members, in one direction, as seen by one node.
 ///
-/// A member is considered up while its heartbeats arrive directly or through other members. If only
-/// the direct link between two members breaks, both members therefore stay up. The `Display` output
-/// is, for example, "b receives nothing from c: silent for 12.3s".
+/// A member is considered up while its heartbeats arrive directly or through other members. Two
+/// members therefore stay up if just the direct link between them breaks. A `LinkView` is displayed
+/// as, for example, "b receives nothing from c: silent for 12.3s".
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkView {
@@ -23,21 +23,21 @@ pub struct LinkView {
     /// The state of the session between the members `observer` and `subject`, as `observer` sees
     /// it.
     pub session: Link,
-    /// The time since the observer last received a frame directly from the subject. Heartbeats that
-    /// other members relay do not reset this time. If no frame has ever arrived, the value is the
-    /// time since the observer learned of the subject.
+    /// The time since the member `observer` last received a frame directly from the member
+    /// `subject`. Heartbeats that other members relay do not reset this time. If no frame has ever
+    /// arrived, the value is the time since `observer` learned of `subject`.
     pub silence: Duration,
     /// The age of this report: the time since this node received the last heartbeat of `observer`.
     /// The age is zero if `observer` is this node.
     pub age: Duration,
-    /// Whether the link looks broken: for half of the failure timeout, the observer has received
-    /// only relayed heartbeats from the subject.
+    /// Whether the link looks broken. `true` if the heartbeats of `subject` have reached `observer`
+    /// only through other members for half of the failure timeout.
     ///
     /// If one direction of a link fails, the receiver ends the session, so the opposite direction
-    /// falls silent too. Only the direction that failed first is reported as broken. If the second
-    /// direction fails within half of the failure timeout after the first, both are reported. A
-    /// working link can look broken for a short time if frames are lost by chance, or if the
-    /// subject has just failed.
+    /// falls silent too. If it falls silent within half of the failure timeout, both directions are
+    /// reported as broken. Otherwise, only the direction that failed first is reported. A working
+    /// link can look broken for a short time if frames are lost by chance, or if `subject` has just
+    /// failed.
     pub broken: bool,
 }
 

@@ -62,7 +62,7 @@ pub enum Output {
         grace: Duration,
     },
     /// Extend the leases of all processes on this node, except the processes listed in `except`.
-    /// Leases on names are extended too. A lease that has already expired is not extended.
+    /// Also extend the leases on names. A lease that has already expired is not extended.
     Renew {
         /// New expiry time of the leases, on the monotonic clock of this node.
         until: Time,
@@ -103,15 +103,16 @@ pub enum Output {
         scope: Scope,
         /// The name.
         name: Name,
-        /// The lease; `None` if the name was unregistered.
+        /// The lease, or `None` if the process has unregistered the name.
         lease: Option<Lease>,
     },
-    /// Give a running process the final state of another process. The other process either lost a
-    /// conflict, or was an earlier process of the same child and its state arrived late.
+    /// Give a running process the final state of another process. This happens when the other
+    /// process has lost a conflict. It also happens when the state of an earlier process of the
+    /// same child arrives late.
     Merge {
         /// Local id of the running process.
         number: u64,
-        /// The state of the other process.
+        /// The state to merge: the final state of a process that has stopped.
         state: Blob,
     },
     /// Answer a request.
@@ -152,16 +153,16 @@ pub enum StopReason {
     /// The lease that the process ran under has expired. The process stops at once: its future is
     /// not polled again.
     LeaseExpired,
-    /// The lease on a name of the process has expired. Another process may hold the name now.
+    /// The lease on one of the process's names has expired. Another process may hold the name now.
     NameLeaseExpired,
-    /// The node has no quorum, and the process needs a quorum to run its child or to hold a name
-    /// ([`Mode`](crate::Mode)). Another node may take over the child or the name.
+    /// The process's child or name requires a quorum ([`Mode`](crate::Mode)), and the node has
+    /// none. Another node may take over the child or the name.
     NoQuorum,
 }
 
 impl StopReason {
-    /// Returns whether another process may have taken over the child or a name of the stopping
-    /// process. If so, the stopping process receives no further messages.
+    /// Returns whether the stopping process receives no further messages. This is the case if
+    /// another process may have taken over its child or one of its names.
     pub const fn rejects_messages(&self) -> bool {
         matches!(self, Self::Conflict(_) | Self::NameLeaseExpired | Self::NoQuorum)
     }
@@ -225,9 +226,9 @@ pub enum Reply {
 /// How many nodes and group members a message was sent to.
 ///
 /// Sending does not guarantee delivery. A group member misses the message if the session with the
-/// member's node breaks, or if the member's mailbox is full. A member also misses the message if
-/// the member has just stopped or left the group, or is not the kind of process that the sender
-/// expects. A node that drops the message reports [`Event::MessageDropped`]. A new group member can
+/// member's node breaks, or if the member's mailbox is full. A group member also misses the message
+/// if it has just stopped or left the group. The same happens if the sender expects another kind of
+/// process. A node that drops the message reports [`Event::MessageDropped`]. A new group member can
 /// miss the message if the sending node does not know that member yet.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -236,8 +237,8 @@ pub struct Published {
     pub nodes: usize,
     /// Number of known group members on the nodes that the message was sent to.
     pub members: usize,
-    /// Number of known group members that missed the message, because this node has no session with
-    /// their node, or because the queue to their node is full.
+    /// Number of known group members that missed the message. Either this node has no session with
+    /// their node, or the queue to their node is full.
     pub unreachable: usize,
 }
 
@@ -253,13 +254,13 @@ pub struct StartedChild {
     pub replicated: bool,
     /// Whether the child existed before the request.
     pub found: bool,
-    /// Pass this token to `Command::CatchUp` on another node to wait until that node knows that the
+    /// A token for `Command::CatchUp`. With it, another node can wait until it has learned that the
     /// child runs.
     pub token: CausalToken,
 }
 
-/// A change to this node's tables of members, names, groups, children and metadata. User lookups
-/// read these tables.
+/// A change to this node's tables of members, names, groups, children and metadata. These tables
+/// answer the lookups of users.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum ViewChange {
     /// A member was added, has changed, or was removed.
@@ -347,13 +348,14 @@ pub struct MemberView {
     /// ([`Config::weight`](crate::Config)).
     pub weight: Weight,
     /// The time at which the current incarnation joined, by the member's hybrid logical clock;
-    /// `None` until known. The oldest member has the lowest join time
-    /// ([`Quorum::KeepOldest`](crate::Quorum::KeepOldest)).
+    /// `None` until known. [`Quorum::KeepOldest`](crate::Quorum::KeepOldest) treats the member with
+    /// the earliest join time as the oldest.
     pub joined: Option<Stamp>,
 }
 
 impl MemberView {
-    /// Returns the view of a worker with no address, no kinds and no labels.
+    /// Returns the view of a member with `Role::Worker`, no address, and empty `kinds` and
+    /// `labels`.
     pub fn new(node: NodeId, incarnation: Incarnation, status: MemberStatus) -> Self {
         Self {
             node,
@@ -394,8 +396,7 @@ pub enum MemberStatus {
 pub struct Holder {
     /// The process that holds the name.
     pub process: ProcessId,
-    /// The id of the child, if the process is a child and gets the name from the child's
-    /// specification.
+    /// The child id of the process, if the process holds the name through its child specification.
     pub child: Option<ChildId>,
     /// The value that is stored with the name.
     pub value: Blob,
@@ -405,13 +406,13 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Returns a holder without a child and without a lease.
+    /// Returns a holder with `child` and `fencing_token` set to `None`.
     pub fn new(process: ProcessId, value: Blob) -> Self {
         Self { process, child: None, value, fencing_token: None }
     }
 }
 
-/// A child that has not ended, as seen by one node.
+/// One node's view of a child that has not ended.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChildView {
@@ -464,11 +465,11 @@ pub enum ExitReason {
     /// An operator has evicted the node. The node can join again after a restart.
     #[error("an operator evicted it")]
     Evicted,
-    /// The node is not on the list of members that an operator has set.
+    /// An operator has set a list of allowed members, and the node is not on it.
     #[error("it is not on the list of members")]
     NotListed,
-    /// The node could not join the cluster. Either it refused a peer, or a peer refused it. No
-    /// other peer admitted the node.
+    /// The node could not join the cluster. The node refused a peer or was refused by a peer, and
+    /// no other peer admitted the node.
     #[error("it could not join the cluster: {reason}")]
     Refused {
         /// A text that names the peer, gives the cause of the refusal, and says how to solve the
@@ -489,9 +490,8 @@ pub enum ExitReason {
         /// The error of the store.
         reason: String,
     },
-    /// The children and metadata to restore, from the node's store or from an exported backup, do
-    /// not fit into the node's journal. The node has restored nothing, and has not changed its
-    /// store.
+    /// The node's journal is too small to restore the children and metadata from the node's store
+    /// or from an export. The node has restored nothing, and has not changed its store.
     #[error(
         "the state to restore does not fit into its journal of {max} bytes; set journal_bytes_max \
          to at least {bytes} on all nodes"

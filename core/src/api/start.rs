@@ -25,8 +25,9 @@ pub struct Start {
     pub args: Blob,
     /// Why the process starts.
     pub reason: StartReason,
-    /// The final state of the child's previous process, if `reason` is `Moved` or `Resumed`. If
-    /// `copies` is set, this field holds the newest available copy of the child's state.
+    /// The final state of the child's previous process, if `reason` is `Moved` or `Resumed`. If the
+    /// child saves copies of its state (the field `copies` is set), `state` holds the newest
+    /// available copy.
     pub state: Option<Blob>,
     /// The age of `state`, if `state` is a copy that an earlier process of the child saved.
     pub copy_age: Option<Duration>,
@@ -47,7 +48,7 @@ pub struct Start {
 /// Read the clock before each poll, because the lease can expire while the machine sleeps.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The fencing token, with which a store can reject writes of earlier holders.
+    /// The fencing token. It lets a database reject writes from earlier lease holders.
     pub token: FencingToken,
     /// The time at which the lease expires, unless it is renewed.
     pub until: Time,
@@ -66,7 +67,8 @@ pub enum StartReason {
     FailedOver,
     /// The child's previous node stopped the child on purpose, for example to move the child here.
     Moved,
-    /// The process was stopped because it lost a conflict over its child or name. The winning
-    /// process has since stopped too. The losing process now resumes from its saved state.
+    /// The process was stopped because it lost a conflict with another process for the same child
+    /// or name. The conflict has since ended, for example because the winning process has stopped.
+    /// The losing process now resumes from its saved state.
     Resumed,
 }

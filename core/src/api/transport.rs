@@ -36,11 +36,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// simulation.
     fn fill_random(&self, bytes: &mut [u8]);
 
-    /// Returns whether the caller runs on the machine of this runtime. Default: `true`.
+    /// Returns whether the caller runs on the same machine as this runtime. Default: `true`. Only a
+    /// simulation of several machines returns `false`.
     ///
     /// With `true`, the node handles a request in the caller's task. With `false`, the node uses
-    /// its own task, so that pausing the node's machine also pauses the request. Only a simulation
-    /// of several machines returns `false`.
+    /// its own task, so that pausing the node's simulated machine also pauses the request.
     fn is_same_machine(&self) -> bool {
         true
     }
@@ -106,7 +106,7 @@ pub enum RejectionKind {
     Incompatible,
     /// The handshake did not finish in time.
     TimedOut,
-    /// The peer uses another protocol or violates this one, or no other kind applies.
+    /// Any other failure, for example a peer that does not follow Ordu's protocol.
     Other,
 }
 
@@ -138,7 +138,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Stops dialling `address`. An existing session continues.
     fn hang_up(&self, address: &Address);
 
-    /// Ends the session with `peer`, if there is one, so that [`Transport::next`] returns
+    /// Ends any open session with `peer`. [`Transport::next`] then reports the end as
     /// `Disconnected`.
     fn disconnect(&self, peer: &NodeId);
 

@@ -1,5 +1,5 @@
 //! The file header of exports and of flight recorder dumps. The header identifies the kind and the
-//! format of the file, and contains a hash that detects damage.
+//! format of the file. It also contains a hash to detect corruption.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -38,7 +38,7 @@ pub enum DecodeError {
     /// differently. Read the dump with the program that wrote it.
     #[error("the dump was written by version {version}; this is version {ours}")]
     OtherVersion {
-        /// The version that wrote the dump.
+        /// The crate version that wrote the dump.
         version: String,
         /// The version of this crate.
         ours: &'static str,

@@ -35,8 +35,8 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// list. This bound also holds if a length prefix in `bytes` is invalid.
 ///
 /// The size limit of a frame, `FRAME_BYTES_MAX`, applies both to `bytes` and to the decoded value.
-/// Small integers grow when they are decoded, so a short frame with very many of them can exceed
-/// the limit. No correct node sends such a frame.
+/// A small integer takes more bytes in memory than in a frame. A frame with very many small
+/// integers can therefore exceed the limit during decoding. No correct node sends such a frame.
 ///
 /// # Errors
 ///
@@ -52,7 +52,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
 ///
 /// Fails if `bytes` exceed the limit, do not encode a `T`, or have trailing data.
 pub fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    // One encoded byte can decode to a `u128`, which counts as 16 bytes towards the memory limit.
+    // The memory limit is 16 times the input limit, because one byte can decode to a 16-byte
+    // `u128`.
     decode_whole::<T, { 16 * STATE_BYTES_MAX }>(bytes, STATE_BYTES_MAX)
 }
 
@@ -109,8 +110,8 @@ pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usiz
 }
 
 /// Like [`decode_first`], but the memory limit is 2 GiB for every input. The compiler generates a
-/// separate decoder of `T` for each memory limit, so this function needs less machine code than
-/// `decode_first`.
+/// separate decoder of `T` for each limit. `decode_first` has two limits, so this function needs
+/// less machine code.
 pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
     if FILE_BYTES_MAX < bytes.len() {
         return Err(WireError::TooLong { bytes: bytes.len(), max: FILE_BYTES_MAX });
@@ -136,8 +137,8 @@ pub fn decode_first_text(bytes: &[u8]) -> Result<(&str, usize), WireError> {
 ///
 /// # Errors
 ///
-/// Fails if `bytes` do not start with a `T`, or if the value has more than `CLAIMED_BYTES_MAX`
-/// bytes. For this limit, an integer has its size in memory, not its encoded size.
+/// Fails if `bytes` do not start with a `T`, or if the value exceeds `CLAIMED_BYTES_MAX` bytes. For
+/// this limit, the size of an integer is its size in memory, not its encoded size.
 pub(crate) fn decode_with_limit<T: DeserializeOwned, const CLAIMED_BYTES_MAX: usize>(
     bytes: &[u8],
 ) -> Result<(T, usize), WireError> {

@@ -12,13 +12,13 @@ use crate::types::{Blob, Map, Set};
 
 /// A copy of a journal that another node writes.
 ///
-/// A journal is sent in parts, called deltas. A delta omits overwritten entries, even if the
-/// overwriting entry arrives only in a later delta. Until that later delta arrives, a copy can
-/// therefore be in a state that the original journal never had. To hide this state, a copy first
-/// *stages* received entries in a buffer that readers do not see. Each delta contains its sender's
-/// *head*: the latest version of the journal that the sender has. Once the copy has all entries up
-/// to the highest head received so far, the copy *closes*: it shows the staged entries to readers.
-/// The node neither acknowledges nor relays staged entries.
+/// A journal is sent in parts, called deltas. A delta omits an overwritten entry, but the new value
+/// may arrive only in a later delta. Between the two deltas, a copy can therefore be in a state
+/// that the original journal never had. To hide this state, a copy first *stages* received entries
+/// in a buffer that readers do not see. Each delta contains its sender's *head*: the latest version
+/// of the journal that the sender has. The copy waits until it has all entries up to the highest
+/// head received so far. Then the copy *closes*: it shows the staged entries to readers. The node
+/// neither acknowledges nor relays staged entries.
 ///
 /// A sender may have dropped tombstones before the copy received them. The sender then sends the
 /// whole journal as a *replacement*. The replacement is staged too, and replaces the earlier
@@ -34,8 +34,8 @@ use crate::types::{Blob, Map, Set};
 pub struct JournalCopy {
     closed: Journal,
     staged: Option<Staged>,
-    /// Set while the copy fetches the whole journal again, because the current content may be
-    /// incorrect. The fetched journal must reach at least this version.
+    /// The minimum version that a pending refetch must reach. A refetch replaces a possibly
+    /// incorrect copy by fetching the whole journal again.
     refetch: Option<Version>,
 }
 
@@ -46,8 +46,8 @@ struct Staged {
     replaces: bool,
     /// The copy has received all entries up to this version.
     to: Version,
-    /// The highest `Delta::until` received so far. Readers see `entries` once `to` reaches this
-    /// version.
+    /// The highest journal version that a sender has announced so far (`Delta::until`). Readers see
+    /// `entries` once all entries up to this version have arrived.
     until: Version,
     /// The lowest [`Delta::until`] received so far.
     until_min: Version,
@@ -101,8 +101,8 @@ impl JournalCopy {
         self.staged.as_ref().map(|staged| staged.until)
     }
 
-    /// Returns the minimum version of the journal that a pending [`refetch`](Self::refetch) must
-    /// fetch, or `None` if no refetch is pending.
+    /// Returns the journal version that a pending [`refetch`](Self::refetch) must reach, or `None`
+    /// if no refetch is pending.
     pub const fn refetching(&self) -> Option<Version> {
         self.refetch
     }
@@ -116,26 +116,28 @@ impl JournalCopy {
 
     /// Applies the entries of `delta` that the copy lacks.
     ///
-    /// Takes O(e log n) time for e entries and a journal of n entries, or O(n log n) time if the
-    /// delta is the last part of a replacement of the whole journal.
+    /// Takes O(e log n) time for a delta of e entries and a journal of n entries. If a series of
+    /// deltas replaces the whole journal, the last delta takes O(n log n) time.
     ///
     /// # Errors
     ///
     /// Fails if the delta is invalid, or if the copy would exceed four times [`JOURNAL_BYTES_MAX`].
-    /// An error does not change what readers see. Exceeding the size limit also discards the
-    /// entries buffered from earlier deltas.
+    /// An error does not change what readers see. If the size limit is exceeded, the copy discards
+    /// the entries buffered from earlier deltas.
     pub fn apply(&mut self, delta: Delta) -> Result<Applied, DeltaError> {
         self.apply_within(delta, JOURNAL_BYTES_MAX.saturating_mul(4))
     }
 
-    /// Returns the size of all entries, including buffered ones, counted like [`Journal::size`].
+    /// Returns the size of all entries, including those that have arrived but are not yet visible
+    /// to readers. The size is computed as in [`Journal::size`].
     pub(crate) fn size(&self) -> usize {
         self.closed.size() + self.staged.as_ref().map_or(0, |staged| staged.size)
     }
 
-    /// Like [`apply`](Self::apply), but limits the entries that readers see to `size_max` bytes.
-    /// Entries that are buffered and not yet visible may take another `size_max` bytes. A copy at
-    /// the size limit can therefore still receive deletions, or a replacement of the whole journal.
+    /// Like [`apply`](Self::apply), but the entries that are visible to readers may take at most
+    /// `size_max` bytes. Entries that are buffered and not yet visible may take another `size_max`
+    /// bytes. This extra room lets a full copy receive deletions, or a replacement of the whole
+    /// journal.
     pub(crate) fn apply_within(
         &mut self,
         delta: Delta,
@@ -155,8 +157,9 @@ impl JournalCopy {
             self.extend(delta, size_max)?
         } else if delta.from == 0 {
             // The delta starts a replacement of the whole journal. The sender may have an older
-            // version than this copy. So readers see the replacement only once it reaches the
-            // copy's current version, or the version in `refetch` if that is set.
+            // version than this copy. Readers must not go back to an older version, so the
+            // replacement stays hidden until it reaches the copy's current version. If this copy
+            // may be incorrect, `refetch` holds the version to reach instead.
             self.staged = Some(Staged::new(true, self.refetch.unwrap_or(self.head())));
             self.extend(delta, size_max)?
         } else {
@@ -168,13 +171,13 @@ impl JournalCopy {
         Ok(applied)
     }
 
-    /// Removes the tombstones up to version `floor`, because another member has dropped them.
+    /// Removes the tombstones up to version `floor`. Called when another member has dropped them.
     pub fn collect_tombstones(&mut self, floor: Version) {
         self.closed.collect_tombstones(floor);
     }
 
-    /// Drops the buffered entries of an unfinished transfer. Call this method if no peer can send
-    /// the remaining deltas.
+    /// Drops the buffered entries of a journal update that has only partly arrived. Call this
+    /// method if no peer can send the remaining deltas.
     pub fn drop_staged(&mut self) {
         self.staged = None;
     }
@@ -192,13 +195,12 @@ impl JournalCopy {
     /// Returns two versions. The copy has all entries up to the first version. The second version
     /// is the highest [`Delta::floor`] that the copy accepts in the next delta.
     ///
-    /// A delta omits the tombstones up to its `floor`. The copy therefore normally refuses a
-    /// `floor` above the first version, because the copy could miss a deletion and keep the deleted
-    /// entry. There is one exception: while the copy receives a replacement of the whole journal,
-    /// `floor` may be as high as `until_min`. That is the oldest journal version from which a
-    /// sender has sent a part of the replacement. Entries deleted up to `until_min` need no
-    /// tombstones, because every sender had removed them before sending its part of the
-    /// replacement.
+    /// A delta omits the tombstones up to its `floor`. With a `floor` above the first returned
+    /// version, the copy could miss a deletion and keep the deleted entry. The copy accepts such a
+    /// `floor` only during a replacement of the whole journal. Each delta of the replacement
+    /// reports its sender's latest journal version. The lowest of these versions, `until_min`, is
+    /// then the limit for `floor`. Entries deleted up to `until_min` need no tombstones, because
+    /// every sender had removed them before sending its part of the replacement.
     fn reach(&self) -> (Version, Version) {
         match &self.staged {
             Some(staged) if staged.replaces => (staged.to, staged.to.max(staged.until_min)),
@@ -208,8 +210,8 @@ impl JournalCopy {
         }
     }
 
-    /// Buffers the entries of `delta` that the copy lacks. Shows the buffered entries to readers
-    /// once the copy has received all versions up to the highest `Delta::until` of the buffered
+    /// Buffers the entries of `delta` that the copy lacks. Readers see them once the copy is
+    /// complete up to the highest `Delta::until` (the sender's latest version) of all buffered
     /// deltas.
     fn extend(&mut self, delta: Delta, size_max: usize) -> Result<Applied, DeltaError> {
         let (reach, _) = self.reach();
@@ -231,8 +233,8 @@ impl JournalCopy {
         staged.floor = staged.floor.max(floor);
         let is_complete = staged.until <= to;
         if size_max < staged.size || is_complete && !self.has_room_for(&staged, size_max) {
-            // Discard the entries buffered in `staged`. If they stayed, the buffer would have no
-            // room for later deletions that shrink the journal.
+            // Returning drops the buffer `staged`. A full buffer would block later deltas, even
+            // those that shrink the journal.
             return Err(DeltaError::JournalFull);
         }
         if !is_complete {
@@ -242,8 +244,8 @@ impl JournalCopy {
         Ok(Applied::Closed(self.close(staged)))
     }
 
-    /// Returns whether the journal would fit in `size_max` bytes with the received entries in
-    /// `staged` applied.
+    /// Returns whether the journal would still fit in `size_max` bytes after applying the entries
+    /// that are buffered in `staged`.
     fn has_room_for(&self, staged: &Staged, size_max: usize) -> bool {
         if staged.replaces || self.closed.size().saturating_add(staged.size) <= size_max {
             return true;
@@ -274,8 +276,8 @@ impl JournalCopy {
             (self.refetch, head_before) = (None, 0);
         }
         for (version, key, written) in staged.entries {
-            // If `staged.entries` contains two writes of a key, readers never see the first write,
-            // so do not record it in `seen`.
+            // `seen` records only values that readers have seen. Readers never saw a value that
+            // came from an earlier write in `staged.entries`.
             if let Some((before, Some(value))) = self.closed.write(version, key.clone(), written)
                 && before <= head_before
             {
@@ -308,7 +310,7 @@ impl JournalCopy {
 }
 
 impl From<Journal> for JournalCopy {
-    /// Returns a copy that shows the given journal to its readers.
+    /// Creates a `JournalCopy` with the given journal as its readable content.
     fn from(closed: Journal) -> Self {
         Self { closed, ..Self::default() }
     }

@@ -19,7 +19,7 @@ pub type Version = u64;
 pub struct Delta {
     /// The incarnation that writes the journal.
     pub member_id: MemberId,
-    /// The delta contains the entries above this version.
+    /// The delta contains only entries with a version above this one.
     pub from: Version,
     /// The delta contains the entries up to and including this version.
     pub to: Version,
@@ -31,7 +31,7 @@ pub struct Delta {
     /// The sender has dropped its tombstones up to and including this version.
     pub floor: Version,
     /// The time since the sender last received a heartbeat of the journal's owner, in milliseconds.
-    /// Heartbeats relayed by other nodes are included.
+    /// A heartbeat also counts if another node relayed it.
     pub silence_ms: u64,
     /// The entries, in ascending order of version.
     pub entries: Vec<DeltaEntry>,
@@ -40,8 +40,8 @@ pub struct Delta {
 /// One entry of a [`Delta`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DeltaEntry {
-    /// The version of this entry minus the version of the previous entry. For the first entry,
-    /// [`Delta::from`] is subtracted instead.
+    /// The version of this entry minus the version of the previous entry. For the first entry of a
+    /// delta, the step is the entry's version minus [`Delta::from`].
     pub step: Version,
     /// The key.
     pub key: Blob,
@@ -52,7 +52,7 @@ pub struct DeltaEntry {
 /// What a write stores under its key.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Written {
-    /// A tombstone. The byte is the writer's code for the reason of the deletion.
+    /// A tombstone. The byte encodes why the writer deleted the entry.
     Deleted(u8),
     /// A value.
     Value(Blob),
@@ -64,7 +64,7 @@ impl Written {
         if let Self::Value(value) = self { Some(value) } else { None }
     }
 
-    /// Returns the bytes that this write of `key` adds to the size of a journal.
+    /// Returns how many bytes this write of `key` adds to the size of a journal.
     pub(crate) fn size(&self, key: &Blob) -> usize {
         ENTRY_OVERHEAD_BYTES + key.len() + self.value().map_or(0, |value| value.len())
     }
@@ -88,7 +88,8 @@ impl Delta {
         }
         let mut before = from;
         for entry in &self.entries {
-            // A node that forwards the entry may need a longer frame header, so leave room for it.
+            // A node that forwards the entry may need a longer frame header. The size limit of an
+            // entry leaves room for that header.
             if PAYLOAD_BYTES_MAX < DeltaEntry::cost(&entry.key, entry.written.value()) {
                 return Err(DeltaError::TooLarge);
             }
@@ -120,7 +121,8 @@ impl DeltaEntry {
     }
 }
 
-/// Limits the size of one delta. Copies converge to the same state under any limits.
+/// Limits the size of one delta. The copies of a journal converge to the same state under any
+/// limits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DeltaLimits {
     /// The maximum number of entries. Even with a limit of 0, a delta can contain one entry.
@@ -147,26 +149,27 @@ pub struct Change {
     pub key: Blob,
     /// The previous value, or `None` if the key did not exist.
     pub before: Option<Blob>,
-    /// The new value or tombstone. If the key vanishes because a copy of the journal is removed or
-    /// replaced, the field is `Written::Deleted(0)`.
+    /// The new value or tombstone. If the key vanishes without a tombstone, the field is
+    /// `Written::Deleted(0)`.
     pub after: Written,
 }
 
 impl Change {
-    /// Returns a change that reports `key` as deleted. Used when a key disappears because a copy of
-    /// the journal is removed or replaced.
+    /// Returns a change that reports `key` as deleted. Removing or replacing a copy of a journal
+    /// causes such changes.
     pub(crate) fn vanished(version: Version, key: &Blob, value: &Blob) -> Self {
         let (key, before) = (key.clone(), Some(value.clone()));
         Self { version, key, before, after: Written::Deleted(0) }
     }
 }
 
-/// Why a copy of a journal rejected a delta. Readers of the copy see no change.
+/// Why a delta could not be applied to a copy of a journal. Readers of the copy see no change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeltaError {
     /// The versions are not in ascending order, or the delta contains a tombstone that the sender
-    /// should have dropped (one with a version up to `floor`).
+    /// should have dropped. The sender must drop all tombstones with a version up to
+    /// `Delta::floor`.
     #[error("the versions of the delta are not those of a journal")]
     Malformed,
     /// The delta has more entries or bytes than a node accepts, or an entry is too large to relay.

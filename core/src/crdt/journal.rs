@@ -23,8 +23,8 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most half of the
 /// slots are empty. `places` maps the hash of each key to the index of its entry in `slots`.
 /// `tombstones` contains the versions of the entries without a value. The versions in `tombstones`
-/// are above `floor`. `key_fingerprint` and `fingerprint` each sum one of the two results of
-/// `entry_hashes`, over all entries that have a value.
+/// are above `floor`. The pair (`key_fingerprint`, `fingerprint`) is the sum of `entry_hashes` over
+/// all entries that have a value.
 #[derive(Clone, Default)]
 pub struct Journal {
     head: Version,
@@ -72,7 +72,8 @@ impl Journal {
     /// `hash64_seeded(value, hash64_seeded(key, version))`, modulo 2⁶⁴.
     ///
     /// Correct copies at the same version have the same fingerprint. The hash is not cryptographic,
-    /// so an attacker can construct other entries with the same fingerprint. Takes O(1) time.
+    /// so an attacker can construct other entries with the same fingerprint. This method takes O(1)
+    /// time.
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
@@ -130,7 +131,7 @@ impl Journal {
         Some((version, written))
     }
 
-    /// Iterates over the live entries, in the order of their versions.
+    /// Iterates over the entries that are not deleted, in the order of their versions.
     pub fn iter(&self) -> impl Iterator<Item = (&Blob, Version, &Blob)> {
         self.entries().filter_map(|(version, key, written)| Some((key, version, written.value()?)))
     }
@@ -140,10 +141,10 @@ impl Journal {
         self.entries_after(0)
     }
 
-    /// Iterates over the live entries and tombstones above `from`, in the order of their versions.
+    /// Iterates over the values and tombstones written after version `from`, oldest first.
     ///
-    /// Takes O(log n) time to find the start position. Then scans past the empty slots that
-    /// replaced or dropped entries have left.
+    /// Takes O(log n) time to find the start position. The iterator also spends time on the gaps
+    /// that replaced or dropped entries leave.
     pub fn entries_after(&self, from: Version) -> impl Iterator<Item = (Version, &Blob, &Written)> {
         let first = self.slots.partition_point(|(version, _)| *version <= from);
         self.slots[first..].iter().filter_map(|(version, entry)| {
@@ -152,7 +153,7 @@ impl Journal {
         })
     }
 
-    /// Sets the value of `key`, at the next version.
+    /// Sets the value of `key`, and increments the journal's version.
     ///
     /// Only the owner of the journal may call this method, because a write to a copy would make the
     /// copy diverge from the original.
@@ -160,7 +161,8 @@ impl Journal {
         self.write_next(key, Written::Value(value))
     }
 
-    /// Deletes `key`, at the next version. Returns the change, or `None` if the key has no value.
+    /// Deletes `key`, and increments the journal's version. Returns the change. If the key has no
+    /// value, does nothing and returns `None`.
     ///
     /// `reason` is an opaque reason byte, which is replicated with the tombstone.
     pub fn delete(&mut self, key: &[u8], reason: u8) -> Option<Change> {
@@ -197,8 +199,8 @@ impl Journal {
     /// there is no version above `from`.
     ///
     /// The journal has dropped its tombstones up to version [`Journal::floor`], so no delta
-    /// contains them. If a receiver's copy is older than that version, the receiver could miss
-    /// deletions. Such a receiver needs the journal from version 0. Takes O(log n + e) time for e
+    /// contains them. A copy older than `floor` could miss deletions, and must be fetched again
+    /// from version 0. This method takes O(log n + e) time for n entries in the journal and e
     /// entries in the delta.
     pub fn delta(&self, member_id: &MemberId, from: Version, budget: DeltaLimits) -> Option<Delta> {
         if self.head <= from {
@@ -254,9 +256,9 @@ impl Journal {
         replaced
     }
 
-    /// Sets the latest version of this journal, which is a copy, to `head`. The copy must have all
-    /// entries up to that version. `head` exceeds the version of the last entry if the latest
-    /// writes were deletions and their tombstones were dropped.
+    /// Advances this copy of a journal to the version `head`. The copy must already have all
+    /// entries up to that version. `head` can exceed the version of the last entry, because a
+    /// deletion leaves no entry once its tombstone is dropped.
     pub(crate) fn advance(&mut self, head: Version) {
         assert!(self.head <= head, "the head never decreases");
         self.head = head;
@@ -332,7 +334,8 @@ impl Journal {
     }
 }
 
-/// Journals are equal if their entries, [`Journal::head`] and [`Journal::floor`] are equal.
+/// Compares the entries, the latest version ([`Journal::head`]), and the version up to which
+/// tombstones were dropped ([`Journal::floor`]).
 impl PartialEq for Journal {
     fn eq(&self, other: &Self) -> bool {
         (self.head, self.floor) == (other.head, other.floor) && self.entries().eq(other.entries())
@@ -376,7 +379,7 @@ impl<'de> Deserialize<'de> for Journal {
     }
 }
 
-/// Returns the entry in the slot at `place`, which is not empty.
+/// Returns the entry in the slot at `place`. The slot must not be empty.
 fn entry_at(slots: &[Slot], place: u32) -> (Version, &Blob, &Written) {
     let (version, entry) = &slots[place as usize];
     let (key, written) = entry.as_ref().expect("the slot is not empty");

@@ -24,8 +24,9 @@
 //!
 //! Source: the delta-intervals of Almeida, Shoker, Baquero, "Delta State Replicated Data Types",
 //! JPDC 2018. A version number replaces the causal context, because each map has a single writer.
-//! [`JournalCopy`] hides received entries from readers until it has all entries up to the sender's
-//! latest version. This hiding replaces the paper's causal delta-merging condition.
+//! [`JournalCopy`] shows received entries to readers only once it has caught up with the sender.
+//! The paper instead requires a replica to have all earlier deltas before it merges a delta (the
+//! causal delta-merging condition).
 
 mod copy;
 mod delta;

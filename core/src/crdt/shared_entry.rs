@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Blob, Map, MemberId, MemberKey, Set, Stamp};
 
-/// Maximum length of [`Write::seen`] in a new write. A faulty member can list any number of writers
-/// in its own writes. A write that supersedes them inherits these lists, so without this limit it
-/// might not fit into a frame.
+/// Maximum length of the version vector [`Write::seen`] in a new write. A new write inherits the
+/// vectors of the writes that it supersedes, and a faulty member can make its vectors arbitrarily
+/// long. Without this limit, the new write might not fit into a frame.
 const SEEN_MAX: usize = 16 << 10;
 
-/// Identifies a write of a shared entry. A member other than the writer can adopt the write, which
-/// means copying the write into that member's journal. The copy has the same `Dot`.
+/// Identifies one write to a shared entry (a key that several members can write). Another member
+/// can adopt the write by copying it into its own journal. The copy has the same `Dot`.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Dot {
     /// The time of the write. Each later write of the same writer has a higher stamp.
@@ -52,12 +52,13 @@ pub struct HeldWrite {
 /// arrive.
 ///
 /// Cleanup has two steps. First, a superseded write can be removed once every member has the
-/// superseding write. Second, the superseding write is cleaned up once the superseded writes are
-/// gone from all journals. A delete is removed entirely. A write of a value loses only its list of
-/// superseded writes ([`Write::seen`]).
+/// superseding write. The second step waits until the superseded writes are gone from all journals.
+/// If the superseding write is a delete, this step removes it entirely. Otherwise, this step
+/// removes only the write's version vector ([`Write::seen`]), which identifies the superseded
+/// writes.
 ///
-/// Methods take at most O(w log w) time, where w counts the writes and the items of their `seen`
-/// lists. Usually, a key has one write per concurrent writer.
+/// Methods take at most O(w log w) time, where w is the number of writes plus the total length of
+/// their version vectors. Usually, a key has one write per concurrent writer.
 ///
 /// Source: the observed-remove and multi-value registers of Shapiro et al., "A comprehensive study
 /// of Convergent and Commutative Replicated Data Types", INRIA 2011. Unlike in the paper, a version
@@ -70,7 +71,7 @@ pub struct SharedEntry {
 
 impl Write {
     /// Returns whether this write needs a later cleanup. That is the case if the write is a delete,
-    /// or if `seen` still lists the writes that it supersedes.
+    /// or if its list of superseded writes (`seen`) is not empty.
     pub fn needs_cleanup(&self) -> bool {
         self.value.is_none() || !self.seen.is_empty()
     }
@@ -95,8 +96,8 @@ impl SharedEntry {
         self.writes.get(&(holder.clone(), dot)).map(|held| &held.write)
     }
 
-    /// Iterates over the writes, sorted by the owner of the journal that contains the write
-    /// (`holder`), and then by the id of the write (`dot`).
+    /// Iterates over the writes, sorted by `holder` and then by `dot`. `holder` is the owner of the
+    /// journal that contains the write, and `dot` is the id of the write.
     pub fn writes(&self) -> impl Iterator<Item = &HeldWrite> + Clone {
         self.writes.values()
     }
@@ -114,8 +115,8 @@ impl SharedEntry {
         self.writes().filter(move |held| !superseded.contains(held.dot))
     }
 
-    /// Returns the current value of the entry: the newest value among the writes that no other
-    /// write supersedes.
+    /// Returns the current value of the entry. Ignores superseded writes and deletes, and takes the
+    /// newest remaining write.
     pub fn value(&self) -> Option<&Blob> {
         let values = self.latest().filter_map(|held| Some((held.dot, held.write.value.as_ref()?)));
         values.max_by_key(|(dot, _)| *dot).map(|(_, value)| value)
@@ -143,15 +144,16 @@ impl SharedEntry {
     /// Iterates over the superseded writes that can be removed from this node's journal. `me`
     /// identifies this node.
     ///
-    /// A superseded write can be removed at once in two cases:
+    /// A write is superseded if a later write of the same key replaces it. A superseded write can
+    /// be removed at once in two cases:
     ///
     /// * The superseding write is in the same journal.
-    /// * The superseding write is a delete, and the removed write is a value with an empty
-    ///   [`Write::seen`].
+    /// * The superseding write is a delete. In addition, the superseded write has a value, and
+    ///   replaces no writes of other writers (its [`Write::seen`] is empty).
     ///
-    /// In all other cases, every member must have the superseding write (`is_everywhere`). If this
-    /// node removed the write sooner, a member without the superseding write would briefly see no
-    /// value or an older value.
+    /// In all other cases, the removal waits until every member has the superseding write
+    /// (`is_everywhere`). An earlier removal would briefly leave some members with no value or an
+    /// older value.
     pub fn outdated<'a>(
         &'a self,
         me: &'a MemberId,
@@ -166,8 +168,8 @@ impl SharedEntry {
         self.of(me).filter(is_outdated).map(|held| held.dot)
     }
 
-    /// Iterates over the writes in the journal of `me`, except those that supersede a write that is
-    /// still in some journal.
+    /// Iterates over the writes in the journal of `me`. Skips each write that supersedes an older
+    /// write still present in any journal.
     pub fn outlived<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
         let mut oldest: Map<MemberKey, Stamp> = Map::new();
         for &HeldWrite { dot, .. } in self.writes() {
@@ -191,8 +193,8 @@ impl HeldWrite {
     }
 }
 
-/// A version vector with one timestamp for each writer. Other writes have superseded all of that
-/// writer's writes up to and including the timestamp.
+/// A version vector of the superseded writes. An entry `(writer, stamp)` covers all writes of
+/// `writer` up to and including `stamp`.
 struct Superseded(Map<MemberKey, Stamp>);
 
 impl Superseded {

@@ -31,7 +31,7 @@ impl CausalToken {
         }
     }
 
-    /// Iterates over pairs of a member id and a version. The token identifies the writes in that
+    /// Iterates over pairs of a member id and a version. Each pair stands for all writes in the
     /// member's journal up to that version.
     pub fn iter(&self) -> impl Iterator<Item = (&MemberId, Version)> {
         self.0.iter().map(|(member_id, version)| (member_id, *version))

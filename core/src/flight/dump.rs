@@ -20,8 +20,8 @@ pub struct Dump {
     pub reason: DumpReason,
     /// The configuration of the node.
     ///
-    /// For a custom conflict rule and custom placement strategies, the dump contains only their
-    /// names. Before a replay, supply their code in [`Config::rule`] and [`Config::strategies`].
+    /// The dump contains only the names of custom conflict rules and placement strategies. Before a
+    /// replay, supply their code in [`Config::rule`] and [`Config::strategies`].
     pub config: Config,
     /// The seed that the node was created with.
     pub seed: u64,
@@ -30,7 +30,7 @@ pub struct Dump {
     /// The number of inputs that the node handled before the first input of the dump. If this
     /// number is 0, the dump starts with the creation of the node.
     pub dropped: u64,
-    /// The encoded state of the node before the first input of the dump, without the node's pending
+    /// The encoded state of the node before the first input of the dump. The state excludes pending
     /// outputs. `None` stands for the state of a new node.
     pub(super) state: Option<Blob>,
     /// The encoded inputs: `count` values of type [`RecordedInput`].
@@ -39,14 +39,14 @@ pub struct Dump {
     pub count: u64,
     /// The hash of the state after the last input; `None` if the node panicked.
     ///
-    /// The hash can differ from [`Node::state_hash`](crate::Node::state_hash) of the live node. The
-    /// reason is that a dump omits pending outputs. By default, a dump also puts placeholders in
-    /// place of the application states that processes hand over.
+    /// A dump omits pending outputs, so the hash can differ from
+    /// [`Node::state_hash`](crate::Node::state_hash) of the live node. By default, a dump also
+    /// contains placeholders instead of the application states that processes hand over.
     pub state_hash: Option<u64>,
 }
 
-/// A recorded input: an optional [`Token`], the arrival time, and the input itself. A `Token` is
-/// present if the payload was removed from the input, and contains the payload's length and hash.
+/// A recorded input: an optional [`Token`], the arrival time, and the input itself. If the input
+/// was recorded without its payload, the `Token` holds the payload's length and hash.
 type RecordedInput = (Option<Token>, Time, Input);
 
 /// Why a dump was taken.
@@ -81,9 +81,9 @@ impl Dump {
     /// this version.
     const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-    /// Iterates over the inputs in order, each with its time. Decodes the inputs one by one. If
-    /// only the hash of a payload was recorded, the input contains a placeholder as long as the
-    /// payload.
+    /// Iterates over the inputs in order, each with its time. Decodes the inputs one by one. The
+    /// dump may hold only the hash of a process's state. The input then contains a placeholder as
+    /// long as the state.
     pub fn inputs(&self) -> impl Iterator<Item = (Time, Input)> {
         let mut rest = self.inputs.as_bytes();
         iter::from_fn(move || {
@@ -109,9 +109,9 @@ impl Dump {
 
     /// Decodes a dump.
     ///
-    /// Never panics. Even with a forged length prefix, the decoder allocates at most 2 GiB. If
-    /// `bytes` is shorter than 1 MiB, the limit is 16 MiB. The recorded state is not verified, so
-    /// the replay of a forged dump may panic.
+    /// This function never panics. It allocates at most 2 GiB, even if a length prefix is forged.
+    /// If `bytes` is shorter than 1 MiB, the limit is 16 MiB. The decoder does not verify the node
+    /// state in the dump, so a later replay of a forged dump may panic.
     ///
     /// # Errors
     ///

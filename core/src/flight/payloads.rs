@@ -27,10 +27,10 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// Maximum length of the placeholder that replaces a payload in a replay. This length exceeds
-    /// all payload limits of a node. The placeholder of a longer payload is truncated to this
-    /// length. The truncated placeholder is still too long, so the replayed node rejects it, just
-    /// as the live node rejected the payload.
+    /// Maximum length of the placeholder that replaces a payload when recorded inputs are replayed.
+    /// A placeholder has the length of its payload, up to this maximum. The maximum exceeds all
+    /// payload limits of a node. The replayed node therefore rejects a truncated placeholder, just
+    /// as the original node rejected the payload.
     const STAND_IN_MAX: u64 = STATE_BYTES_MAX as u64 + 1;
 
     pub(super) fn of(payload: &[u8]) -> Self {

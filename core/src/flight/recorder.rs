@@ -16,15 +16,16 @@ use crate::types::{Blob, Time, hash64};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RecorderSettings {
     /// Maximum total size of the recorded inputs and the recorded snapshots of the node's state, in
-    /// bytes. Default: 8 MiB. Maximum: 96 MiB. The recorder's buffers may exceed this limit by up
-    /// to 64 KiB for each snapshot.
+    /// bytes. Default: 8 MiB. Maximum: 96 MiB. Actual memory use may exceed this limit by up to 64
+    /// KiB per snapshot.
     ///
     /// One snapshot may take up to an eighth of this limit. A larger snapshot is not recorded. If
-    /// the node's state stays too large, new inputs eventually push out the last snapshot. The
-    /// recorder then drops all inputs, because a replay must start from a snapshot. Encoding a
-    /// snapshot blocks the node for about 3 ms per MiB, so the limit also bounds this pause.
+    /// the node's state stays too large, the last recorded snapshot is eventually dropped to make
+    /// room for new inputs. The recorder then drops all inputs, because a replay must start from a
+    /// snapshot. Encoding a snapshot blocks the node for about 3 ms per MiB, so the limit also
+    /// bounds this pause.
     pub bytes_max: usize,
-    /// How the recorder stores payloads: the states that processes hand over. Default:
+    /// How the recorder stores payloads: the states that processes hand over or save. Default:
     /// [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With [`Payloads::Kept`], payloads are
     /// copied, and count towards `bytes_max`.
     pub payloads: Payloads,
@@ -39,13 +40,13 @@ impl Default for RecorderSettings {
 /// Records the last inputs of a [`Node`], so that they can be replayed.
 ///
 /// Call [`record`](Self::record) for every input before [`Node::handle`]. The recorder also records
-/// the node's state from time to time. A recording consists of the initial state or a later
-/// recorded state, and all inputs since that state.
+/// the node's state (a snapshot) from time to time. A recording consists of one state of the node
+/// and all later inputs.
 ///
-/// [`RecorderSettings::bytes_max`] limits the memory. When the memory is full, the recorder drops
-/// the oldest recorded state and the inputs up to the next recorded state. If the node's state has
-/// become too large to record, there is no next state, and the recorder becomes empty. An input
-/// that is larger than the memory limit also empties the recorder.
+/// [`RecorderSettings::bytes_max`] limits the memory. At the limit, the recorder drops the oldest
+/// recorded state and the inputs up to the next recorded state. If no later state was recorded, the
+/// recorder becomes empty. This happens when the node's state has become too large to record. An
+/// input that is larger than the memory limit also empties the recorder.
 ///
 /// # Example
 ///
@@ -88,7 +89,8 @@ pub struct Recorder {
 /// A recorded state of the node, and the inputs that followed it.
 #[derive(Clone)]
 struct Segment {
-    /// The encoded state; `None` for the initial state of the node.
+    /// The encoded state of the node at the start of the segment; `None` if the segment starts with
+    /// a newly created node.
     state: Option<Vec<u8>>,
     /// The encoded inputs. No input is split between two chunks.
     chunks: Vec<Vec<u8>>,
@@ -101,8 +103,9 @@ impl Segment {
     /// the segment grow without copying the inputs that it has already recorded.
     const CHUNK: usize = 32 << 10;
 
-    /// Extra bytes to allocate for each chunk, in addition to `CHUNK`. The input that takes a chunk
-    /// past `CHUNK` bytes then usually fits without a reallocation.
+    /// Extra bytes to allocate for each chunk, in addition to `CHUNK`. The last input in a chunk
+    /// can extend past `CHUNK` bytes. With the extra bytes, that input usually fits without a
+    /// reallocation.
     const SPARE: usize = 1 << 10;
 
     /// Appends `input`, which arrived at `now`. Returns its encoded length.
@@ -129,27 +132,28 @@ impl Segment {
 }
 
 impl Recorder {
-    /// The maximum of [`RecorderSettings::bytes_max`]. Higher values are reduced to this maximum.
+    /// The upper limit for [`RecorderSettings::bytes_max`]. Higher values are reduced to this
+    /// limit.
     const BYTES_MAX: usize = 96 << 20;
 
-    /// Minimum number of input bytes between two snapshots of the node's state. The memory limit
-    /// can shorten this interval.
+    /// The usual minimum number of input bytes between two snapshots of the node's state. A low
+    /// memory limit makes the recorder take snapshots more often.
     const INTERVAL_MIN: usize = 256 << 10;
 
-    /// After a snapshot of the node's state, the recorder takes the next snapshot once the recorded
-    /// inputs are this many times as large as the last snapshot. The memory limit can shorten this
-    /// interval.
+    /// The next snapshot of the node's state is due when the recorded input is this many times as
+    /// large as the last snapshot. A tight memory limit makes it due earlier.
     const INPUTS_PER_STATE: usize = 4;
 
-    /// A recorded state may take up to `1 / STATE_DIVISOR` of the memory limit.
+    /// A snapshot of the node's state may use at most `1 / STATE_DIVISOR` of the recorder's memory
+    /// limit.
     const STATE_DIVISOR: usize = 8;
 
     /// If a snapshot of the node's state is too large to record, the recorder waits this many
     /// snapshot intervals before it tries again.
     const RETRY_INTERVALS: usize = 8;
 
-    /// The size that an empty recorder assumes for each input when it counts the bytes until the
-    /// next snapshot. An empty recorder encodes no inputs, so their real size is unknown.
+    /// The size that an unrecorded input counts as, when timing the next snapshot. Inputs go
+    /// unrecorded after a state or an input has exceeded the recorder's limits.
     const UNRECORDED_INPUT_BYTES: usize = 64;
 
     /// Creates the recorder for the node that `Node::new(config, seed, created_at)` creates.
@@ -172,7 +176,7 @@ impl Recorder {
 
     /// Records `input`, which `node` is about to handle.
     ///
-    /// Encodes the input, and from time to time also the whole state of the node.
+    /// Each call encodes the input. Some calls also encode the whole state of the node.
     ///
     /// # Panics
     ///
@@ -195,8 +199,9 @@ impl Recorder {
         assert!(self.bytes <= self.settings.bytes_max, "the recorder exceeds its memory limit");
     }
 
-    /// Returns the recorded inputs, the state before them, and a hash of the current state of
-    /// `node`. Pass `None` if the node panicked while it handled the last input.
+    /// Returns the recorded inputs, the node's state before the first of them, and a hash of the
+    /// current state of `node`. Pass `None` for `node` if the node panicked while it handled the
+    /// last input.
     ///
     /// The call is expensive: it copies all recorded inputs, and encodes the state of the node
     /// twice.
@@ -239,8 +244,8 @@ impl Recorder {
         self.bytes
     }
 
-    /// Removes the pending outputs from an encoded state. Replaces the payloads by placeholders if
-    /// [`Payloads::Hashed`] is set.
+    /// Removes the pending outputs from an encoded `Node`. Replaces its process states by
+    /// placeholders if [`Payloads::Hashed`] is set.
     fn redacted(&self, state: &[u8]) -> Vec<u8> {
         let decoded = codec::decode_large::<Node>(state);
         let (mut node, _) = decoded.expect("this recorder has encoded the state");
@@ -258,8 +263,8 @@ impl Recorder {
         let state_max = self.settings.bytes_max / Self::STATE_DIVISOR;
         match codec::encode_within(node, state_max) {
             Some(state) => self.begin(Some(state)),
-            // The state is too large. Wait several snapshot intervals before the next attempt,
-            // because encoding takes time and a state seldom shrinks.
+            // The node's state is too large for a snapshot. Wait several snapshot intervals before
+            // the next attempt, because encoding takes time and the state seldom shrinks.
             None => self.until_snapshot = Self::RETRY_INTERVALS * self.interval(state_max),
         }
     }
@@ -273,9 +278,9 @@ impl Recorder {
     }
 
     /// Returns how many bytes of input to record before the next snapshot of the node's state.
-    /// `state` is the size of the last snapshot, in bytes. A long interval reduces the cost of
-    /// encoding states. But two snapshots and their inputs must fit into the memory limit. Then one
-    /// snapshot remains when the recorder drops the older one.
+    /// `state` is the size of the last snapshot, in bytes. Fewer snapshots cost less encoding time.
+    /// But the memory limit must hold two snapshots and the inputs after each, so that dropping the
+    /// older snapshot leaves one.
     fn interval(&self, state: usize) -> usize {
         let cheap = (Self::INPUTS_PER_STATE * state).max(Self::INTERVAL_MIN);
         let room = (self.settings.bytes_max / 2).saturating_sub(state);

@@ -18,15 +18,15 @@ impl Dump {
     ///
     /// # Panics
     ///
-    /// If the dump was taken because the node panicked, the replay panics at the same input. The
-    /// replay may also panic, or allocate up to 2 GiB, if the dump is forged.
+    /// If the dump was taken because the node panicked, the replay panics at the same input. A
+    /// forged dump may also cause a panic, or an allocation of up to 2 GiB.
     pub fn replay(&self) -> Result<Node, ReplayError> {
         self.replay_with(|_, _, _| ())
     }
 
-    /// Like [`Dump::replay`], but also calls `observe` after each input. The arguments are the time
-    /// of the input, the input itself and the resulting outputs. If the node panics at an input,
-    /// `observe` is not called for that input.
+    /// Like [`Dump::replay`], but also calls `observe` after each input. `observe` receives the
+    /// time of the input, the input itself and the resulting outputs. If the node panics at an
+    /// input, `observe` is not called for that input.
     ///
     /// # Errors
     ///
@@ -59,8 +59,8 @@ impl Dump {
         }
     }
 
-    /// Creates a node in the state before the first input, to step through [`Dump::inputs`] by
-    /// hand.
+    /// Recreates the node as it was before the first recorded input. Use this node to step through
+    /// [`Dump::inputs`] by hand.
     ///
     /// # Errors
     ///
@@ -119,8 +119,8 @@ pub enum ReplayError {
         /// The error in the configuration.
         source: ConfigError,
     },
-    /// The initial state in the dump is invalid, or [`Dump::config`] has a different conflict rule
-    /// or different placement strategies than the recorded node.
+    /// The initial state in the dump is invalid, or does not match the conflict rule and placement
+    /// strategies in [`Dump::config`].
     #[error("the node state in the dump is invalid, or of another configuration")]
     MalformedState,
 }

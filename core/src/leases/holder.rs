@@ -12,11 +12,12 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{ChildKey, Map, NodeId, Time};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message, UngrantedClaim};
 
-/// Minimum time between two lease requests. A request for new claims can be sent earlier, as soon
-/// as a majority of the voters has answered the previous request.
+/// Minimum time between two lease requests. As an exception, this node can request leases for new
+/// claims as soon as a majority of the voters has answered the previous request.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 
-/// Maximum number of lease requests for which the holder still accepts answers.
+/// Maximum number of recent lease requests that this node remembers. It ignores answers to older
+/// requests.
 const ATTEMPTS_MAX: usize = 32;
 
 /// The leases that this node holds or requests.
@@ -56,7 +57,7 @@ struct LeaseAttempt {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct VoterReply {
     have: Version,
-    /// The refused claims of this node.
+    /// This node's claims for which the voter has refused a lease.
     refused: Map<ChildKey, UngrantedClaim>,
     /// The number of messages that make up the voter's reply. `parts_received` has one bit set for
     /// each message that has arrived.
@@ -101,7 +102,7 @@ impl HolderClaim {
         }
     }
 
-    /// Abandons the claim, because no majority has granted it.
+    /// Abandons the claim, because no majority of the voters has granted its lease.
     fn give_up(&mut self, is_outbid: bool) -> LeaseOutput {
         self.state = ClaimState::Ended;
         let (key, number, ballot) = (self.key.clone(), self.number, self.outbid);
@@ -217,8 +218,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Returns whether this node has unsent claims and may send its next lease request to the
-    /// voters at `now`.
+    /// Returns whether this node should request leases from the voters at `now`, because it has
+    /// made new claims.
     pub(crate) fn wants_flush(&self, now: Time) -> bool {
         let is_due = || {
             self.attempts.last_value().is_none_or(|last| {
@@ -245,8 +246,8 @@ impl LeaseHolder {
         self.earliest = self.claims.values().filter_map(HolderClaim::until).min();
     }
 
-    /// Sends the next lease request if it is due. Abandons each claim for which a majority of the
-    /// voters has not granted a lease in time. `head` is the latest version of this node's journal.
+    /// Sends the next lease request if it is due. Abandons each claim that did not get a lease from
+    /// a majority of the voters in time. `head` is the latest version of this node's journal.
     pub(crate) fn handle_timeout(&mut self, now: Time, head: Version) {
         self.expire_leases(now);
         if !self.has_active_claims() || now < self.next {
@@ -317,11 +318,12 @@ impl LeaseHolder {
     }
 
     /// Postpones the deadline (`give_up_at`) of each pending claim that the voter `from` cannot
-    /// grant yet. The delay is at most about one lease duration. A voter must wait if it has just
-    /// started, or has promised the lease to another node. Its reply says when the wait ends.
+    /// grant yet. The delay is at most about one lease duration. A voter cannot grant a lease yet
+    /// if it has just started, or has promised the lease to another node. `reply` says how long to
+    /// wait.
     ///
-    /// If a further reply moves the end of the wait to a later time, the other node has renewed its
-    /// lease. Waiting is then useless, so the claim gets its original deadline back.
+    /// A later reply that extends the wait means that the other node has renewed the lease. Waiting
+    /// is then useless, so the claim gets its original deadline back.
     fn postpone_deadlines(&mut self, now: Time, from: &NodeId, reply: &LeaseReply) {
         let period = self.voters.period();
         let most = self.voters.promise().saturating_add(period.saturating_mul(2));
@@ -356,8 +358,9 @@ impl LeaseHolder {
     }
 
     /// Counts the replies to the lease request `number`, once a majority of the voters has
-    /// answered. Acquires or renews each lease that a majority has granted. Abandons each new claim
-    /// that can no longer reach a majority because its ballot is too low.
+    /// answered. Acquires or renews each lease that a majority has granted. Voters refuse a pending
+    /// claim if its ballot number is too low. Abandons the claim if these refusals make a majority
+    /// impossible.
     fn count(&mut self, number: u64) {
         let majority = self.voters.majority();
         let most_lost = self.voters.nodes.len() - majority;

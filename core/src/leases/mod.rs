@@ -1,5 +1,5 @@
-//! Leases guarantee, under any network faults, that a child runs on only one node, and that only
-//! one process holds a name.
+//! Leases guarantee that a child runs on only one node, and that only one process holds a name.
+//! These guarantees hold under any network faults.
 //!
 //! ```text
 //!   holder                                        voter
@@ -11,10 +11,11 @@
 //!     │ with a majority: runs for one lease length from that time          │
 //! ```
 //!
-//! A key identifies a child or a name. A lease request lists no keys, because the voter reads the
-//! holder's claims from its copy of the holder's journal. A node renews all its leases with one
-//! periodic lease request. A voter ends its promise for a key when it learns that the claim was
-//! deleted.
+//! A key identifies a child or a name. The holder is the node that requests or holds a lease. A
+//! lease request lists no keys, because the voter reads the holder's claims from its copy of the
+//! holder's journal. A node renews all its leases with one periodic lease request. A voter answers
+//! with a promise not to grant the claimed keys to other nodes for a limited time. The promise for
+//! a key ends early when the voter learns that the claim was deleted.
 //!
 //! Voters keep their promises only in memory. After a restart, a voter grants no leases until all
 //! promises from before the restart have expired.
@@ -23,10 +24,9 @@
 //!
 //! Two leases on one key never overlap in time. Consider two successive leases on one key. A
 //! majority of the voters granted each lease, and two majorities share at least one voter. The
-//! holder of the first lease started the lease's timer before it sent its request. The voter that
-//! is in both majorities made its promise after receiving that request. The promise therefore
-//! started later than the first lease. The same voter promised the key to the second holder only
-//! after one of these events:
+//! first lease started before its holder sent the lease request. The shared voter made its promise
+//! after receiving that request. The promise therefore started later than the first lease. The same
+//! voter promised the key to the second holder only after one of these events:
 //!
 //! * The first promise expired. A promise lasts longer than a lease, even if the clocks of the two
 //!   nodes run at different rates ([`Voters::rate_error_ppm`](crate::Voters::rate_error_ppm)).
@@ -65,8 +65,8 @@ impl ClaimKey {
         }
     }
 
-    /// Returns the key in the fixed-size form that voters use in their answers. In this form, a
-    /// hash replaces the name.
+    /// Returns the key in the fixed-size form that voters use in their answers. If the key contains
+    /// a name, this form has a hash of the name instead.
     pub(crate) fn wire_key(&self) -> ChildKey {
         match self {
             Self::Child(scope, child) => (*scope, *child),
@@ -85,7 +85,7 @@ pub(crate) struct ClaimSummary {
     pub(crate) has_run: bool,
 }
 
-/// Returns a hash of `name`. The hash has the same type as the id of a child.
+/// Hashes `name` into a `ChildId`.
 pub(crate) fn id_of_name(name: &Name) -> ChildId {
     ChildId::from_bytes(identity("name", &[name.as_bytes()]))
 }

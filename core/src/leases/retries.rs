@@ -1,5 +1,5 @@
-//! Retries refused lease requests after a back-off. Also tracks the pending requests to register
-//! names that need a lease.
+//! Retries refused lease requests after a back-off. Also tracks pending registrations of names that
+//! need a lease.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -10,8 +10,8 @@ use crate::api::Replicas;
 use crate::spec::Voters;
 use crate::types::{Blob, Map, Name, Random, Scope, Set, Stamp, Time};
 
-/// The initial retry delay for a claim that voters refused only because its ballot was too low.
-/// Jitter is applied to this delay.
+/// The first back-off, before jitter, if voters refused a claim only because its ballot was too
+/// low.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 
 /// The back-offs of lease requests, and the time of the next request for each lease.
@@ -20,7 +20,7 @@ const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRetries<K: Ord> {
     /// The interval at which leases are renewed. The back-off after a refused request also starts
-    /// at this duration. If the request was refused only because its ballot was too low, the
+    /// at this duration. If voters refused the claim only because its ballot was too low, the
     /// back-off starts at `BACK_OFF_MIN` instead.
     pub(crate) period: Duration,
     /// The longest back-off, before jitter.
@@ -36,7 +36,7 @@ struct Retry {
     waits_since: Option<Time>,
     /// How many consecutive requests for the lease were not granted.
     refusals: u32,
-    /// The highest ballot for this key that voters have reported.
+    /// The highest ballot that voters have reported for this lease.
     ballot: u64,
     /// The end of the last back-off.
     not_before: Time,
@@ -54,8 +54,8 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Returns a ballot for a new claim on `key`: at least `stamp`, and above both `known` and all
-    /// ballots that voters have reported for `key`.
+    /// Returns a ballot for a new claim on `key`. The ballot is at least `stamp`. It also exceeds
+    /// `known` and all ballots that voters have reported for `key`.
     pub(crate) fn next_ballot(&self, key: &K, stamp: Stamp, known: u64) -> u64 {
         let reported = self.keys.get(key).map_or(0, |retry| retry.ballot);
         stamp.as_u64().max(known.max(reported).saturating_add(1))
@@ -97,7 +97,7 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         *self.keys.get_or_default(key).waits_since.get_or_insert(now)
     }
 
-    /// Stops waiting for this node's turn to request the lease on `key`. Keeps the count of refused
+    /// Ends this node's wait for its turn to request the lease on `key`. Keeps the count of refused
     /// requests.
     pub(crate) fn stop_waiting(&mut self, key: &K) {
         self.cancel_timer(key);
@@ -141,15 +141,16 @@ impl<K: Clone + Ord> LeaseRetries<K> {
 ///    └──────────────────────────┘    at the deadline of the request: refused
 /// ```
 ///
-/// For each requested name, the node writes a claim into its journal. Lookups return the name only
-/// after the lease is granted. If the lease is not granted, the node withdraws the claim, and
-/// writes a new one after a back-off.
+/// For each requested name, the node writes a claim into its journal. A lookup of the name finds
+/// the process only after the lease is granted. If the lease is not granted, the node withdraws the
+/// claim, and writes a new one after a back-off.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRequests {
-    /// The highest ballot that this node has used.
+    /// The highest ballot that this node has used. A ballot is a number that orders competing
+    /// claims, as in Paxos.
     ballot: u64,
     requests: Map<(Scope, Name), NameRequest>,
-    /// The retry state for each name on which a lease was not granted.
+    /// The retry state of each name for which a lease request has failed.
     pub(crate) retries: LeaseRetries<(Scope, Name)>,
 }
 
@@ -175,13 +176,14 @@ impl LeaseRequests {
         self.ballot
     }
 
-    /// Adds a request for a name. The claim on the name is already in the journal.
+    /// Adds a request to register a name. The claim on the name must already be in the journal.
     pub(crate) fn insert(&mut self, claim_key: (Scope, Name), ask: NameRequest) {
         let twin = self.requests.insert(claim_key, ask);
         assert!(twin.is_none(), "the name is already requested");
     }
 
-    /// Returns the pending request for a name, even if the request is in a back-off.
+    /// Returns the pending request to register a name. A request that waits for a retry also counts
+    /// as pending.
     pub(crate) fn get(&self, claim_key: &(Scope, Name)) -> Option<&NameRequest> {
         self.requests.get(claim_key)
     }
@@ -198,7 +200,7 @@ impl LeaseRequests {
         of.map(|(claim_key, _)| claim_key.clone()).collect()
     }
 
-    /// Ends a back-off that has expired by `now`, and returns its request.
+    /// Returns a request that is due for a retry at `now`, and clears its back-off timer.
     pub(crate) fn pop_due(&mut self, now: Time) -> Option<((Scope, Name), NameRequest)> {
         let claim_key = self.retries.pop_due(now)?;
         let ask = self.requests.get(&claim_key).expect("every back-off belongs to a request");

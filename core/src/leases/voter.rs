@@ -12,57 +12,57 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{Map, MemberId, Set, Time, millis};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, UngrantedClaim};
 
-/// How long a voter remembers the highest ballot for a name or child after the last claim on it was
-/// removed. For a child, this limit applies only if this node does not know the child.
+/// How long a voter remembers the highest ballot for a name or child that is no longer claimed. For
+/// a child that this node knows, the voter instead remembers the ballot until the child ends.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// The promises that this node has made as a voter. A promise reserves the lease on a key (a child
 /// or a name) for one incarnation.
 ///
-/// If a key is promised to one incarnation, the voter promises the key to another incarnation only
-/// after one of these events:
+/// A promised key can pass to another incarnation only after one of these events:
 ///
-/// * The promise has expired. Every lease request of the incarnation renews the promise.
-/// * The incarnation has deleted its claim on the key from its journal.
+/// * The promise has expired. Every lease request from the lease holder renews the promise.
+/// * The holder has deleted its claim on the key from its journal.
 ///
 /// Invariant: a key is in [`IncarnationClaims::open`] if and only if the incarnation claims the key
 /// and has no promise for that claim.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Voter {
     promise: Duration,
-    /// The earliest time at which the voter grants leases. By this time, all leases that the voter
-    /// granted before it restarted have expired.
+    /// The earliest time at which the voter grants leases. By this time, all promises that the
+    /// voter made before it restarted have expired.
     abstains_until: Time,
     incarnations: Map<MemberId, IncarnationClaims>,
     key_states: Map<ClaimKey, KeyState>,
-    /// The keys without a claim, each with the time at which its last claim was removed.
+    /// The children and names that no member claims, each with the time at which its last claim was
+    /// removed.
     idle: Map<ClaimKey, Time>,
 }
 
-/// The claims of an incarnation, and the expiry time of the leases that this voter has promised to
-/// that incarnation.
+/// The claims of an incarnation, and the expiry time of this voter's promises to that incarnation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct IncarnationClaims {
     until: Time,
     open: Set<ClaimKey>,
-    /// Whether the incarnation has stopped, or this node has forgotten the incarnation. A stopped
-    /// incarnation gets no new promises, but its earlier promises stay valid until they expire.
+    /// Whether the incarnation has stopped, or this node has forgotten the incarnation. If so, this
+    /// voter promises no new leases to the incarnation. Earlier promises stay valid until they
+    /// expire.
     has_stopped: bool,
 }
 
 /// The claims on one child or name, and the incarnation to which this voter has promised the lease.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct KeyState {
-    /// The highest ballot with which an incarnation has obtained this voter's promise (its vote for
-    /// a lease) on the key. `promised` is that incarnation.
+    /// The highest ballot with which this voter has promised the lease on a child or name.
+    /// `promised` is the incarnation that received that promise.
     ballot: u64,
     promised: Option<MemberId>,
     /// The incarnation to which this voter has promised the lease on the key. The promise expires
     /// at that incarnation's [`IncarnationClaims::until`].
     holder: Option<MemberId>,
-    /// The claims on the key, by incarnation. A claim is `None` if this node cannot decode it, for
-    /// example because a later version of Ordu wrote it. A claim that cannot be decoded is never
-    /// granted.
+    /// Each incarnation's claim on the child or name. A claim is `None` if this node cannot decode
+    /// it, for example because a later version of Ordu wrote it. A claim that cannot be decoded is
+    /// never granted.
     claims: Map<MemberId, Option<ClaimSummary>>,
 }
 
@@ -78,8 +78,8 @@ impl Voter {
         }
     }
 
-    /// Records that the journal of the incarnation `session` claims `key`. `claim` is `None` if
-    /// this node cannot decode the claim.
+    /// Records a claim on `key`, found in the journal of the incarnation `session`. `claim` is
+    /// `None` if this node cannot decode the claim.
     pub(crate) fn handle_claimed(
         &mut self,
         session: &MemberId,
@@ -102,9 +102,9 @@ impl Voter {
         }
     }
 
-    /// Ends this voter's promise of the lease on `key` to the incarnation `session`, because
-    /// `session` has deleted its claim on the key. Does nothing if `session` is marked as stopped.
-    /// Promises to a stopped incarnation stay valid until they expire.
+    /// Records that the incarnation `session` has deleted its claim on `key`. This ends the promise
+    /// of `key` to `session`. Does nothing if `session` is marked as stopped: the promise then
+    /// lasts until it expires.
     pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ClaimKey) {
         let own = self.incarnations.get_mut(session).filter(|own| !own.has_stopped);
         let (Some(own), Some(key_state)) = (own, self.key_states.get_mut(key)) else { return };
@@ -114,8 +114,7 @@ impl Voter {
             key_state.holder = None;
         }
         if key_state.claims.is_empty() && key_state.promised.is_none() {
-            // The voter has never granted a lease on the key, so it has no ballot number to
-            // remember.
+            // The voter has never promised the key, so it has no ballot to remember.
             self.key_states.remove(key);
             self.idle.remove(key);
         } else if key_state.claims.is_empty() {
@@ -124,9 +123,8 @@ impl Voter {
     }
 
     /// Records that the incarnation `session` has stopped, or that this node no longer tracks it.
-    /// `keys` lists the children and names that the incarnation claims. With each grant, this voter
-    /// promised to refuse the lease to other nodes for a while. These promises stay valid until
-    /// they expire, because an incarnation that seems stopped may still run on the other side of a
+    /// `keys` lists the children and names that the incarnation claims. Promises to the incarnation
+    /// stay valid until they expire, because the incarnation may still run on the other side of a
     /// partition.
     pub(crate) fn handle_incarnation_stopped(
         &mut self,
@@ -145,11 +143,12 @@ impl Voter {
         }
     }
 
-    /// Answers a lease request of the incarnation `session`. A long answer is split into several
-    /// messages. `have` is the version up to which this node has copied the journal of `session`.
+    /// Answers a lease request. The argument `session` is the requesting incarnation. A long answer
+    /// is split into several messages. `have` is the version up to which this node has copied the
+    /// journal of `session`.
     ///
-    /// The running time is proportional to the number of leases that `session` requests and this
-    /// voter has not granted yet. Renewing the granted leases takes constant time.
+    /// The running time is proportional to the number of requested leases that this voter has not
+    /// granted yet. Renewing the granted leases takes constant time.
     pub(crate) fn handle_request(
         &mut self,
         now: Time,
@@ -179,8 +178,8 @@ impl Voter {
             open.filter_map(|key| self.promise(now, session, key)).collect();
         let parts = refused.len().div_ceil(REFUSALS_MAX).max(1);
         let Some(parts) = u32::try_from(parts).ok().filter(|parts| *parts <= u64::BITS) else {
-            // A reply is split into at most 64 messages, and the refused claims do not fit into
-            // them.
+            // Grant nothing, because the list of refused claims exceeds the limit of 64 messages
+            // per reply.
             return Vec::from([nothing]);
         };
         let mut rows = refused.chunks(REFUSALS_MAX).map(<[UngrantedClaim]>::to_vec);
@@ -191,8 +190,8 @@ impl Voter {
         (0..parts).map(part).collect()
     }
 
-    /// Promises the lease on `key` to the incarnation `session`. Returns `None` on success, and a
-    /// refusal otherwise.
+    /// Tries to promise the lease on `key` to the incarnation `session`. Returns `None` on success,
+    /// and a refusal otherwise.
     fn promise(&mut self, now: Time, session: &MemberId, key: ClaimKey) -> Option<UngrantedClaim> {
         let key_state = self.key_states.get_mut(&key).expect("a claimed key has a state");
         let claim = key_state.claims[session];
@@ -212,9 +211,9 @@ impl Voter {
         };
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
-        // A competing claim may have a higher ballot. Accept this claim anyway if its process is
-        // running, because that process already holds the lease. Leases never overlap, so the
-        // competing claim cannot have won a majority.
+        // A competing claim may have a higher ballot. Still accept the claim of `session` if its
+        // process is running, because that process already holds the lease. Leases never overlap,
+        // so a majority of the voters cannot have granted the competing claim.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }
@@ -234,13 +233,12 @@ impl Voter {
         None
     }
 
-    /// Removes the records of stopped incarnations and the claim keys of ended children. Keeps each
-    /// one until the leases that this voter has promised for it have expired. Called once per
-    /// heartbeat interval.
+    /// Forgets stopped incarnations and ended children once this voter's promises for them have
+    /// expired. The node calls this once per heartbeat interval.
     ///
-    /// A claim key identifies a child or a name. `has_ended` returns whether that child has ended,
-    /// or `None` for a name or an unknown child. With `None`, the key is removed after
-    /// `UNCLAIMED_KEY_RETENTION` has passed without a claim on the key.
+    /// A claim key identifies a child or a name. `has_ended` returns whether the child has ended,
+    /// or `None` for a name or an unknown child. With `None`, the voter forgets the key after
+    /// `UNCLAIMED_KEY_RETENTION` without a claim.
     pub(crate) fn clean_up(&mut self, now: Time, has_ended: impl Fn(&ClaimKey) -> Option<bool>) {
         self.incarnations.retain(|_, own| now < own.until || !own.has_stopped);
         self.idle.retain(|key, since| {
@@ -260,7 +258,7 @@ impl Voter {
         self.abstains_until.since(now)
     }
 
-    /// Checks that promises and claims are consistent.
+    /// Checks that the claims are consistent with the leases that this voter has promised.
     pub(crate) fn audit(&self) -> Result<(), &'static str> {
         for (session, own) in &self.incarnations {
             let is_claimed = |key: &ClaimKey| {

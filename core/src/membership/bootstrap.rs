@@ -1,14 +1,13 @@
 //! Bootstrap: the state that a new incarnation must receive before it acts as a member.
 //!
 //! Without the state of the other members, a joining node could register names that are already
-//! held, and start children that have ended. A joining node therefore waits for a digest from each
-//! live member. The digest lists the journals that the member stores, with the head (latest
-//! version) of each journal. The bootstrap is complete when the node's copies have reached the
-//! heads in all digests.
+//! taken, or start children that have ended. A joining node therefore waits for a digest from each
+//! live member. The digest lists the journals that the member stores, with the latest version of
+//! each. The bootstrap is complete when the node has copied each listed journal up to that version.
 //!
 //! The bootstrap always ends. If a member goes down, the node stops waiting for that member's
-//! digest. The node also stops waiting for the journals that only this member listed. If the node
-//! receives none of the missing data for a whole failure timeout, it completes the bootstrap
+//! digest. The node also stops waiting for any journal that only the down member listed. If the
+//! node receives none of the missing data for a whole failure timeout, it completes the bootstrap
 //! without that data.
 
 use core::time::Duration;
@@ -22,7 +21,7 @@ use crate::types::{Map, MemberId, Time};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Bootstrap {
     /// The last time that the bootstrap made progress. Progress means that this node receives
-    /// journal entries that it lacks, or the first digest from a member.
+    /// missing journal entries or a member's first digest.
     progressed: Time,
     /// One entry for each member that has sent a digest. The entry lists the journals that this
     /// node must still copy, each with the version to reach.
@@ -34,9 +33,9 @@ impl Bootstrap {
         Self { progressed: now, missing: Map::new() }
     }
 
-    /// Handles a digest of `member`. The iterator `ahead` yields each journal that has a higher
-    /// version in the digest than on this node, together with that version. The function `names`
-    /// returns whether the digest lists a journal.
+    /// Handles a digest of `member`. `ahead` yields the journals for which the digest lists a
+    /// higher version than this node has, each with the listed version. `names` tests whether the
+    /// digest lists a given journal.
     ///
     /// The first digest of a member determines the journal versions that this node must receive to
     /// complete its bootstrap. A later digest has only one effect: if it no longer lists a journal,

@@ -1,4 +1,5 @@
-//! Failure detection: marks silent members as suspect or down. A slow node extends its timeouts.
+//! Failure detection: marks silent members as suspect or down. If this node itself runs slowly, it
+//! extends its failure timeouts.
 //!
 //! A node forgets a member that has been silent for `forget_after`. If the table of known nodes is
 //! full, the node can forget a member earlier.
@@ -20,9 +21,8 @@ const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 const LATENESS_MAX: u32 = 8;
 
-/// A node that sends its own heartbeats late extends its timeouts for other members. The timeouts
-/// double when the score `Membership::lateness` reaches this value. At `LATENESS_MAX`, timeouts are
-/// tripled.
+/// The `Membership::lateness` score at which this node doubles its timeouts for other members. They
+/// triple at `LATENESS_MAX`. The score rises when this node sends its own heartbeats late.
 const LATENESS_STEP: u32 = 4;
 
 impl Membership {
@@ -89,9 +89,9 @@ impl Membership {
     /// without waiting for the full failure timeout.
     ///
     /// An incarnation is isolated if two conditions hold. First, it has refused a connection from
-    /// this node. Second, every other live member has reported in its last heartbeat that it has no
-    /// open session with the incarnation. The second condition ignores members that have also
-    /// refused a connection from this node, because they may have failed as well.
+    /// this node. Second, no other member that is up has an open session with it, according to
+    /// their last heartbeats. Members that have also refused a connection do not count, because
+    /// they may have failed too.
     pub(super) fn update_isolated(&mut self) {
         let up = self.incarnations.values().filter(|record| record.state.is_up());
         let (unreachable, others): (Vec<_>, Vec<_>) = up.partition(|record| record.is_unreachable);
@@ -124,16 +124,16 @@ impl Membership {
             before.saturating_add(if late < interval { 1 } else { 2 }).min(LATENESS_MAX)
         };
         if self.lateness < before {
-            // The failure timeouts shrink with `self.lateness`, so check for silent members again
-            // now.
+            // A lower `self.lateness` shortens the failure timeouts, so check again now whether a
+            // member has timed out.
             self.next_check = self.now;
         }
         assert!(self.lateness <= LATENESS_MAX, "the lateness is bounded");
     }
 
-    /// Handles a pause of this node. `gap` is the length of the pause. The pause is not added to
-    /// the time for which other members have been silent. No member is marked as down during the
-    /// next heartbeat interval, because messages that arrived during the pause are still unread.
+    /// Handles a pause of this node. `gap` is the length of the pause. The pause does not count as
+    /// silence of the other members. No member is marked as down during the next heartbeat
+    /// interval, because messages that arrived during the pause are still unread.
     pub(super) fn resume(&mut self, gap: Duration) {
         self.grace_until = self.now + self.settings.heartbeat_interval;
         self.takeover_after = self.takeover_after.max(self.grace_until);
@@ -176,19 +176,19 @@ impl Membership {
         (record.state, record.since) = (Liveness::Down, now);
         (record.link_reports, record.is_unreachable) = (None, false);
         let (member_id, silent) = (record.member_id.clone(), now.since(record.heard));
-        // A `Returning` member was already down, so lookups still ignore its journal.
+        // If the member was not up, its journal is already hidden from lookups.
         if was_up {
             self.hide(member_id, silent);
         }
     }
 
-    /// Delays the takeover of failed members' children if more than half of the members went silent
-    /// within one failure timeout. In that case, this node is probably cut off, and the silent
-    /// members still run their children.
+    /// Delays taking over children if more than half of the members went silent within one failure
+    /// timeout. In that case, this node is probably cut off, and the silent members still run their
+    /// children.
     fn delay_takeovers(&mut self) {
         let now = self.now;
-        // An `isolated` member has refused a connection, so it does not count as timed out. The
-        // refusal shows that the member has failed, not that this node is cut off.
+        // Do not count an `isolated` member as timed out. Its address refuses connections, so the
+        // member has failed and this node is not cut off.
         let has_timed_out = |record: &IncarnationRecord| {
             let is_recent = now.since(record.since) < self.settings.failure_timeout;
             is_recent && record.isolated.is_none()
@@ -206,8 +206,8 @@ impl Membership {
         }
     }
 
-    /// Returns the timeout that replaces the normal failure timeout for an incarnation that no
-    /// member can reach.
+    /// Returns the timeout for marking an incarnation as down once no member can reach it. The
+    /// normal failure timeout applies if it expires first.
     fn unreachable_timeout(&self) -> Duration {
         let slowest = self.nodes.values().filter_map(|known| known.round_trip).max();
         let round_trips = slowest.unwrap_or(Duration::ZERO).saturating_mul(2);
@@ -215,8 +215,9 @@ impl Membership {
     }
 
     /// Forgets members that are not up and have been silent for `forget_after`. Also forgets a node
-    /// that never joined, if its address is unknown or was last reported at least `forget_after`
-    /// ago. Never forgets a node that has a session with this node.
+    /// that never joined, once `forget_after` has passed since it last connected or was reported.
+    /// If its address is unknown, forgets it at once. Never forgets a node that has a session with
+    /// this node.
     pub(super) fn forget(&mut self) {
         let (now, forget_after) = (self.now, self.settings.forget_after);
         let is_expired = |(node, known): &(&NodeId, &NodeRecord)| {
@@ -237,10 +238,10 @@ impl Membership {
     /// for longest. Never forgets a node that has a session with this node.
     ///
     /// `is_connected` tells whether the new node has a session with this node. If so, this node may
-    /// also forget a live member that it knows only from reports of other members. A faulty peer
-    /// therefore cannot keep real nodes out by reporting false members. `silence` is how long the
-    /// new node has been silent. If `is_connected` is false, this node forgets only a node that has
-    /// been silent for longer than `silence`.
+    /// also forget a live member that it knows only from peers' reports. A faulty peer therefore
+    /// cannot fill the table with invented members to keep real nodes out. If `is_connected` is
+    /// false, the forgotten node must have been silent for longer than the new node. `silence` is
+    /// how long the new node has been silent.
     pub(super) fn free_node_slot(&mut self, silence: Duration, is_connected: bool) -> bool {
         if self.nodes.len() < MEMBERS_MAX {
             return true;
@@ -275,9 +276,9 @@ impl Membership {
         }
         let record = known.current.and_then(|key| self.incarnations.remove(&key));
         let Some(IncarnationRecord { member_id, state, .. }) = record else { return };
-        // A member that was down may return. Record its incarnation counter in `forgotten`, so that
-        // this node accepts the member again only with a higher counter. A `Retired` incarnation
-        // never returns, so it needs no entry.
+        // A down member may return after it is forgotten. Record its incarnation counter, so that
+        // this node can require a higher one then. A `Retired` incarnation never returns, so it
+        // needs no entry.
         if state != Liveness::Retired {
             self.forgotten.insert(node.clone(), member_id.incarnation().counter);
             if self.forgotten.len() > MEMBERS_MAX {
@@ -288,8 +289,8 @@ impl Membership {
     }
 
     /// Forgets the down member that has been silent for longest, even before `forget_after` has
-    /// passed. While a member is down, this node cannot delete its records of ended children. The
-    /// node calls this method when too many of these records have accumulated.
+    /// passed. The node calls this method when it has too many records of ended children. Deleting
+    /// them needs an acknowledgement from every member, and a down member sends none.
     pub(crate) fn forget_down(&mut self) {
         let is_down = |record: &&IncarnationRecord| {
             let known = &self.nodes[record.member_id.node()];

@@ -42,11 +42,11 @@ impl IncarnationRecord {
 }
 
 impl Membership {
-    /// Handles the sender's incarnation and heartbeat counter in an envelope from `peer`. Returns
-    /// which of the sender's messages to accept.
+    /// Handles the sender's incarnation and heartbeat counter in an envelope from `peer`. The
+    /// result tells which of the sender's messages to accept.
     ///
-    /// The first envelope of a new incarnation permanently replaces the previous incarnation of the
-    /// same node.
+    /// When the first envelope of a new incarnation arrives, that incarnation permanently replaces
+    /// the peer's previous incarnation.
     pub(crate) fn handle_sender(
         &mut self,
         peer: &NodeId,
@@ -93,8 +93,8 @@ impl Membership {
         let record = self.incarnations.get_mut(&key).expect("it was found or admitted");
         record.session_since = Some(session_since);
         // Forged reports from other peers can move the stored heartbeat counter more than
-        // `JUMP_MAX` away from the real counter. `raise_counter` cannot correct such a gap, so take
-        // the counter that the sender reports for itself.
+        // `JUMP_MAX` away from the real counter. `raise_counter` cannot correct such a gap, so use
+        // the sender's own value.
         if JUMP_MAX < record.counter.abs_diff(heartbeat) {
             record.counter = heartbeat;
         }
@@ -128,8 +128,8 @@ impl Membership {
                 self.raise_counter(row.member_id, row.counter, age);
             }
             let Some(record) = self.incarnations.get_mut(&row.member_id) else { continue };
-            // A member that was down is returning. This node marks the member as up only after
-            // copying the member's journal up to the version `row.head`.
+            // A member that was down is sending heartbeats again. This node marks the member as up
+            // only after copying the member's journal up to the version `row.head`.
             if record.state == (Liveness::Returning { head: None }) && record.counter <= row.counter
             {
                 record.state = Liveness::Returning { head: Some(row.head) };
@@ -159,8 +159,8 @@ impl Membership {
         let is_fresh = silence < self.settings.forget_after / 2;
         let has_stopped = match member_id.incarnation().cmp(&self.latest(node)) {
             Ordering::Less => true,
-            // `latest` returns `Incarnation::NONE` for an unknown node. A faulty peer could report
-            // that same value, so also check that the node is known.
+            // For an unknown node, `latest` returns `Incarnation::NONE`. A faulty peer can report
+            // that same value, so `Equal` does not prove that the node is known.
             Ordering::Equal => return self.current(node).is_some(),
             Ordering::Greater if *node == self.settings.id => self.handle_rival(member_id, silence),
             Ordering::Greater => return is_fresh && self.admit(member_id, silence).is_ok(),
@@ -180,7 +180,8 @@ impl Membership {
         member_id.incarnation() < self.latest(member_id.node())
     }
 
-    /// Handles the description that `member_id` publishes of itself. `member_id` may be this node.
+    /// Handles the journal entry in which `member_id` describes itself. `member_id` may be this
+    /// node.
     ///
     /// `entry` is `None` if this node cannot decode the entry, for example because a later version
     /// of Ordu wrote it. The last decoded entry of a member stays valid until this node can decode
@@ -237,10 +238,9 @@ impl Membership {
     /// Returns a heartbeat with one row for each incarnation that is alive, suspect or down. The
     /// first row is that of this node.
     ///
-    /// A member in the state `Returning` (it was down and sends heartbeats again) has no row. A row
-    /// contains the version up to which this node has copied the member's journal, and that copy
-    /// may still be outdated. A receiver would mark the member as up too early, after catching up
-    /// only to that version.
+    /// A member in the state `Returning` (it was down and sends heartbeats again) has no row. Its
+    /// row would give the version of this node's copy of its journal, which may still be outdated.
+    /// A receiver would catch up only to that version, and so mark the member as up too early.
     pub(super) fn heartbeat_rows(&self) -> Heartbeat {
         let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let row = |&member_id: &MemberKey| {
@@ -259,9 +259,8 @@ impl Membership {
         Heartbeat { heartbeat_rows: self.own.iter().chain(others).filter_map(row).collect() }
     }
 
-    /// Raises the heartbeat counter of an incarnation to `counter`. `age` is the age of the
-    /// heartbeat with that counter. Ignores `counter` if it is not higher than the known counter,
-    /// or exceeds it by more than `JUMP_MAX`.
+    /// Raises the heartbeat counter of an incarnation to `counter`. `age` is the age of that
+    /// heartbeat. The counter stays unchanged if the increase exceeds `JUMP_MAX`.
     fn raise_counter(&mut self, key: MemberKey, counter: u64, age: Duration) {
         let now = self.now;
         let Some(record) = self.incarnations.get_mut(&key) else { return };
@@ -276,11 +275,12 @@ impl Membership {
         self.revive(key);
     }
 
-    /// Handles a heartbeat counter that the incarnation `key` has sent directly to this node.
+    /// Handles a direct heartbeat counter: one that the incarnation `key` itself has sent to this
+    /// node.
     ///
     /// Peers also relay counters. A faulty peer can relay a counter that is too high, so that the
-    /// real heartbeats look old. A directly sent counter is therefore compared only with earlier
-    /// directly sent counters. Each increase keeps the incarnation up.
+    /// real heartbeats look old. So a direct counter is compared only with earlier direct counters.
+    /// Each increase restarts the failure timeout of an incarnation that is up.
     fn raise_direct_counter(&mut self, key: MemberKey, counter: u64) {
         let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");
         if record.direct_counter < counter {
@@ -312,8 +312,8 @@ impl Membership {
         assert!(self.incarnations[&key].heard <= now, "a heartbeat was heard in the future");
     }
 
-    /// Changes the state of an incarnation from `Returning` to `Alive`, once this node has copied
-    /// the incarnation's journal up to the version that a heartbeat has reported.
+    /// Marks a `Returning` incarnation as `Alive` once this node has copied that incarnation's
+    /// journal up to the version that a heartbeat reported.
     fn complete_return(&mut self, key: MemberKey) {
         let suspect_after = self.suspect_after();
         let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");
@@ -359,8 +359,8 @@ impl Membership {
         if let Some(before) = before {
             let older = &self.incarnations[&before];
             if older.state.is_up() {
-                // Both incarnations of the node may still run. This node's next `Hello` message
-                // tells the older incarnation to stop.
+                // The older incarnation of `node` may still run alongside the new one. This node's
+                // next `Hello` message tells the older incarnation to stop.
                 let known = self.nodes.get_mut(node).expect("the node was just inserted");
                 known.superseded = Some((older.member_id.incarnation(), older.since));
                 let until = self.now + self.succession_grace();
@@ -417,7 +417,8 @@ impl Membership {
         }
     }
 
-    /// Reports to the user that a message of `peer` was refused, at most once per session.
+    /// Tells the user that this node has refused a message from `peer`. Reports only the first
+    /// refusal in each session.
     pub(super) fn report_refusal(&mut self, peer: &NodeId, reason: &str) {
         if let Some(session) = self.session_mut(peer)
             && !mem::replace(&mut session.refusal_reported, true)

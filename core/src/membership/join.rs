@@ -1,5 +1,4 @@
-//! Joining a cluster. A joining node chooses an incarnation number that is higher than all its
-//! earlier ones.
+//! Joining a cluster. A joining node takes an incarnation that is higher than all its earlier ones.
 
 use core::time::Duration;
 
@@ -13,8 +12,9 @@ use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Stamp, Time, quotie
 use crate::wire::message::{Excluded, Message, Welcome};
 
 /// How many times the heartbeat counter of a rival (a higher incarnation of this node) must rise
-/// before the rival is considered alive. Heartbeats of a stopped rival can still arrive late. They
-/// usually arrive out of order, so only a few of them raise the highest known counter.
+/// before the rival can count as alive. One rise is not enough, because the heartbeats of a stopped
+/// rival can arrive late. Late heartbeats are usually out of order, so only a few of them raise the
+/// counter.
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 impl Membership {
@@ -53,7 +53,7 @@ impl Membership {
         };
         joining.first_welcome.get_or_insert(self.now);
         joining.stamp = joining.stamp.max(welcome.stamp);
-        // An earlier incarnation at this node's address has already stopped, because two processes
+        // An earlier incarnation with this node's address must have stopped, because two processes
         // cannot listen at one address. This assumption fails only if the address is a host name
         // that now points to another machine.
         let own = (self.settings.id.clone(), self.settings.address.clone());
@@ -84,16 +84,15 @@ impl Membership {
 
     /// Handles a peer's report that a higher incarnation of this node exists. `member_id` is that
     /// incarnation, and `silence` is the time since its last heartbeat. Returns whether to treat
-    /// `member_id` as stopped. The result is `true` only while this node is joining, because the
-    /// join replaces `member_id` with an even higher incarnation.
+    /// `member_id` as stopped, which happens only while this node is joining. A joining node takes
+    /// an even higher incarnation, which replaces `member_id`.
     ///
     /// After this node has joined, it treats a higher incarnation as a rival: another instance that
     /// may be running under the same node id. If the rival is alive, this node stops. If the rival
     /// has stopped, this node takes an even higher incarnation.
     ///
-    /// This node keeps each incarnation for at least `rival_pause`. Each new incarnation restarts
-    /// the node's processes. `rival_pause` thus limits how often a faulty peer can cause such
-    /// restarts by reporting false rivals.
+    /// Each new incarnation restarts this node's processes, and a faulty peer can report false
+    /// rivals. To limit such restarts, this node keeps each incarnation for at least `rival_pause`.
     pub(super) fn handle_rival(&mut self, member_id: &MemberId, silence: Duration) -> bool {
         let theirs = member_id.incarnation();
         if theirs.counter > self.incarnation().counter.saturating_add(JUMP_MAX) {
@@ -114,9 +113,9 @@ impl Membership {
         false
     }
 
-    /// Handles a report that the incarnation `key` sent the heartbeat `counter`. `age` is the time
-    /// since that heartbeat. This node stops if `key` is a rival (a higher incarnation of this
-    /// node) and has kept sending heartbeats for a whole failure timeout.
+    /// Handles a report that the incarnation `key` sent its heartbeat number `counter`. `age` is
+    /// the time since that heartbeat. This node stops if `key` is a rival (a higher incarnation of
+    /// this node) and keeps sending heartbeats for a whole failure timeout.
     ///
     /// A few heartbeats do not prove that the rival is alive, because the last heartbeats of a
     /// stopped node can arrive late.
@@ -132,8 +131,8 @@ impl Membership {
         rival.until = rival.until.max(now + timeout);
         rival.heartbeats = Some((first, counter));
         rival.heard = rival.heard.saturating_add(1);
-        // The rival (a higher incarnation of this node) counts as alive only if this node had known
-        // of it for at least a failure timeout when the heartbeat was sent.
+        // The rival counts as alive only if it still sends heartbeats a full failure timeout after
+        // this node learned of it.
         let lasts = timeout <= watched.saturating_sub(age);
         let heartbeats = quotient(timeout, self.settings.heartbeat_interval);
         let is_steady = RIVAL_HEARTBEATS_MIN <= rival.heard
@@ -163,8 +162,8 @@ impl Membership {
         }
     }
 
-    /// Gives this node a new incarnation with a counter above `counter`. The peer `from` has
-    /// forgotten this node, and refuses its incarnations with lower counters.
+    /// Gives this node a new incarnation with a counter above `counter`. The peer `from` no longer
+    /// counts this node as a member, and refuses its incarnations below `counter`.
     ///
     /// Each peer can force only one new incarnation per `forget_after`, so that a faulty peer
     /// cannot make this node restart endlessly.
@@ -181,7 +180,7 @@ impl Membership {
         self.take_new_incarnation(counter);
     }
 
-    /// Returns the time that a replaced node gets to stop its processes. A node is replaced when a
+    /// Returns how long a replaced node may take to stop its processes. A node is replaced when a
     /// newer node with the same id joins.
     pub(super) fn succession_grace(&self) -> Duration {
         self.settings.conflict_grace.saturating_add(self.settings.heartbeat_interval)
@@ -202,9 +201,9 @@ impl Membership {
     /// Returns the time at which a joining node stops waiting for answers, or `None` if it waits
     /// without a limit.
     ///
-    /// A node that may create a cluster, or that a peer has refused, waits for one failure timeout.
-    /// This wait starts again when the first session opens, so that the connected peer has time to
-    /// answer the join request. After the first `Welcome`, any node waits for at most one more
+    /// The limit is one failure timeout if the node may create a cluster, or if a peer has refused
+    /// it. This timeout restarts when the first session opens, so that the peer has time to answer
+    /// the join request. After the first `Welcome` from a peer, the node waits at most one
     /// heartbeat interval.
     pub(super) fn join_deadline(&self, joining: &Joining) -> Option<Time> {
         let gives_up = self.settings.may_create_cluster || joining.refusal.is_some();
@@ -213,8 +212,8 @@ impl Membership {
         silent.into_iter().chain(welcomed).min()
     }
 
-    /// Joins a cluster, starts a cluster, or exits, once the node expects no more answers to its
-    /// `Join` messages.
+    /// Ends the join phase if the node expects no more answers to its `Join` messages. The node
+    /// then joins a cluster, starts one, or exits.
     ///
     /// * After the first `Welcome`, the node joins as soon as all connected peers have answered. It
     ///   waits at most one heartbeat interval for these answers.

@@ -1,7 +1,7 @@
 //! The direct links between members, as reported in their last heartbeats.
 //!
-//! Members relay the heartbeat counters of other members, so a rising counter does not prove that
-//! the direct link to that member works. To reveal broken links, a heartbeat also reports how long
+//! Members relay each other's heartbeat counters. A member's counter can therefore rise even if the
+//! direct link to that member is broken. To reveal broken links, a heartbeat also reports how long
 //! ago its sender last received a frame directly from each member. A node stores about 20 bytes per
 //! link: 200 kB for 100 members, 20 MB for 1,024.
 
@@ -53,9 +53,9 @@ impl LinkReports {
 impl Membership {
     /// Returns the links between all members that are up. Takes O(n² log n) time for n members.
     ///
-    /// If both directions of a link are broken, only the direction that failed first is reported as
-    /// broken. If the second direction fails within half of the failure timeout after the first,
-    /// both are reported.
+    /// If both directions of a link failed within half a failure timeout of each other, both are
+    /// reported as broken. If they failed further apart, only the direction that failed first is
+    /// reported as broken.
     pub(crate) fn links(&self) -> Vec<LinkView> {
         let present = self.nodes.keys().filter_map(|node| self.present(node));
         let up: Vec<&IncarnationRecord> = present.filter(|record| record.state.is_up()).collect();
@@ -73,9 +73,9 @@ impl Membership {
         links
     }
 
-    /// Returns whether the last heartbeat of `member` has a row for `member_id`. Also returns
-    /// `true` if no heartbeat has arrived since `member` came up. Heartbeats omit the incarnations
-    /// that their sender considers permanently gone.
+    /// Returns whether the last heartbeat of `member` mentions the incarnation `member_id`. Also
+    /// returns `true` if no heartbeat has arrived since `member` came up. Heartbeats omit the
+    /// incarnations that their sender considers permanently gone.
     pub(crate) fn may_mention(&self, member: &MemberId, member_id: &MemberId) -> bool {
         let link_reports = self.record(member).and_then(|record| record.link_reports.as_ref());
         link_reports.is_none_or(|link_reports| link_reports.heard.contains_key(&member_id.key()))
@@ -88,15 +88,14 @@ impl Membership {
         report.is_some_and(|report| report.link == Link::Open)
     }
 
-    /// Returns the time since the last frame on a direct session with the node of `record`.
+    /// Returns the time since the last frame arrived directly from the node of `record`.
     pub(super) fn silent(&self, record: &IncarnationRecord) -> Duration {
         let known = &self.nodes[record.member_id.node()];
         self.now.since(known.heard.unwrap_or(known.since))
     }
 
-    /// Returns the state of a direct link, as one member sees it. `by` is the observing member, and
-    /// `of` is the member at the other end. Returns `None` if the observer has not reported the
-    /// link.
+    /// Returns the state of the direct link between the members `by` and `of`, as `by` sees it.
+    /// Returns `None` if `by` has not reported the link.
     fn link_between(&self, by: &IncarnationRecord, of: &IncarnationRecord) -> Option<LinkView> {
         let (session, silence, age) = if self.is_own(by) {
             (self.link(of), self.silent(of), Duration::ZERO)
@@ -107,7 +106,7 @@ impl Membership {
             (report.link, silence, self.now.since(link_reports.at))
         };
         // A member is suspect if its heartbeats arrive neither directly nor through other members.
-        // The fault then lies with that member, so the link is not reported as broken.
+        // If `of` is suspect, the fault lies with `of`, so the link does not count as broken.
         let is_silent = !self.is_own(of) && of.state == Liveness::Suspect;
         let broken = self.suspect_after() <= silence && !is_silent;
         let (observer, subject) = (by.member_id.node().clone(), of.member_id.node().clone());

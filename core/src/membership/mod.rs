@@ -1,18 +1,18 @@
 //! Membership: sessions, joining, heartbeats and failure detection.
 //!
-//! Each node counts the heartbeats that it sends, and sends this counter with each message. Members
-//! relay the counters of other members, so heartbeats also travel around a broken link. A node
-//! considers a member down when it has seen no rise of that member's counter within the failure
-//! timeout. Only the member itself raises its counter, so relayed counters cannot make a dead
-//! member look alive. Each node decides for itself which members are down, and does not replicate
-//! the decision. An incarnation is one run of a node. A node *retires* an incarnation that has
-//! left, was evicted, or was replaced by a later incarnation. A member that is down can come back,
-//! but a retired incarnation cannot.
+//! Each node counts its own heartbeats, and sends this counter with each message. Members relay the
+//! counters of other members, so a heartbeat can bypass a broken link. A node considers a member
+//! down if it does not see that member's counter increase within the failure timeout. Only the
+//! member itself raises its counter, so relayed counters cannot make a dead member look alive. Each
+//! node decides for itself which members are down, and does not replicate the decision. An
+//! incarnation is one run of a node. A node *retires* an incarnation that has left, was evicted, or
+//! was replaced by a later incarnation. A member that is down can come back, but a retired
+//! incarnation cannot.
 //!
 //! Sources: the heartbeats follow van Renesse et al., "A Gossip-Style Failure Detection Service",
-//! Middleware '98, but each counter also carries the time since it last rose. A node that sends its
-//! own heartbeats late extends its timeouts, as in Dadgar et al., "Lifeguard: Local Health
-//! Awareness for More Accurate Failure Detection", DSN-W 2018.
+//! Middleware '98. Unlike in that paper, nodes send each counter with the time since its last
+//! increase. If a node sends its own heartbeats late, it extends its timeouts, as in Dadgar et al.,
+//! "Lifeguard: Local Health Awareness for More Accurate Failure Detection", DSN-W 2018.
 
 pub(crate) mod bootstrap;
 mod failures;
@@ -56,7 +56,8 @@ pub(crate) enum MembershipOutput {
     Joined { member_id: MemberId, stamp_floor: Stamp },
     /// An operator has removed this node from the cluster. Leave, and exit with this reason.
     Leave(ExitReason),
-    /// This node must not be a member. Stop all processes at once, and exit with this reason.
+    /// This node is not allowed to be a member of the cluster. Stop all processes at once, and exit
+    /// with this reason.
     Exit(ExitReason),
     /// `member_id` is up. Include the entries of its journal in lookups.
     Up { member_id: MemberId },
@@ -65,10 +66,10 @@ pub(crate) enum MembershipOutput {
     /// `member_id` has left, or was replaced, removed or forgotten. Hide its journal from lookups
     /// permanently.
     Retired { member_id: MemberId },
-    /// The result of [`Membership::member`] has changed for at least one node. `Joined`, `Up`,
-    /// `Down` and `Retired` imply such a change too.
+    /// The result of [`Membership::member`] has changed for at least one node. The outputs
+    /// `Joined`, `Up`, `Down` and `Retired` also signal such a change.
     Changed,
-    /// Return this output to the caller of the node.
+    /// The node must pass this output on to its caller.
     Emit(Output),
 }
 
@@ -79,12 +80,12 @@ pub(crate) enum SenderStatus {
     /// The peer has not answered this node's [`Message::Hello`] yet. Only [`Message::Hello`] is
     /// accepted.
     Unverified,
-    /// The sender's incarnation was replaced, evicted or refused. This node accepts only
-    /// [`Message::Hello`] and messages that may force this node to take a new incarnation. It also
-    /// answers heartbeats.
+    /// The sender's incarnation was replaced, evicted or refused. This node still handles the
+    /// sender's [`Message::Hello`], and answers its heartbeats. Other messages are ignored, unless
+    /// they may show that this node needs a new incarnation.
     Stale,
-    /// The sender has left. This node ignores updates of the sender's own journal, but accepts the
-    /// sender's copies of other journals.
+    /// The sender has left the cluster. This node ignores updates of the sender's own journal, but
+    /// accepts its copies of other journals.
     Left(MemberId),
     /// The sender has not joined yet. Only [`Message::Hello`], [`Message::Join`] and
     /// [`Message::Welcome`] are accepted.
@@ -104,8 +105,8 @@ const JUMP_MAX: u64 = 1 << 32;
 /// Greetings measure the round-trip time.
 const GREETING_INTERVAL: u32 = 20;
 
-/// How many events about one peer's faults a node reports in a burst. After a burst, the node
-/// reports one event every [`COMPLAINTS_EVERY`].
+/// The maximum number of events that a node reports in one burst about the faults of a single peer.
+/// After a burst, the node reports one event every [`COMPLAINTS_EVERY`].
 const COMPLAINTS_MAX: u32 = 16;
 const COMPLAINTS_EVERY: Duration = Duration::from_secs(1);
 
@@ -114,16 +115,16 @@ const REASON_CHARS_MAX: usize = 4_096;
 
 /// The state machine for joining, heartbeats and failure detection.
 ///
-/// For each input, first call [`advance`](Self::advance), and then the `handle_…` method of the
-/// input. Call [`handle_tick`](Self::handle_tick) after each input, and no later than at
-/// [`poll_timeout`](Self::poll_timeout). Carry out the `outputs` after each call.
+/// For each input, call [`advance`](Self::advance), then the matching `handle_…` method, then
+/// [`handle_tick`](Self::handle_tick). Call `handle_tick` again no later than the time that
+/// [`poll_timeout`](Self::poll_timeout) returns. Carry out the `outputs` after each call.
 ///
-/// Handling an envelope takes O(log n) time for n members, and handling a heartbeat O(n log n)
-/// time.
+/// With n members, handling the envelope of a received message takes O(log n) time. Handling a
+/// heartbeat takes O(n log n) time.
 ///
 /// Invariants: `incarnations` contains the current incarnation of each node in `nodes`, and no
-/// other incarnations. If this node has joined, `incarnations` contains the incarnation `own`, and
-/// that incarnation is alive.
+/// other incarnations. If this node has joined, `incarnations` contains this node's incarnation
+/// (`own`), and that incarnation is alive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Membership {
     settings: MembershipSettings,
@@ -144,12 +145,14 @@ pub(crate) struct Membership {
     /// The latest known incarnation of each node.
     incarnations: Map<MemberKey, IncarnationRecord>,
     rival: Option<Rival>,
-    /// The minimum time that this node keeps an incarnation. After that time, a peer's report of a
-    /// higher incarnation of this node can force a new one. The time doubles with each forced
-    /// incarnation, from the failure timeout up to `forget_after`.
+    /// The minimum time for which this node keeps its incarnation, even if a peer reports a higher
+    /// incarnation of this node (a `Rival`). The time is zero until a rival first forces a new
+    /// incarnation. It then starts at the failure timeout, and doubles with each forced
+    /// incarnation, up to `forget_after`.
     rival_pause: Duration,
-    /// The last incarnation counter of each node that was down and that this node has since
-    /// forgotten. A forgotten node must use a higher counter to connect as a member again.
+    /// The last incarnation counter of each forgotten node. This node has removed these nodes from
+    /// its membership table, usually because they were down. A forgotten node must use a higher
+    /// counter to connect as a member again.
     forgotten: Map<NodeId, u64>,
     /// The time of the next check for silent members.
     next_check: Time,
@@ -158,10 +161,10 @@ pub(crate) struct Membership {
     /// The earliest time at which this node takes over children of failed members.
     takeover_after: Time,
     /// The earliest time at which this node assigns children to members. If this node replaces a
-    /// running node with the same id, this node waits so that the old node has time to stop its
-    /// children.
+    /// running node with the same id, the delay gives the old node time to stop its children.
     pub(crate) place_after: Time,
-    /// Whether this node started a cluster because no seed answered, and has had no session since.
+    /// Set when this node starts its own cluster because no seed answered. Cleared when the node
+    /// has a session with a peer.
     pub(crate) is_alone: bool,
     /// A score for how late this node sent its recent heartbeats. With a higher value, this node
     /// waits longer before it considers a silent member failed.
@@ -180,6 +183,7 @@ struct MembershipSettings {
     /// Whether the node starts a cluster when no seed answers.
     may_create_cluster: bool,
     /// Whether a node with no configured seeds waits for `Input::Seeds` before it starts a cluster.
+    /// The wait lasts at most the failure timeout.
     awaits_seeds: bool,
     rule: String,
     shared_settings: SharedSettings,
@@ -200,7 +204,7 @@ enum JoinPhase {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Joining {
     /// The time at which the node started to wait for answers to [`Message::Join`]. The wait begins
-    /// when the node starts, and begins again when its first session is established.
+    /// when the node starts. It begins again when the node establishes its first session.
     since: Time,
     had_session: bool,
     first_welcome: Option<Time>,
@@ -218,13 +222,13 @@ struct Joining {
 struct Rival {
     member_id: MemberId,
     since: Time,
-    /// The time from which this node assumes that the incarnation `member_id` has stopped. New
+    /// The deadline after which this node considers the incarnation `member_id` stopped. New
     /// heartbeats of that incarnation postpone this time.
     until: Time,
     /// The counters of the first and the latest heartbeat that the incarnation `member_id` sent
     /// after `since`.
     heartbeats: Option<(u64, u64)>,
-    /// How many times a higher heartbeat counter of the rival was reported.
+    /// How many times this node has learned of a new heartbeat of `member_id`.
     heard: u32,
 }
 
@@ -240,11 +244,11 @@ struct NodeRecord {
     /// The time at which the last frame from the node arrived on a direct session.
     heard: Option<Time>,
     current: Option<MemberKey>,
-    /// The last time at which the peer connected, or this node learned of the peer's address or of
-    /// a new incarnation of the peer.
+    /// The time of the latest of three events: the peer connected, this node received the peer's
+    /// address, or this node learned of the peer's new incarnation.
     since: Time,
-    /// The last time that this peer refused this node's incarnation, and so forced this node to
-    /// take a new one.
+    /// The last time that the peer refused this node's incarnation, and so forced this node to
+    /// start a new one.
     denied: Option<Time>,
     /// Set when a new incarnation of the peer joins while the old incarnation is still up. Holds
     /// the old incarnation and an upper bound on its start time.
@@ -260,7 +264,7 @@ struct PeerSession {
     heard: Time,
     /// Whether the peer has answered a [`Message::Hello`] and uses the same settings.
     verified: bool,
-    /// Whether this node has reported to the user that the peer's wall clock differs from its own.
+    /// Whether this node has told the user that the peer's wall clock differs from the local one.
     clock_reported: bool,
     /// Whether this node refused the peer because of different settings. A refused peer is dialled
     /// again after the failure timeout.
@@ -280,51 +284,52 @@ struct PeerSession {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct IncarnationRecord {
     member_id: MemberId,
-    /// The highest heartbeat counter of the incarnation that this node has received, directly or
+    /// The highest heartbeat counter that this node has received for the incarnation, directly or
     /// through other members.
     counter: u64,
-    /// The highest heartbeat counter that the incarnation itself has sent to this node.
+    /// The highest heartbeat counter that this node has received directly from the incarnation.
     direct_counter: u64,
-    /// The time at which the heartbeat counter last rose. If another member relayed the counter,
-    /// this time is the arrival time minus the counter's age, as reported by that member.
+    /// The time at which the heartbeat counter last rose. A member that relays a counter also
+    /// reports how old the counter is. This node subtracts that age from the arrival time.
     heard: Time,
     /// The start time of the session that delivered the incarnation's last frame to this node.
     /// `None` if no frame has arrived directly.
     session_since: Option<Time>,
-    /// The time of the latest of these events: this node learned of the incarnation, marked it as
-    /// down, or saw it return. If the incarnation was already down when this node learned of it,
-    /// the initial value is the time of the incarnation's last heartbeat.
+    /// The time at which this node last marked the incarnation as `Down` or `Returning`. The
+    /// initial value is the record's creation time. For an incarnation that is already down then,
+    /// it is the time of the last heartbeat.
     since: Time,
     /// The time from which failure detection measures the incarnation's silence. This is the time
     /// at which `counter` or `direct_counter` last increased. If this node is paused afterwards,
     /// the time moves forward by the length of the pause.
     silent_since: Time,
-    /// This node has copied the incarnation's journal without gaps up to this version.
+    /// The version up to which this node has copied the incarnation's journal without gaps.
     closed: Version,
     state: Liveness,
-    /// The role that the incarnation has published in its journal (see the field `entry`). Holds
-    /// the default role until that entry arrives.
+    /// The role that the incarnation has published in its journal. This is the default role until
+    /// `entry` arrives.
     role: Role,
     /// The incarnation's description of itself, from its journal. An undecodable update is ignored.
     entry: Option<MemberEntry>,
-    /// Whether a `MemberEntry` has arrived, even an undecodable one.
+    /// Whether this node has received the incarnation's `MemberEntry`, decodable or not.
     has_published: bool,
     /// The state of the incarnation's direct links to other members, as reported in its last
     /// heartbeat. `None` if the incarnation is not up, or has sent no heartbeat yet.
     link_reports: Option<LinkReports>,
-    /// Whether the incarnation is up, but refused the last connection attempt of this node.
+    /// Whether this node's last attempt to connect to the incarnation was refused, although the
+    /// incarnation counts as up.
     is_unreachable: bool,
     /// The time at which the incarnation became isolated. An isolated incarnation refuses
-    /// connections from this node, and has no session with any other member. If an isolated
-    /// incarnation is also down, this node concludes that the incarnation has stopped.
+    /// connections from this node, and has no session with any other member. If it is also down,
+    /// this node concludes that it has stopped.
     isolated: Option<Time>,
 }
 
 /// The state of an incarnation, as seen by this node.
 ///
 /// A `Returning` incarnation was marked as down, but now sends heartbeats again. This node ignores
-/// the entries of a returning incarnation until it has copied the incarnation's journal up to the
-/// version `head`. `head` is `None` until a heartbeat reports the latest version of the journal.
+/// that incarnation's entries until the local copy of its journal reaches the version `head`.
+/// `head` is `None` until a heartbeat reports the latest version of the journal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 enum Liveness {
     Alive,
@@ -424,7 +429,8 @@ impl Membership {
             self.rival_pause = pause.min(self.settings.forget_after);
             self.take_new_incarnation(member_id.incarnation().counter);
         }
-        // Update `self.lateness` first, because it scales the timeouts of failure detection.
+        // `self.lateness` measures how late this node sends its heartbeats. Update it first,
+        // because it scales the timeouts of failure detection.
         if self.next_heartbeat <= now {
             self.update_lateness();
         }
@@ -469,8 +475,8 @@ impl Membership {
         self.emit(Output::Event(event));
     }
 
-    /// Returns whether this node may report another event about a fault of `peer`. The limit keeps
-    /// a faulty peer from flooding the log.
+    /// Returns whether this node may report another event about a fault of `peer`. These events are
+    /// rate-limited, so that a faulty peer cannot flood the log.
     pub(crate) fn may_complain(&mut self, peer: &NodeId) -> bool {
         let (now, known) = (self.now, self.nodes.get_mut(peer));
         known.is_none_or(|known| known.complaints.take(now, COMPLAINTS_MAX, COMPLAINTS_EVERY))

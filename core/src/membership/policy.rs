@@ -1,10 +1,9 @@
-//! Applies evictions and the list of permitted members. Operators set both.
+//! Applies evictions and the member list (the nodes that may be members). Operators set both.
 //!
 //! The member list and the evictions are replicated to all members. Each member applies them
 //! independently. A node that is evicted or missing from the list leaves gracefully, and the other
-//! members wait until it has left. The other members remove such a node without waiting if it is
-//! down, or if its eviction is marked as immediate. A node that is missing from the list cannot
-//! join.
+//! members wait until it has left. If the node is down or its eviction is marked as immediate, they
+//! remove it without waiting. A node that is missing from the list cannot join.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -46,7 +45,7 @@ impl Policy {
 }
 
 impl Membership {
-    /// Returns the nodes that may be members; `None` permits all.
+    /// Returns the nodes that are allowed to be members, or `None` if all nodes are allowed.
     pub(crate) fn listed(&self) -> Option<&BTreeSet<NodeId>> {
         self.policy.listed.as_ref()
     }
@@ -74,8 +73,9 @@ impl Membership {
         let reason = exit_reason(excluded);
         match excluded {
             Excluded::NotListed => self.handle_join_refusal(Some(from), reason),
-            // A correct peer excludes only incarnations that it has heard from. If `last` is later
-            // than this node's incarnation, the peer is faulty.
+            // `last` is the latest incarnation of this node that the peer excludes. A correct peer
+            // excludes only incarnations that it has heard from. So the peer is faulty if `last` is
+            // later than this node's current incarnation.
             Excluded::Evicted(last) | Excluded::Delisted(last) => {
                 if self.is_joined() && self.incarnation() == *last {
                     self.exit_with(reason);
@@ -96,11 +96,12 @@ impl Membership {
         })
     }
 
-    /// Refuses a message from an `incarnation` of `peer` that was removed from the cluster, and
-    /// tells `peer` the reason.
+    /// Refuses a message from an `incarnation` of `peer` that was removed from the cluster. Tells
+    /// `peer` the reason.
     ///
-    /// An operator may have put `peer` back on the member list since the removal. `peer` must then
-    /// take a new incarnation, because a removed incarnation can never rejoin.
+    /// Since the removal, an operator may have revoked the eviction or put `peer` back on the
+    /// member list. `peer` must then take a new incarnation, because a removed incarnation can
+    /// never rejoin.
     pub(super) fn refuse_excluded(&mut self, peer: &NodeId, incarnation: Incarnation) {
         match self.policy.exclusion(peer, incarnation) {
             Some(excluded) => self.send_refusal(peer, Message::Excluded(excluded)),
@@ -108,7 +109,7 @@ impl Membership {
         }
     }
 
-    /// Applies the evictions and the list of permitted nodes to all members, including this node.
+    /// Applies the evictions and the member list to all members, including this node.
     pub(super) fn apply_policy(&mut self) {
         for key in self.incarnations.keys().copied().collect::<Vec<MemberKey>>() {
             let record = &self.incarnations[&key];

@@ -19,7 +19,8 @@ use crate::types::{Address, Incarnation, NodeId, Set, Time, WallTime};
 use crate::wire::ProtocolRange;
 use crate::wire::message::{Hello, Link, Message};
 
-/// Minimum time between two heartbeats, even if many links fail in a short time.
+/// Minimum time between two heartbeats. A node sends its next heartbeat early when a session opens
+/// or a connection is refused. This minimum limits the rate of those early heartbeats.
 const HEARTBEAT_GAP_MIN: Duration = Duration::from_millis(10);
 /// Minimum delay before a peer is dialled again after its session ended.
 const REDIAL_MIN: Duration = Duration::from_millis(10);
@@ -104,8 +105,8 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a `Hello` message from `peer`. If the message answers this node's own greeting,
-    /// opens the session. If the message is a new greeting, sends an answer.
+    /// Handles a `Hello` message from `peer`. If the message answers this node's own `Hello`, opens
+    /// the session. If the message is not an answer itself, sends an answer.
     pub(crate) fn handle_hello(&mut self, peer: &NodeId, hello: &Hello) {
         let (now, own) = (self.now, self.incarnation());
         let Some(session) = self.session_mut(peer) else { return };
@@ -154,7 +155,7 @@ impl Membership {
         }
     }
 
-    /// Sets the voter set that this node sends in the `Hello` message at the start of each session.
+    /// Sets the voter set that this node sends in its `Hello` messages.
     pub(crate) fn handle_voter_set(&mut self, voter_set: &VoterSet) {
         self.settings.shared_settings.voter_set = Some(voter_set.clone());
     }
@@ -237,8 +238,8 @@ impl Membership {
     /// Replaces the seeds with `addresses`. Dials each seed that is not the address of a connected
     /// peer, and stops dialling removed seeds.
     ///
-    /// If an address was already a seed, this node still remembers whether that seed has refused a
-    /// connection or a handshake. Takes O(n log m) time for n addresses and m members.
+    /// For each seed that stays, this node remembers whether the seed has refused a connection or a
+    /// handshake. Takes O(n log m) time for n addresses and m members.
     pub(crate) fn handle_seeds(&mut self, addresses: &[Address]) {
         if matches!(self.phase, JoinPhase::Stopped) {
             return;
@@ -250,7 +251,7 @@ impl Membership {
         });
         let seeds = seeds.collect();
         for address in mem::replace(&mut self.seeds, seeds).into_keys() {
-            // `hang_up` does nothing if `address` is still a seed or belongs to a known node.
+            // Stop dialling `address`, unless it is still a seed or belongs to a known node.
             self.hang_up(address);
         }
         self.dial_seeds();
@@ -267,8 +268,8 @@ impl Membership {
         self.outputs.extend(dials.map(MembershipOutput::Emit));
     }
 
-    /// Sends the next heartbeat early, so that peers soon learn that this node has opened a session
-    /// or that a connection was refused.
+    /// Sends the next heartbeat early, so that peers soon learn of a new session or a refused
+    /// connection.
     fn hasten_heartbeat(&mut self) {
         let earliest = self.now.max(self.last_heartbeat + HEARTBEAT_GAP_MIN);
         self.next_heartbeat = self.next_heartbeat.min(earliest);
@@ -316,10 +317,10 @@ impl Membership {
     /// Returns the pair `(earlier, latest)` if the latest incarnation of `node` replaced an earlier
     /// one that was still up. A `Hello` message with this pair makes the earlier incarnation stop.
     ///
-    /// The latest incarnation must have sent a frame directly to this node, over a session that
-    /// began after the earlier incarnation started. Otherwise, the result is `None`, because the
-    /// latest incarnation may have stopped long ago. Reports of other members and delayed frames do
-    /// not rule this out.
+    /// Returns `None` without proof that the latest incarnation ran after the earlier one started.
+    /// As proof, the latest incarnation must have sent this node a frame over a session that began
+    /// after that start. Reports of other members and delayed frames are no proof, because they can
+    /// describe an incarnation that stopped long ago.
     fn succession(&self, node: &NodeId) -> Option<(Incarnation, Incarnation)> {
         let known = self.nodes.get(node)?;
         let later = &self.incarnations[&known.current?];
@@ -327,7 +328,8 @@ impl Membership {
         (since <= later.session_since?).then(|| (earlier, later.member_id.incarnation()))
     }
 
-    /// Returns the wall clock at `time`, computed from the last reading.
+    /// Converts the monotonic `time` to wall-clock time, based on the last reading of the wall
+    /// clock.
     fn wall_at(&self, time: Time) -> Option<WallTime> {
         let (read, wall) = self.wall?;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);

@@ -28,13 +28,13 @@ impl Membership {
     }
 
     /// Iterates over the members, this node included, in the order of their ids. Omits members that
-    /// have left, and down members that this node has removed from its membership table.
+    /// have left, and members that this node has forgotten.
     pub(crate) fn members(&self) -> impl Iterator<Item = (&NodeId, MemberView)> {
         self.nodes.keys().filter_map(|node| Some((node, self.member(node)?)))
     }
 
-    /// Returns a view of the member `node`. Returns `None` if `node` has not joined, has left, or
-    /// was dropped from this node's records after a long silence.
+    /// Returns a view of the member `node`. Returns `None` if `node` has not joined or has left, or
+    /// if this node has forgotten it.
     pub(crate) fn member(&self, node: &NodeId) -> Option<MemberView> {
         let record = self.present(node)?;
         let entry = record.entry.as_ref();
@@ -95,8 +95,8 @@ impl Membership {
     }
 
     /// Iterates over the members that can take over from a stopped member, ordered by id. The
-    /// result can include this node. Omits clients, and members that are down, still joining or
-    /// leaving.
+    /// result can include this node. Omits clients. Also omits members that are joining, leaving or
+    /// down.
     pub(crate) fn live(&self) -> impl Iterator<Item = (&NodeId, &MemberEntry)> {
         self.nodes.keys().filter_map(|node| {
             let record = self.present(node)?;
@@ -109,8 +109,8 @@ impl Membership {
         })
     }
 
-    /// Iterates over the other members that are up and not leaving, except clients. Includes
-    /// members that are still joining.
+    /// Iterates over the other members that are up and not leaving. Includes members that are still
+    /// joining. Omits members with the client role.
     pub(crate) fn staying(&self) -> impl Iterator<Item = &MemberId> {
         let stays = |record: &&IncarnationRecord| {
             let is_other = !self.is_own(record) && record.state.is_up();
@@ -126,17 +126,17 @@ impl Membership {
         self.incarnations.values().filter(lasts).map(|record| &record.member_id)
     }
 
-    /// Iterates over the incarnations that count towards the cluster size when a majority is
-    /// computed. Includes this node and the members that are down. Omits clients, and incarnations
-    /// that have left or were removed. Includes incarnations with an unknown role.
+    /// Iterates over the incarnations from which a majority is computed. They include this node,
+    /// down members, and incarnations with an unknown role. Clients and incarnations that have left
+    /// or were removed do not count.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &MemberId> {
         let counts =
             |record: &&IncarnationRecord| record.state != Liveness::Retired && record.role.counts();
         self.incarnations.values().filter(counts).map(|record| &record.member_id)
     }
 
-    /// Returns whether `member_id` counts toward a majority. Members with the client role do not
-    /// count. Also returns `true` if `member_id` is not the current incarnation of its node.
+    /// Returns whether `member_id` counts toward a majority. Only the current incarnation of a node
+    /// with the client role does not count.
     pub(crate) fn counts(&self, member_id: &MemberId) -> bool {
         self.record(member_id).is_none_or(|record| record.role.counts())
     }
@@ -155,7 +155,7 @@ impl Membership {
     /// missing in these cases:
     ///
     /// * The member is up, but its `MemberEntry` has not arrived.
-    /// * The member is returning after it was down.
+    /// * The member was down, and is now coming back up.
     /// * Only the address of the member is known.
     pub(crate) fn is_informed(&self, now: Time) -> bool {
         let patience = self.settings.failure_timeout;
@@ -182,8 +182,9 @@ impl Membership {
     }
 
     /// Returns `true` if no known member can be running on the other side of a network partition.
-    /// This holds if each known incarnation is up, is permanently removed, or is down and its
-    /// address refuses connections.
+    /// This holds if each known incarnation is up, permanently removed, or known to have stopped. A
+    /// down incarnation counts as stopped if it refuses connections and has no session with any
+    /// member.
     pub(crate) fn is_complete(&self) -> bool {
         self.incarnations.values().all(|record| match record.state {
             Liveness::Alive | Liveness::Suspect | Liveness::Retired => true,
@@ -194,8 +195,9 @@ impl Membership {
 
     /// Returns whether this node may take over the children of down members at `now`.
     ///
-    /// Three events delay takeovers: more than half of the members go silent at once, this node
-    /// resumes after a pause, or a new node replaces a node with the same id.
+    /// This node delays takeovers after its own process was paused, and after a new incarnation
+    /// replaces a peer that was still up. It also delays them if more than half of the members go
+    /// silent at once.
     pub(crate) fn may_take_over(&self, now: Time) -> bool {
         self.is_joined() && self.takeover_after <= now
     }
@@ -205,7 +207,7 @@ impl Membership {
         Some(&self.incarnations[&self.nodes.get(node)?.current?])
     }
 
-    /// Returns the record of `member_id`; `None` if it is not the current incarnation of its node.
+    /// Returns the record of `member_id`, if `member_id` is the current incarnation of its node.
     pub(super) fn record(&self, member_id: &MemberId) -> Option<&IncarnationRecord> {
         self.incarnations.get(&member_id.key()).filter(|record| record.member_id == *member_id)
     }

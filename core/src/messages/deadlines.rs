@@ -50,14 +50,14 @@ impl<T> Deadlines<T> {
     /// Removes a deadline. Returns `None` if this method or [`Deadlines::pop_expired`] has already
     /// removed the deadline.
     ///
-    /// Does not change [`Deadlines::next`]. The caller therefore need not reset its timer each time
-    /// a call ends.
+    /// Does not change [`Deadlines::next`]. The caller therefore need not reset its timer after a
+    /// removal.
     pub fn remove(&mut self, key: u64) -> Option<T> {
         self.entries.remove(key).map(|(_, tag)| tag)
     }
 
-    /// Returns the value that was inserted with the deadline `key`. If the value holds a task's
-    /// waker, for example, the caller can replace the waker.
+    /// Returns the tag of the deadline that `key` identifies. The caller can change the tag, for
+    /// example to replace a task's waker.
     pub fn get_mut(&mut self, key: u64) -> Option<&mut T> {
         self.entries.get_mut(key).map(|(_, tag)| tag)
     }

@@ -1,4 +1,5 @@
-//! The frames of the data plane, which carries messages to processes, their replies, and monitors.
+//! The frames of the data plane. They carry messages to processes, their replies, and the traffic
+//! of process monitors.
 //!
 //! A frame consists of a type byte, a flags byte, a sequence number, the fields of its [`Header`],
 //! and a payload. The payload has no length prefix: it fills the rest of the frame. The receiver
@@ -55,12 +56,11 @@ pub enum EndReason {
     Failed(String),
     /// The process was told to stop.
     Stopped,
-    /// The node of the process is down, has left, or runs as another incarnation. After a network
+    /// The process's node is down, has left, or has a new incarnation. If the cause is a network
     /// partition, the process may still be running.
     NodeDown,
     /// The process had ended before the monitor reached its node. A peer also reports this reason
-    /// when it refuses a monitor because this node already has 65,536 calls and monitors open on
-    /// that peer.
+    /// if this node already has 65,536 calls and monitors open on that peer.
     Unknown,
 }
 
@@ -190,7 +190,7 @@ headers! {
     68 Monitor { to: MemberKey, key: CallKey, number: u64, }
     /// The answer to a `Monitor` frame. Reports that the monitored process has ended.
     69 Ended { key: CallKey, reason: EndReason, }
-    /// The caller has dropped a call or monitor.
+    /// The caller has canceled a call or monitor.
     70 Forget { key: CallKey, }
 }
 
@@ -245,8 +245,8 @@ mod tests {
         Header::Call { to, key, number: u64::MAX, remaining_ms: u64::MAX, when, path, trace }
     }
 
-    /// A frame with the longest header fits, even if its message, names and texts have maximum
-    /// size.
+    /// The longest headers stay within the size limits of a frame, even if the message, names and
+    /// texts have maximum size.
     #[test]
     fn longest_headers_fit_into_a_frame() {
         let mut text = "ä".repeat(PAYLOAD_BYTES_MAX);

@@ -6,7 +6,7 @@ use crate::types::{Blob, MemberId, Name, NodeId, ProcessId, Scope};
 use crate::wire::message::CallFailure;
 
 /// An input of a [`Router`](crate::messages::Router). `T` is the type of the tag that identifies a
-/// request and its answer. The tags of open requests must differ.
+/// request and its answer. The caller must give each unanswered request a different tag.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RouterInput<T> {
     /// This node has joined the cluster as a new incarnation
@@ -35,7 +35,7 @@ pub enum RouterInput<T> {
     /// A user calls a process. [`RouterOutput::Reply`] answers the call, at the latest when the
     /// call times out.
     Call {
-        /// The id that the caller gave the call in `RouterInput::Call`.
+        /// The tag that identifies this request and its answer.
         tag: T,
         /// The process.
         to: Target,
@@ -47,7 +47,7 @@ pub enum RouterInput<T> {
     /// A user sends a message to a process, and expects no reply. [`RouterOutput::Sent`] answers
     /// the request at once.
     Send {
-        /// The tag that the user gave to the request to identify it.
+        /// The tag that identifies this request and its answer.
         tag: T,
         /// The process.
         to: Target,
@@ -57,7 +57,7 @@ pub enum RouterInput<T> {
     /// A user sends a message to all members of a group. [`RouterOutput::Sent`] answers the request
     /// at once.
     Publish {
-        /// The tag of the request.
+        /// The tag that identifies this request and its answer.
         tag: T,
         /// The namespace of the group.
         scope: Scope,
@@ -70,11 +70,11 @@ pub enum RouterInput<T> {
     Monitor {
         /// The tag that identifies this request and its answer.
         tag: T,
-        /// The process, on any node.
+        /// The process to monitor. It can run on any node.
         process: ProcessId,
     },
-    /// A user no longer waits for a call or monitor. If the deadline of the call has already
-    /// passed, the router still reports the timeout.
+    /// Cancels a call or monitor, because the user has stopped waiting for it. If the deadline of
+    /// the call has already passed, the router still reports the timeout.
     Cancel {
         /// The tag that the user gave to the call or monitor to identify it.
         tag: T,
@@ -137,12 +137,12 @@ pub enum RouterOutput<T> {
     },
     /// The result of a call.
     Reply {
-        /// An id that the caller chooses. `RouterOutput::Reply` carries the same id.
+        /// The tag that the user gave to the call.
         tag: T,
         /// The reply, or why there is none.
         result: Result<Payload, CallError>,
     },
-    /// A message was sent to a process or a group, or could not be sent.
+    /// The result of sending a message to a process or a group.
     Sent {
         /// The tag of the request.
         tag: T,
@@ -151,7 +151,7 @@ pub enum RouterOutput<T> {
     },
     /// A monitored process has ended.
     Ended {
-        /// The tag of the monitor.
+        /// The tag that the user gave to the monitor.
         tag: T,
         /// Why the process ended.
         reason: EndReason,

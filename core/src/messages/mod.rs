@@ -1,9 +1,9 @@
 //! The data plane: messages to processes, their replies, and monitors.
 //!
-//! The sender looks up a process in its local copy of the cluster state. The address of a message
-//! names one process on one incarnation of a node. The receiving node only checks that the
-//! addressed process exists, and needs no cluster state for the check. Messages therefore bypass
-//! the state machine of the [`Node`](crate::Node).
+//! The sender looks up a process in its local copy of the cluster state. Each message is addressed
+//! to one process on one incarnation of a node. The receiving node only checks that the addressed
+//! process exists, and needs no cluster state for the check. Messages therefore bypass the state
+//! machine of the [`Node`](crate::Node).
 //!
 //! * [`Peer`] contains the calls and monitors between this node and one peer. `Peer` values share
 //!   no state, so several threads can use different `Peer` values at the same time.

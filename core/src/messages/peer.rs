@@ -11,20 +11,22 @@ use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Map, MemberKey, Name, ProcessId, Scope, millis};
 use crate::wire::message::CallFailure;
 
-/// Maximum calls and monitors that a peer can have open on this node.
+/// The maximum total number of unanswered calls and active monitors that this node serves for one
+/// peer.
 const SERVED_MAX: usize = 1 << 16;
-/// Maximum time until the deadline of a received call, in milliseconds (one day). The node reduces
-/// a longer time to this value.
+/// Maximum timeout of an incoming call, in milliseconds (one day). The node caps longer timeouts at
+/// this value.
 const REMAINING_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// The metadata of a call.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct CallInfo {
-    /// How long the caller still waits for the reply. A frame carries this time rounded up to whole
+    /// The time left until the call times out. In a call to another node, it is rounded up to whole
     /// milliseconds.
     pub remaining: Duration,
     /// The chain of processes that wait for this call, starting with the first caller. A call to a
-    /// process in this chain would deadlock. A frame contains only the last 16 processes.
+    /// process in this chain would deadlock. A call to another node carries only the last 16
+    /// processes of the chain.
     pub path: Vec<(MemberKey, u64)>,
     /// The position of the call in a distributed trace.
     pub trace: Option<TraceContext>,
@@ -34,7 +36,8 @@ pub struct CallInfo {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct RemoteCall {
     key: CallKey,
-    /// The number of the session. The next session can use the same key for another call.
+    /// Identifies the session in which the call arrived. A later session can reuse `key` for
+    /// another call.
     session: u32,
 }
 
@@ -50,9 +53,9 @@ pub struct RemoteCall {
 /// # Sessions
 ///
 /// Calls fail when the session with the peer ends. Monitors continue in the next session. The
-/// transport may switch to a new session before [`Peer::handle_connected`] is called. A call sent
-/// between these two events still counts as part of the old session. The call therefore fails,
-/// although the peer may receive and handle it.
+/// transport may switch to a new session before [`Peer::handle_connected`] reports the switch. A
+/// call sent in between still counts as part of the old session. The call therefore fails, although
+/// the peer may receive and handle it.
 #[derive(Debug)]
 pub struct Peer<T> {
     is_connected: bool,
@@ -63,13 +66,13 @@ pub struct Peer<T> {
     sent: u64,
     /// The sequence number of the last frame received in this session.
     received: u64,
-    /// The calls and monitors of callers on this node.
+    /// The pending calls and monitors from this node to processes on the peer.
     open: Slab<Open<T>>,
     /// The peer's calls and monitors, each with the local id of the target process.
     served: Map<CallKey, u64>,
 }
 
-/// A call or monitor of a caller on this node.
+/// An open call or monitor that was started on this node and targets a process on the peer.
 #[derive(Debug)]
 struct Open<T> {
     tag: T,
@@ -101,7 +104,7 @@ pub enum Arrival<T> {
         /// The message.
         payload: Payload,
     },
-    /// A request to report the end of a process of this node.
+    /// A request to notify the peer when a process on this node ends.
     Monitor {
         /// The local id of the process.
         number: u64,
@@ -118,12 +121,12 @@ pub enum Arrival<T> {
     },
     /// The result of a call.
     Reply {
-        /// The value that the caller passed to identify the call.
+        /// The tag that the caller passed to identify the call.
         tag: T,
         /// The reply of the process, or why there is none.
         result: Result<Payload, CallFailure>,
     },
-    /// The end of a monitored process.
+    /// A monitored process has ended.
     Ended {
         /// The tag that the caller passed when it created the monitor.
         tag: T,
@@ -138,7 +141,7 @@ pub enum Arrival<T> {
 }
 
 impl<T> Peer<T> {
-    /// Creates the state for a peer without a session.
+    /// Creates the state for a peer that is not connected.
     pub const fn new() -> Self {
         Self {
             is_connected: false,
@@ -150,8 +153,8 @@ impl<T> Peer<T> {
         }
     }
 
-    /// Returns whether a session is open. Without a session, the frames of calls and messages are
-    /// lost.
+    /// Returns whether a session is open. Calls and messages that are sent without a session do not
+    /// reach the peer.
     pub const fn is_connected(&self) -> bool {
         self.is_connected
     }
@@ -179,7 +182,7 @@ impl<T> Peer<T> {
     }
 
     /// Ends the session. Returns the open calls, which fail with [`CallFailure::Ended`]. Monitors
-    /// stay open. Has no effect without a session.
+    /// stay open. Does nothing if no session is open.
     pub fn handle_disconnected(&mut self) -> Vec<T> {
         self.is_connected = false;
         self.served.clear();
@@ -218,14 +221,14 @@ impl<T> Peer<T> {
         (key, self.encode(&header, payload))
     }
 
-    /// Sends a one-way message to a process. Returns the frame to send. `payload` has the same size
-    /// limit as in [`Peer::call`].
+    /// Returns the frame that carries a one-way message to the process `to`. `payload` has the same
+    /// size limit as in [`Peer::call`].
     pub fn send(&mut self, to: &ProcessId, payload: &[u8]) -> Blob {
         self.encode(&Header::Send { to: to.member_id.key(), number: to.number }, payload)
     }
 
     /// Sends a message to the processes of `group` on the peer's incarnation `to`. Returns the
-    /// frame to send. `payload` has the same limit as in [`Peer::call`].
+    /// frame to send. `payload` has the same size limit as in [`Peer::call`].
     pub fn publish(&mut self, to: MemberKey, group: &(Scope, Name), payload: &[u8]) -> Blob {
         let (scope, group) = group.clone();
         self.encode(&Header::Publish { to, scope, group }, payload)
@@ -245,8 +248,9 @@ impl<T> Peer<T> {
 
     /// Drops a call or monitor, because its deadline has passed or its caller no longer waits.
     ///
-    /// Returns the tag of the call or monitor. If a session is open, also returns a frame that
-    /// tells the peer of the cancellation. Returns `None` if the call or monitor has already ended.
+    /// Returns the `tag` value that was passed in when the call or monitor was opened. If a session
+    /// is open, also returns a frame that tells the peer of the cancellation. Returns `None` if the
+    /// call or monitor has already ended.
     pub fn cancel(&mut self, key: CallKey) -> Option<(T, Option<Blob>)> {
         let tag = self.open.remove(key.0)?.tag;
         Some((tag, self.is_connected.then(|| self.encode(&Header::Forget { key }, &[]))))
@@ -262,14 +266,15 @@ impl<T> Peer<T> {
     }
 
     /// Reports the end of a process that the peer monitors. Returns the frame to send. Returns
-    /// `None` if the end was already reported, the peer has cancelled the monitor, or the monitor's
+    /// `None` if the end was already reported, the peer has canceled the monitor, or the monitor's
     /// session has ended.
     pub fn ended(&mut self, monitor: RemoteCall, reason: &EndReason) -> Option<Blob> {
         self.finish(monitor)?;
         Some(self.encode_ended(monitor.key, reason.clone()))
     }
 
-    /// Returns whether the peer still waits for the answer to a call, or for the end of a process.
+    /// Returns whether the peer still waits for the answer to `call`. For a monitor, the answer is
+    /// the notification that the process has ended.
     pub fn is_open(&self, call: RemoteCall) -> bool {
         call.session == self.session && self.served.contains_key(&call.key)
     }
@@ -301,9 +306,9 @@ impl<T> Peer<T> {
                     Err(failure) => Arrival::Refuse(self.encode_reply(key, Err(failure))),
                 }
             }
-            // Ignore a duplicate. When the peer learns of a new session, the peer resends the
-            // requests for all its open monitors. Its transport may already have sent some of these
-            // requests in the new session.
+            // Ignore a duplicate monitor request. The peer resends all its open monitor requests
+            // when it learns of a new session. By then, its transport may already have sent the
+            // original request in that session.
             Header::Monitor { key, number, .. } if self.served.get(&key) == Some(&number) => {
                 Arrival::Nothing
             }
@@ -333,9 +338,8 @@ impl<T> Peer<T> {
     /// Records a call or monitor request from the peer, or returns why this node refuses the
     /// request.
     ///
-    /// The outer error means that `key` already identifies an open call or monitor. If duplicate
-    /// keys were allowed, a peer could open many monitors with one key, and they would count only
-    /// once toward the limit `SERVED_MAX`.
+    /// Returns a `WireError` if `key` already identifies an open call or monitor. Without this
+    /// check, a peer could bypass the limit `SERVED_MAX` by opening many monitors with one key.
     fn serve(
         &mut self,
         is_to_me: bool,

@@ -13,7 +13,7 @@ use crate::wire::entry::DeletionReason;
 pub struct ReadView {
     /// The members.
     pub members: BTreeMap<NodeId, MemberView>,
-    /// The holders of names.
+    /// The process that holds each registered name.
     pub names: BTreeMap<(Scope, Name), Holder>,
     /// Why each name last lost its holder.
     pub losses: BTreeMap<(Scope, Name), DeletionReason>,
@@ -23,7 +23,7 @@ pub struct ReadView {
     pub groups: BTreeMap<(Scope, Name), BTreeMap<ProcessId, Blob>>,
     /// The metadata of registries.
     pub metadata: BTreeMap<(Scope, Name), Blob>,
-    /// The nodes that may be members; `None` if there is no restriction.
+    /// The nodes that are allowed to be members, or `None` if all are allowed.
     pub member_list: Option<BTreeSet<NodeId>>,
 }
 
@@ -57,8 +57,8 @@ impl ReadView {
         }
     }
 
-    /// Returns the process that `target` refers to, or `None` if `target` is an unregistered name
-    /// or a child that is not running. For a [`Target::Process`], the method does not check that
+    /// Returns the process that `target` refers to. Returns `None` for an unregistered name, and
+    /// for a child that is not running. For a [`Target::Process`], the method does not check that
     /// the process exists.
     pub fn process(&self, target: &Target) -> Option<ProcessId> {
         match target {
@@ -78,7 +78,7 @@ impl ReadView {
         is_up.then(|| MemberId::new(node.clone(), member.incarnation).key())
     }
 
-    /// Returns whether the node of `member_id` now has a later incarnation than `member_id`.
+    /// Returns whether a later incarnation of the same node has replaced `member_id`.
     pub fn is_superseded(&self, member_id: &MemberId) -> bool {
         let current = self.members.get(member_id.node()).map(|member| member.incarnation);
         current.is_some_and(|current| member_id.incarnation() < current)

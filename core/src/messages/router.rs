@@ -13,7 +13,7 @@ use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
 use crate::wire::message::CallFailure;
 
-/// Routes the messages that the users and processes of a node send and receive.
+/// Routes messages to and from the users and processes of a node.
 ///
 /// A router is used like a [`Node`](crate::Node): pass each input to [`Router::handle`], and then
 /// carry out the outputs of [`Router::poll_output`]. The inputs must include the node's
@@ -62,11 +62,12 @@ pub struct Router<T> {
     peers: Map<NodeId, Peer<T>>,
     /// The processes of this node, by local id. The value is whether the process accepts messages.
     processes: Map<u64, bool>,
-    /// The calls and monitors that the processes of this node have not answered.
+    /// The open calls and monitors that target the processes of this node.
     served: Map<CallId, Served>,
     /// The total number of calls and monitors ever added to `served`.
     last_served: u64,
-    /// The calls and monitors that were started on this node and have not ended, by tag.
+    /// The calls and monitors that were started on this node and have not ended. The key is the tag
+    /// that the caller chose to identify the call or monitor.
     waits: Map<T, OpenCall>,
     deadlines: Deadlines<T>,
     outputs: VecDeque<RouterOutput<T>>,
@@ -77,7 +78,7 @@ pub struct Router<T> {
 struct OpenCall {
     process: ProcessId,
     key: CallKey,
-    /// The key of the call's entry in `Router::deadlines`, and the timeout; `None` for a monitor.
+    /// The call's key in `Router::deadlines`, and its timeout. A monitor has no deadline.
     deadline: Option<(u64, Duration)>,
 }
 
@@ -312,7 +313,8 @@ impl<T: Clone + Ord> Router<T> {
         let (node, before) = (node.clone(), self.view.up(node));
         self.view.handle(change);
         let up = self.view.up(&node);
-        // A call or monitor that targets a local process stays open until the process ends.
+        // Membership changes do not end calls and monitors that target a local process. These calls
+        // and monitors stay open until the process ends.
         if before == up || self.is_own_node(&node) {
             return self.prune(&node);
         }
@@ -395,7 +397,7 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Records a peer's call or monitor that targets the local process with the id `number`.
+    /// Records that the peer `by` has called, or begun to monitor, the local process `number`.
     fn serve(&mut self, number: u64, by: &NodeId, call: RemoteCall, is_monitor: bool) -> CallId {
         self.last_served = self.last_served.wrapping_add(1);
         let id = CallId(number, self.last_served);
@@ -436,7 +438,7 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Returns the result of a monitor to the user.
+    /// Ends the monitor `tag`, and queues an `Ended` output for the user.
     fn finish_monitor(&mut self, tag: T, reason: EndReason) {
         if self.remove_wait(&tag).is_some() {
             self.outputs.push_back(RouterOutput::Ended { tag, reason });
@@ -475,7 +477,7 @@ impl<T: Clone + Ord> Router<T> {
     }
 }
 
-/// Returns the state of a peer with a session.
+/// Returns the state of the peer `node`. Fails if this node has no session with that peer.
 fn connected<'p, T>(
     peers: &'p mut Map<NodeId, Peer<T>>,
     node: &NodeId,

@@ -1,4 +1,4 @@
-//! A table that stores values in slots. Each key contains the index of a slot.
+//! A table that stores values in slots. The key of a value contains the index of the value's slot.
 
 use alloc::vec::Vec;
 

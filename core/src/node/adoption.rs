@@ -1,10 +1,10 @@
 //! Some journal entries, such as a child's specification, must outlive the member that wrote them.
 //! When that member stops, live members *adopt* these *shared entries* by copying them.
 //!
-//! For each entry, consistent hashing puts the live members in an order. The first member writes an
-//! unchanged copy of the entry to its own journal. If no member has copied the entry after a delay,
-//! the next member in the order copies it. Once every member has the copies, the members delete the
-//! journal of the stopped writer.
+//! For each entry, consistent hashing ranks the live members. The first member writes an unchanged
+//! copy of the entry to its own journal. If no copy appears in time, the next member in the ranking
+//! copies the entry. Once the copied entries have replicated to every member, the members delete
+//! the journal of the stopped writer.
 //!
 //! A node also adopts entries in newer formats that it cannot decode. The node cannot tell when
 //! such an entry is obsolete, and so never deletes its copy.
@@ -24,13 +24,13 @@ use crate::node::limits::entry_bytes;
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::{Key, SharedKey};
 
-/// Live members take turns to copy a stopped member's entry into their own journal. If no copy
-/// appears within this delay, the next member tries.
+/// The time limit for a member to copy a stopped member's entry into its own journal. If no copy
+/// appears within this time, the next member tries.
 const ADOPTION_DELAY: Duration = Duration::from_secs(2);
 
-/// The maximum total size of undecodable entries that a node copies from stopped members. Users
-/// cannot delete such entries. Without this limit, a faulty member could permanently fill this
-/// node's journal.
+/// The maximum total size of undecodable entries that a node copies into its journal from stopped
+/// members. Users cannot delete such entries. Without this limit, a faulty member could permanently
+/// fill this node's journal.
 const UNKNOWN_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -48,8 +48,8 @@ pub(super) struct Adoption {
 struct InactiveWriter {
     since: Time,
     has_stopped: bool,
-    /// Whether the writer's journal has ever had an entry that a live member must copy to preserve
-    /// it.
+    /// Whether the inactive member's journal has ever had an entry that must outlive the member,
+    /// such as a child specification.
     had_entries: bool,
     /// Whether this node has reported that its own journal has no room for copies of the writer's
     /// entries.
@@ -57,21 +57,21 @@ struct InactiveWriter {
     /// The keys of the entries in the inactive member's journal that a live member must still copy
     /// to its own journal.
     orphans: Set<Blob>,
-    /// The version that each live member's journal had when `orphans` became empty. At these
-    /// versions, the journals together contain all entries that were copied from the inactive
-    /// writer. The list is empty while `orphans` has entries.
+    /// The version of each live member's journal, recorded after `orphans` became empty. At these
+    /// versions, the journals together contain all entries copied from the inactive member. The
+    /// list is empty while `orphans` has entries.
     adopted_at: Vec<(MemberId, Version)>,
 }
 
 impl Adoption {
-    /// Returns the number of entries that still need to be copied from the journals of stopped or
-    /// silent members to the journal of a live member.
+    /// Returns how many entries of stopped or silent members a live member must still copy to its
+    /// own journal.
     pub(super) fn pending(&self) -> usize {
         self.writers.values().map(|writer| writer.orphans.len()).sum()
     }
 
-    /// Records that `member_id` has stopped or gone silent. Live members must copy its entries
-    /// under `keys` to their own journals.
+    /// Records that `member_id` has stopped or gone silent. `keys` lists the entries that a live
+    /// member must copy from the journal of `member_id`.
     pub(super) fn handle_inactive(
         &mut self,
         now: Time,
@@ -87,8 +87,8 @@ impl Adoption {
         writer.adopted_at.clear();
     }
 
-    /// Copies an entry to this node's journal. Skips an undecodable entry if the copies of
-    /// undecodable entries have reached [`UNKNOWN_BYTES_MAX`].
+    /// Copies an entry to this node's journal. This node also copies entries that it cannot decode,
+    /// but only until their total size reaches [`UNKNOWN_BYTES_MAX`].
     fn copy(&mut self, key: &Blob, value: &Blob) {
         if Key::is_unknown_shared(key, value) {
             // Count each key once, although several stopped members can have the same entry.
@@ -105,15 +105,15 @@ impl Adoption {
         (self.unknown_keys, self.unknown_bytes) = (Set::new(), 0);
     }
 
-    /// Stops copying the entries of `member_id` to this node's journal. Called when that member is
-    /// up again after a silence.
+    /// Stops copying the entries of `member_id` to this node's journal. Called when a silent member
+    /// is up again.
     pub(super) fn handle_recovered(&mut self, member_id: &MemberId) {
         if self.writers.get(member_id).is_some_and(|writer| !writer.has_stopped) {
             self.writers.remove(member_id);
         }
     }
 
-    /// Returns whether `member_id` has stopped, and this node has not deleted its journal yet.
+    /// Returns whether `member_id` is a stopped member with a journal that this node still keeps.
     pub(super) fn has_stopped(&self, member_id: &MemberId) -> bool {
         self.writers.get(member_id).is_some_and(|writer| writer.has_stopped)
     }
@@ -123,16 +123,17 @@ impl Adoption {
     }
 
     /// Returns whether live members must still copy entries from the journal of `member_id` to
-    /// their own journals. Returns `None` if `member_id` is not marked as stopped or silent.
+    /// their own journals. Returns `None` if `member_id` is marked neither as stopped nor as
+    /// silent.
     pub(super) fn is_open(&self, member_id: &MemberId) -> Option<bool> {
         self.writers.get(member_id).map(|writer| !writer.orphans.is_empty())
     }
 }
 
 impl Node {
-    /// Copies entries that must outlive their writer, such as child specifications, from the
-    /// journals of stopped or silent members to this node's journal. Deletes the journal of a
-    /// stopped member once the journal is no longer needed. Runs at every heartbeat.
+    /// Copies entries from the journals of stopped or silent members to this node's journal. Copies
+    /// only entries that must outlive their writer, such as child specifications. Deletes the
+    /// journal of a stopped member once the journal is no longer needed. Runs at every heartbeat.
     pub(super) fn adopt(&mut self) {
         let Some(me) = self.me.clone() else { return };
         self.adopt_from_silent();
@@ -166,18 +167,20 @@ impl Node {
             let is_adopted = writer.has_stopped
                 && writer.orphans.is_empty()
                 && self.is_adopted_everywhere(writer)
-                // Keep the journal until the other members know that the writer has stopped.
+                // Keep the journal of `member_id` until the other members know that `member_id` has
+                // stopped.
                 && self.is_known_stopped(member_id);
             // Delete a stopped member's journal at once if it has no entries that other members
-            // must take over. Frequent restarts of a node would otherwise leave many journals
-            // behind. Keep the latest journal of each node, because the other members learn from
-            // that journal that the node has left.
+            // must copy. Frequent restarts of a node would otherwise leave many journals behind.
+            // Keep the journal of a node's latest incarnation, because the other members learn from
+            // it that the node has left.
             let is_unused = writer.has_stopped
                 && !writer.had_entries
                 && self.membership.is_superseded(member_id)
                 && self.replication.is_complete(member_id);
             // Keep the journal until its entries are removed from `self.view`. Deleting the journal
-            // would also remove them from the view, but would not report `NodeLost` as the reason.
+            // now would remove the entries too, but the node would not report `NodeLost` as the
+            // reason for their removal.
             let is_outdated = self.view.outdated.contains_key(member_id);
             // Keep the journal while this node is joining. This node still needs the journal to
             // learn which children ran on the stopped member.
@@ -190,9 +193,8 @@ impl Node {
         self.retention.adoption.writers = writers;
     }
 
-    /// Removes the undecodable entries from `writer.orphans`, the entries that live members must
-    /// still copy from `member_id`. Does nothing until this node has copied [`UNKNOWN_BYTES_MAX`]
-    /// bytes of undecodable entries.
+    /// Stops copying undecodable entries from `member_id`'s journal if this node has already copied
+    /// [`UNKNOWN_BYTES_MAX`] bytes of undecodable entries in total.
     fn abandon_unknown(&mut self, member_id: &MemberId, writer: &mut InactiveWriter) {
         if self.retention.adoption.unknown_bytes < UNKNOWN_BYTES_MAX {
             return;
@@ -212,8 +214,9 @@ impl Node {
         }
     }
 
-    /// Finds the members that have been silent for a quarter of `forget_after`. Starts to copy the
-    /// entries that must outlive those members, such as child specifications.
+    /// Starts to copy entries from the journals of members that have been silent for a quarter of
+    /// `forget_after`. A live member copies the entries that must outlive their writer, such as
+    /// child specifications.
     fn adopt_from_silent(&mut self) {
         let long = self.config.forget_after / 4;
         let silent = self.membership.not_forgotten().filter(|member_id| {
@@ -228,12 +231,13 @@ impl Node {
         }
     }
 
-    /// Returns whether all members have received the entries that live members copied from the
-    /// journal of `writer`.
+    /// Returns whether all members have received the copies that live members made of the entries
+    /// of the inactive `writer`.
     fn is_adopted_everywhere(&self, writer: &mut InactiveWriter) -> bool {
-        // `adopted_at` lists the members that may hold copies of the entries, each with a version
-        // of its journal. If a listed member goes down, its journal may never reach all members.
-        // Rebuild the list from the live members in that case.
+        // `adopted_at` lists the members that may have copied entries of `writer` into their own
+        // journals. The version next to each member includes those copies. If a listed member goes
+        // down, its journal may never reach all members. Rebuild the list from the live members in
+        // that case.
         let is_up = |(journal, _): &(MemberId, Version)| {
             self.membership.is_visible(journal) && self.replication.journal(journal).is_some()
         };
@@ -245,9 +249,9 @@ impl Node {
         writer.adopted_at.iter().all(|(journal, head)| self.is_everywhere(journal, *head))
     }
 
-    /// Returns whether the entry `key` in the journal of `writer` needs no copying. An entry needs
-    /// no copying if it is obsolete, or already in the journal of a live member. `orphaned` caches
-    /// the results of `SharedEntries::orphans`.
+    /// Returns `true` if the entry `key` in the journal of `writer` is obsolete or already in the
+    /// journal of a live member. In both cases, no member needs to copy the entry into its own
+    /// journal. `orphaned` caches the results of `SharedEntries::orphans`.
     fn is_held(
         &self,
         writer: &MemberId,

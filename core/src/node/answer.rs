@@ -39,7 +39,8 @@ impl Node {
         }
     }
 
-    /// Returns the reply to a request that is still waiting when it times out or the node stops.
+    /// Returns the reply to a waiting request that cannot finish, because it has timed out or the
+    /// node is stopping.
     pub(super) fn late_reply(&mut self, request_id: u64, wait: &Wait) -> Reply {
         match wait {
             Wait::Start { key, .. } | Wait::Found { key, .. } => {
@@ -93,14 +94,14 @@ impl Node {
         self.check_requests(self.requests.open.of_child(key));
     }
 
-    /// Answers the requests that waited for an entry of `journal` and are now complete.
+    /// Checks the requests that wait for an entry of `journal`, and answers the complete ones.
     pub(super) fn check_journal_requests(&mut self, journal: &MemberId) {
         let held = |of: &MemberId| if of == journal { Version::MAX } else { 0 };
         self.check_requests(self.requests.open.of_journals(held));
     }
 
-    /// Answers the requests that were waiting for the journal entries that `from` has just
-    /// acknowledged.
+    /// Checks the requests that wait for a journal entry that `from` has acknowledged, and answers
+    /// the complete ones.
     pub(super) fn check_replicated_requests(&mut self, from: &MemberId) {
         let held = |journal: &MemberId| self.replication.acked(journal, from);
         self.check_requests(self.requests.open.of_journals(held));
@@ -108,8 +109,8 @@ impl Node {
 
     /// Returns the reply to a request, or `None` if the request must keep waiting.
     ///
-    /// A request can wait for a child that it has looked up by name. If that child loses the name,
-    /// this method schedules a new lookup.
+    /// Some requests look up a child by name, and then wait for that child. If that child loses the
+    /// name, this method schedules a new lookup.
     fn completed(&mut self, request_id: u64) -> Option<Reply> {
         match self.requests.open.wait(request_id)? {
             Wait::Start { key, entry, retry_spec } => {
@@ -180,13 +181,14 @@ impl Node {
         }
     }
 
-    /// Returns whether the child `key` has lost the name in `spec`, or cannot start because another
-    /// child of the same supervisor runs under that name. `reply` is the reply to the start request
-    /// for `key`, or `None` if that request is still waiting.
+    /// Returns whether the child `key` cannot have the name in `spec`. That is the case if the
+    /// child has lost a name conflict, or if another child of the same supervisor runs under that
+    /// name. `reply` is the reply to the start request for `key`, or `None` if that request is
+    /// still waiting.
     ///
-    /// If the name is taken, the supervisor can wait for a failure timeout before it ends the
-    /// child. This method checks the name's holder directly, so that the request need not wait that
-    /// long.
+    /// If the name is taken, the supervisor ends the child, but may first wait as long as the
+    /// failure timeout. This method checks the name's holder directly, so that the request need not
+    /// wait that long.
     fn has_lost(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
         if let Some(result) = reply {
             return result.as_ref().is_err_and(is_name_conflict);
@@ -198,26 +200,25 @@ impl Node {
     }
 
     /// Returns the reply to a write request, or `None` if the write is incomplete. The write is
-    /// complete once as many members as `replicas` requires hold `journal` up to `version`. This
-    /// node must also hold that version.
+    /// complete once `journal` up to `version` has reached this node, and as many members as
+    /// `replicas` requires.
     pub(super) fn written_reply(
         &self,
         journal: &MemberId,
         version: Version,
         replicas: Replicas,
     ) -> Option<Reply> {
-        // The user must be able to read the entry on this node, even if another node wrote it.
+        // Another node may have made the write. Reply only once the user can read it on this node.
         let is_here = version <= self.replication.closed_head(journal);
         let is_done = is_here && self.is_held_by(replicas, journal, version);
         is_done.then(|| Reply::Write(Ok(CausalToken::of(journal.clone(), version))))
     }
 
-    /// Ends the child that the request `request_id` tries to start, if the child's first start has
-    /// failed.
+    /// Ends the child of the start request `request_id` if the child's first start has failed.
     ///
-    /// Only the node that received the start request may end the child. During a network partition,
-    /// the child can start successfully on that node's side, and fail to start on the other side.
-    /// The failure on the other side must not end the running child.
+    /// Only the node that received the start request may end the child for this reason. During a
+    /// network partition, the start can succeed on that node's side and fail on the other. Ending
+    /// the child from the failing side would also stop the successful run.
     fn end_child_that_failed_to_start(&mut self, request_id: u64) {
         let Some(&Wait::Start { key, .. }) = self.requests.open.wait(request_id) else { return };
         let failure = self.supervisor.child(&key).and_then(Child::start_failure);
@@ -239,8 +240,8 @@ impl Node {
     }
 
     /// Returns the reply to a start request, or `None` if the request must wait. A start is
-    /// complete when the child runs and a second member holds the specification. If no other member
-    /// is up, one copy of the specification is sufficient.
+    /// complete when the child runs and at least two members store the child's specification. If no
+    /// other member is up, one copy of the specification is sufficient.
     fn start_reply(&self, key: ChildKey, has_spread: bool) -> Option<StartResult> {
         let child = self.supervisor.child(&key)?;
         if let Some(end) = &child.end {
@@ -279,10 +280,9 @@ impl Node {
         is_unknown.then(|| self.not_started_error(key))
     }
 
-    /// Returns the reply to a start request that has found the existing child `key` under the
-    /// requested name. Returns `None` while the request waits for the child to run. The request
-    /// fails if no node can start the child, or if the child's kind differs from the `expected`
-    /// kind.
+    /// Returns the reply to a start request when the requested name already belongs to the child
+    /// `key`. Returns `None` if the request must still wait for the child to run. The request fails
+    /// if no node can start the child, or if the child's kind differs from the `expected` kind.
     fn found_reply(&self, key: ChildKey, expected: &str) -> Option<StartResult> {
         let child = self.supervisor.child(&key)?;
         let kind = child.spec.as_ref().map(|entry| &entry.spec.kind);
@@ -304,9 +304,9 @@ impl Node {
         Some(Ok(StartedChild { child: key.1, process, replicated, found: true, token }))
     }
 
-    /// Returns whether the child `key` stays ended even if one node fails. This holds once no node
-    /// runs or is starting the child, and two members store the record of its end. If no other
-    /// member is up, one copy of the record is sufficient.
+    /// Returns whether the end of the child `key` survives the failure of one node. Two members
+    /// must store the record of that end, and no node may be running or starting the child. If no
+    /// other member is up, one copy of the record is sufficient.
     fn is_permanently_ended(&self, key: ChildKey, entry: Option<&(MemberId, Version)>) -> bool {
         let is_idle = self.supervisor.child(&key).is_none_or(|child| !child.is_claimed());
         let has_spread = self.has_spread(entry);
@@ -322,16 +322,16 @@ impl Node {
         self.replication.journal(member_id)?.version(&key.encode())
     }
 
-    /// Returns a token that identifies the journal writes that started the child `key`. `process`
-    /// is the child's process.
+    /// Returns a token for the journal writes that started the child `key`. `process` is the
+    /// child's process.
     fn start_token(&self, key: ChildKey, process: &ProcessId) -> CausalToken {
         let other = Some(&process.member_id).filter(|_| !self.is_own(process));
         self.token_of(key, Key::Spec, self.me.iter().chain(other))
     }
 
-    /// Returns a causal token that covers the last writes to two entries in each of `journals`. The
-    /// first entry is the claim on the child `key`. `other` builds the journal key of the second
-    /// entry for the same child.
+    /// Returns a causal token for the latest writes about the child `key` in `journals`. The token
+    /// covers two of the child's entries in each journal: `Key::Claim` and `other`, such as
+    /// `Key::Spec`.
     fn token_of<'a>(
         &self,
         key: ChildKey,
@@ -370,9 +370,9 @@ impl Node {
         Wait::Written { journal, version, replicas }
     }
 
-    /// Finds a write in `token` that this node has not received yet, and returns its journal and
-    /// version. Skips members that have stopped or were removed from the cluster, because their
-    /// missing entries may never arrive.
+    /// Returns the journal and version of a write in `token` that this node has not received yet.
+    /// Skips members that have stopped or were removed from the cluster, because their missing
+    /// entries may never arrive.
     pub(super) fn missing_version(&self, token: &CausalToken) -> Option<(MemberId, Version)> {
         let is_missing = |&(journal, version): &(&MemberId, Version)| {
             self.replication.closed_head(journal) < version
@@ -393,16 +393,17 @@ impl Node {
         }
     }
 
-    /// Returns whether enough members are known to hold `journal` up to `version`.
+    /// Returns whether enough members are known to hold `journal` up to `version` to satisfy
+    /// `replicas`.
     pub(super) fn is_held_by(&self, replicas: Replicas, journal: &MemberId, version: u64) -> bool {
         if replicas == Replicas::One {
             return true;
         }
         let holds = |by: &&MemberId| self.holds(by, journal, version);
         let holders = self.membership.counting().filter(holds).count();
-        // `holders` omits nodes with the client role. If a client wrote the entry, `Replicas::Two`
-        // still counts the client's own copy. One more copy lets the entry survive the client's
-        // failure.
+        // `holders` omits nodes with the client role. For `Replicas::Two`, add the client's own
+        // copy if `journal` belongs to a client. With one copy on another member, the write
+        // survives the client's failure.
         let client = replicas == Replicas::Two && !self.membership.counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
     }

@@ -1,4 +1,4 @@
-//! Checks that the state that a node derives from its journals still matches those journals.
+//! Checks a node's derived state against the journals from which it was computed.
 
 use alloc::format;
 use alloc::string::String;
@@ -16,10 +16,11 @@ use crate::wire::entry::{
 };
 
 impl Node {
-    /// Checks that the derived state of this node matches its journals. Intended for tests, because
-    /// the check reads the whole state. The check can fail on a correct node that still has
-    /// unfinished work ([`TimerKind::Backlog`](crate::TimerKind::Backlog)).
-    /// It also fails while the node ignores entries of a faulty member, for example claims beyond
+    /// Checks that this node's indexes and other derived state match the journals from which they
+    /// were built. Intended for tests, because the check reads the whole state. The check can fail
+    /// without a bug while the node has queued work
+    /// ([`TimerKind::Backlog`](crate::TimerKind::Backlog)). It also fails while the node ignores
+    /// entries of a faulty member, for example claims beyond
     /// [`CLAIMANTS_MAX`](crate::limits::CLAIMANTS_MAX).
     ///
     /// # Errors
@@ -200,7 +201,7 @@ mod tests {
     use crate::types::Scope;
     use crate::types::Time;
 
-    /// Returns the only node of a cluster, with one named process.
+    /// Creates a one-node cluster that runs one named process.
     fn node() -> Node {
         let address = Address::new("127.0.0.1:4000").unwrap();
         let mut node = Node::new(Config::new(NodeId::new("a").unwrap(), address), 7, Time::ZERO);

@@ -85,10 +85,10 @@ impl Node {
         }
     }
 
-    /// Applies a change to an entry that is valid only while its writer is up, such as a registered
-    /// name. `before` is the old value of the entry, and `after` is the new value. If only the
-    /// writer's status (up or down) has changed, `before` equals `after`. Applying the same change
-    /// twice has no further effect.
+    /// Applies a change to a journal entry that is valid only while its writer is up, such as a
+    /// registered name. `before` is the old value of the entry, and `after` is the new value. If
+    /// only the writer's status (up or down) has changed, `before` equals `after`. Applying the
+    /// same change twice has no further effect.
     ///
     /// `reason` tells why the entry was deleted, or why it is no longer valid.
     fn handle_owned(
@@ -110,8 +110,8 @@ impl Node {
                 let key = (scope, child);
                 let claims = |entry: &ClaimEntry| claims_of_child(member_id, key, entry);
                 let entry: Option<ClaimEntry> = decode(after);
-                // Reuse the supervisor's decoded copy of the previous entry. The copy can be
-                // missing if this node has just joined.
+                // The supervisor has usually decoded the old entry (`before`) already, so reuse its
+                // copy. The copy can be missing if this node has just joined.
                 let known = self.supervisor.child(&key).and_then(|known| known.claim_of(member_id));
                 let before = before.and_then(|bytes| {
                     known.map(claims).or_else(|| ClaimEntry::decode(bytes).as_ref().map(claims))
@@ -146,8 +146,8 @@ impl Node {
                     }
                 }
                 if let Some(entry) = &entry {
-                    // Advance the clock, so that the next `HandoverEntry` that this node writes
-                    // gets a greater timestamp than `entry`.
+                    // Advance the clock, so that this node's next `HandoverEntry` gets a greater
+                    // timestamp than `entry`.
                     self.clock.handle_stamp(entry.stamp);
                 }
                 self.update_child((scope, child), |child| {
@@ -184,8 +184,8 @@ impl Node {
         self.check_child_requests(key);
     }
 
-    /// Applies the entries that arrived before this node joined. The supervisor ignored these
-    /// entries when they arrived.
+    /// Applies the journal entries that arrived before this node joined the cluster. The supervisor
+    /// ignored these entries when they arrived.
     pub(super) fn apply_early_entries(&mut self) {
         let others = self.replication.writers().filter(|&of| self.me.as_ref() != Some(of));
         let changes = others.flat_map(|of| {
@@ -219,8 +219,8 @@ impl Node {
     }
 
     /// Processes the next journal entry of an incarnation in `self.view.outdated`. Adds the entry
-    /// to the view if that incarnation has come up. Removes the entry from the view if that
-    /// incarnation is down or has stopped. Returns `false` if the view was already up to date.
+    /// to `self.view` if the incarnation has come up. Removes the entry if the incarnation is down
+    /// or has stopped. Returns `false` if the view was already up to date.
     pub(super) fn update_next_entry(&mut self) -> bool {
         let Some((member_id, done)) = self.view.outdated.pop_first() else { return false };
         let journal = self.replication.journal(&member_id);
@@ -236,8 +236,9 @@ impl Node {
         true
     }
 
-    /// Frees the children and names of the stopped incarnation `member_id`. Its cluster-wide
-    /// entries, such as specifications, stay until another member has copied them.
+    /// Releases the children and names that the stopped incarnation `member_id` has claimed. The
+    /// cluster-wide entries in its journal, such as child specifications, stay until another member
+    /// has copied them.
     pub(super) fn retire(&mut self, member_id: &MemberId) {
         self.set_visible(member_id, false);
         self.requests.forwards_seen.forget(member_id);
@@ -245,8 +246,9 @@ impl Node {
             return;
         }
         if self.replication.has_no_room_for(member_id) {
-            // This node is at its limit of journals and has none for `member_id`. Keep no record of
-            // this incarnation, because a faulty member can invent any number of incarnations.
+            // This node already stores the maximum number of journals, and the journal of
+            // `member_id` is not among them. Keep no record of `member_id`, or a faulty member
+            // could fill the memory with invented incarnations.
             self.replication.remove(member_id);
         } else {
             let keys = self.shared_keys(member_id);
@@ -262,8 +264,8 @@ impl Node {
         self.check_journal_requests(member_id);
     }
 
-    /// Returns the keys of the entries in `member_id`'s journal that must remain after that member
-    /// has stopped. Skips malformed keys.
+    /// Returns the keys of those entries in `member_id`'s journal that must outlive the member.
+    /// Skips malformed keys.
     pub(super) fn shared_keys(&self, member_id: &MemberId) -> Vec<Blob> {
         let shared = self.replication.entries(member_id).filter(|(key, _, value)| {
             Key::is_shared_key(key) && Key::decode(key).is_some()
@@ -335,8 +337,8 @@ impl Node {
             let name = (scope, name);
             for other in self.supervisor.handle_name(&name) {
                 if child != Some(other) {
-                    // The child `other` needs this name too. If a different child now holds the
-                    // name, a pending request to start `other` may get that child as its reply.
+                    // The child `other` needs the name too. If a different child now holds the
+                    // name, requests that wait for `other` may have to look up the name again.
                     self.check_child_requests(other);
                 }
             }
@@ -347,8 +349,9 @@ impl Node {
     }
 }
 
-/// Returns whether a child's specification is so large that no node may start the child. A start
-/// copies parts of the specification into a `ClaimEntry`, which must fit into a network frame.
+/// Returns whether a child's specification is so large that no node may start the child. To start a
+/// child, a node copies parts of the specification into a `ClaimEntry`. That entry must fit into a
+/// network frame.
 pub(super) fn is_oversized_spec(entry: &Blob) -> bool {
     SPEC_ENTRY_BYTES_MAX < entry.len()
 }
@@ -370,7 +373,7 @@ pub(super) fn claims(member_id: &MemberId, key: &Key, value: &Blob) -> Vec<(Clai
     entry.map_or_else(Vec::new, |entry| claims_of_child(member_id, (scope, child), &entry))
 }
 
-/// Returns the claims that `entry` contains: one on the child, and one on the child's name, if any.
+/// Converts `entry` into a claim on the child and, if the child has a name, a claim on that name.
 fn claims_of_child(
     member_id: &MemberId,
     (scope, child): ChildKey,

@@ -43,10 +43,10 @@ impl Node {
         Ok(Wait::Restarted { key, at: Some(member_id), after })
     }
 
-    /// Returns the reply to a restart request, or `None` until a new process runs the child `key`.
-    /// The parameter `at` is the member that ran the child before the restart. A process on any
-    /// other member is new. A process on the same member is new if its `Key::Claim` entry has a
-    /// journal version above `after`.
+    /// Returns the reply to a request to restart the child `key`. Returns `None` until the child
+    /// runs in a new process. `at` is the member that ran the child before the restart. A process
+    /// on any other member counts as new. A process on `at` counts as new if its claim was written
+    /// after the journal version `after`.
     pub(super) fn restart_reply(
         &self,
         key: ChildKey,
@@ -65,14 +65,14 @@ impl Node {
     }
 
     /// Returns the moves that would bring each child of the supervisor `scope` to its preferred
-    /// node. Does not move any child. The plan assumes that the node `without`, if given, has left
-    /// the cluster.
+    /// node. Does not move any child. If `without` names a node, the plan assumes that the named
+    /// node has left the cluster.
     pub fn moves(&self, scope: Scope, without: Option<&NodeId>) -> MovePlan {
         let moves = self.supervisor.plan(scope, &self.view.candidates, &self.config, without);
         MovePlan { paused: self.are_moves_paused(scope), moves }
     }
 
-    /// Returns whether an operator has paused the moves of children between nodes for the
+    /// Returns whether an operator has paused the moves of children between nodes, for the
     /// supervisor `scope`.
     pub fn are_moves_paused(&self, scope: Scope) -> bool {
         self.view.shared_entries.has_value(&SharedKey::MovesPaused(scope))
@@ -105,7 +105,8 @@ impl Node {
     /// Leaves the cluster if too many children have failed on this node and then recovered on other
     /// nodes. `Config::unfit_after` sets the limit. Runs at every heartbeat.
     pub(super) fn check_fitness(&mut self) {
-        // Call this even if no limit is set, because it also frees the records of ended children.
+        // Make this call even if `unfit_after` is not set, because it also forgets the children
+        // that have ended.
         let children = self.supervisor.count_recovered_elsewhere(self.now, &self.config);
         let Some(limit) = self.config.unfit_after else { return };
         if limit.max(1) <= children && self.own.presence == Presence::Active {
@@ -232,7 +233,7 @@ impl Node {
         candidates.collect()
     }
 
-    /// Returns why the start of `child` is delayed, although a node can run the child.
+    /// Returns why the start of `child` is delayed. Assumes that some node can run the child.
     fn delay(&self, key: ChildKey, child: &Child) -> Option<Delay> {
         if child.is_claimed() {
             let runs = child.running(&self.config.rule).is_some();

@@ -15,8 +15,9 @@ use crate::types::{Blob, ChildKey, MemberId, Name, NameHolder, ProcessId, Scope}
 use crate::wire::entry::{Key, Presence, RankInputs, SharedKey};
 use crate::wire::message::{ClaimKey, Forward, Forwarded, Message, Operation, Refusal};
 
-/// Converts `wait` to the result type of `begin_request`. An error becomes an immediate reply
-/// (`Ok`), and a condition to wait for becomes `Err`.
+/// Converts `wait` to the result type of `begin_request`. If `wait` is an error, returns `Ok` with
+/// a reply that reports the error. Otherwise, returns `Err` with the condition that the request
+/// must wait for.
 fn begun<T, E>(wait: Result<Wait, E>, reply: fn(Result<T, E>) -> Reply) -> Result<Reply, Wait> {
     wait.map_or_else(|error| Ok(reply(Err(error))), Err)
 }
@@ -260,7 +261,8 @@ impl Node {
         self.change(request_id, name, process, Replicas::One, operation)
     }
 
-    /// Replaces the value of a name. The node that hosts the name's holder writes the new value.
+    /// Replaces the value that is stored with a registered name. `process` must hold the name, and
+    /// the node of `process` writes the new value.
     fn update(
         &mut self,
         request_id: u64,
@@ -353,8 +355,8 @@ impl Node {
                 done(self.registry.unregister(scope, &name, number), Refusal::NotHolder)
             }
             Operation::Update { scope, name, number, expected, value } => {
-                // The update succeeds only if a lookup would return this process with the expected
-                // value.
+                // The update succeeds only if a lookup of `name` would return the process with
+                // local id `number` and the value `expected`.
                 let process = self.own_process(number);
                 let holder = self.view.claims.visible_holder(&ClaimKey::Name(scope, name.clone()));
                 let holder = holder.filter(|holder| holder.process == process);
@@ -397,14 +399,15 @@ impl Node {
             return;
         }
         // Some registries can take a name away from a running process, for example when the node
-        // loses its quorum. In these registries, a peer must not register a name for a process of
-        // this node.
+        // loses its quorum. These registries accept a registration only on the process's own node,
+        // so refuse a forwarded one.
         let is_excluded = matches!(
             forward.operation,
             Operation::Register { scope, .. } if self.config.excludes_children(scope)
         );
         // Refuse to add entries once this node's journal has reached 1.5 times its size limit. A
-        // correct peer stops forwarding additions when the journal reaches the limit.
+        // correct peer stops forwarding additions earlier, when the journal reaches the limit
+        // itself.
         let is_too_much = self.reserve_bytes() == 0 && is_addition(&forward.operation);
         let result = if self.me.is_none() || is_excluded || is_too_much {
             Err(Refusal::NoProcess)
@@ -442,8 +445,8 @@ impl Node {
         self.check_requests([request_id]);
     }
 
-    /// Returns the process that holds or requests `name`, or a child with `name` in its
-    /// specification.
+    /// Returns the process that holds or requests `name`. If there is none, returns a child with
+    /// `name` in its specification.
     pub(super) fn occupant(&self, scope: Scope, name: &Name) -> Option<NameHolder> {
         let claim_key = ClaimKey::Name(scope, name.clone());
         let holder = self.view.claims.processes(&claim_key).next();

@@ -1,8 +1,9 @@
 //! Requests that wait until the cluster has converged.
 //!
-//! In each round of the check, the node sends a probe to every member. Each member answers with a
-//! hash of its state, and the number of its operations in progress. The cluster has converged when
-//! two successive rounds find the same hash on all members and no operations in progress.
+//! The node checks for convergence in rounds. In each round, the node sends a probe to every
+//! member. Each member answers with a hash of its state, and the number of its operations in
+//! progress. The cluster has converged when two successive rounds find the same hash on all members
+//! and no operations in progress.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -25,18 +26,20 @@ const ROUND: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The state of the convergence check. All waiting requests share one check. A request succeeds
-/// after two successful rounds of probes. Both rounds must have started after the request arrived.
+/// once two successive rounds of probes find all members idle and in the same state. Both rounds
+/// must have started after the request arrived.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ConvergenceCheck {
-    /// The number of the last round of probes.
+    /// The sequence number of the last round in which this node asked all members for a hash of
+    /// their state.
     pub(super) round: u64,
     /// The hash of this node's state at the start of the current round of probes. All members must
     /// report this hash.
     view: u64,
-    /// The state hash that all members reported in the previous round of probes, if that round
-    /// succeeded.
+    /// The state hash that all members reported in the previous round of the convergence check.
+    /// `None` unless that round succeeded.
     before: Option<u64>,
-    /// The members that have not answered the probe of this round.
+    /// The members that have not yet answered in the current round of probes.
     missing: BTreeSet<NodeId>,
     /// The time at which the next round of probes starts; `None` if no request waits for the
     /// cluster to converge.
@@ -54,21 +57,21 @@ impl ConvergenceCheck {
     }
 }
 
-/// The state of this node, and the members to probe.
+/// The input of a convergence check: a summary of this node's state, and the members to probe.
 struct ProbeState {
     /// A hash over the id, journal version and journal checksum of each member that is not down.
     view: u64,
     /// The number of operations in progress on this node.
     pending: u64,
-    /// The other members that are not down. The flag is set if this node has a session with the
-    /// member.
+    /// The other members that are not down. Each `bool` is `true` if this node has a session with
+    /// that member.
     peers: Vec<(NodeId, bool)>,
 }
 
 impl Node {
-    /// Starts the next round of the convergence check, if that round is due. A round sends a probe
-    /// to every member. A round fails immediately if this node has operations in progress, or lacks
-    /// a session with a member.
+    /// Starts the next round of the convergence check, if that round is due. In a round, every
+    /// member reports its state hash and how many operations it has in progress. A round fails
+    /// immediately if this node has operations in progress, or lacks a session with a member.
     pub(super) fn handle_convergence_timeout(&mut self) {
         let now = self.now;
         if self.requests.convergence.next.is_none_or(|next| now < next) {
@@ -106,7 +109,7 @@ impl Node {
         }
     }
 
-    /// Handles a member's answer to a probe, which checks whether the cluster has converged.
+    /// Handles a member's answer to a probe. Probes check whether the cluster has converged.
     pub(super) fn handle_condition(&mut self, from: &NodeId, condition: &Condition) {
         let (now, check) = (self.now, &mut self.requests.convergence);
         if condition.id != check.round || !check.missing.remove(from) {
@@ -135,9 +138,9 @@ impl Node {
         }
     }
 
-    /// Returns the requests that wait for convergence, filtered by `is_wanted`. For each request,
-    /// `is_wanted` receives the number of the last round of convergence probes that started before
-    /// the request arrived.
+    /// Returns the requests that wait for convergence, filtered by `is_wanted`. The node probes for
+    /// convergence in numbered rounds. For each request, `is_wanted` receives the round number that
+    /// was current when the request arrived.
     pub(super) fn converging(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<u64> {
         self.requests
             .open

@@ -16,9 +16,9 @@ use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// How many effects (actions that the node's state machines request) the node carries out between
-/// two checks for an endless loop. If the queues of effects have not shrunk since the last check,
-/// two state machines are triggering each other endlessly.
+/// The number of effects (actions that the node's state machines request) between two checks for an
+/// endless loop. If the queues of effects have not shrunk since the last check, two state machines
+/// are triggering each other endlessly.
 const ROUNDS_PER_CHECK: u64 = 10_000_000;
 
 impl Node {
@@ -57,8 +57,8 @@ impl Node {
     }
 
     pub(super) fn carry_out_effects(&mut self) {
-        // A received journal can queue any number of effects, so their total has no limit. Instead,
-        // detect an endless loop by checking that the queues keep shrinking.
+        // Detect an endless loop by checking that the queues keep shrinking. A fixed limit on
+        // iterations would not work, because a received journal can queue any number of effects.
         let mut before = usize::MAX;
         while !self.carry_out_up_to(ROUNDS_PER_CHECK) {
             let queued = self.queued_effects();
@@ -82,8 +82,8 @@ impl Node {
         for _ in 0..rounds {
             if self.carry_out_next() || self.handle_shared_change() {
                 // Run `handle_shared_change` before assigning children to nodes. Placement must
-                // skip the nodes on which a child has exceeded its restart budget, and that call
-                // updates the list of those nodes.
+                // skip the nodes on which a child has exceeded its restart budget, and
+                // `handle_shared_change` updates the list of those nodes.
             } else if self.own.steps == STEPS_MAX {
                 return true;
             } else if self.update_next_entry() {
@@ -107,8 +107,8 @@ impl Node {
         false
     }
 
-    /// Carries out the next effect. Returns `false` if no effect is pending. Never assigns children
-    /// to nodes.
+    /// Carries out the next effect. Returns `false` if no effect is pending. This method never
+    /// assigns children to nodes.
     pub(super) fn carry_out_next(&mut self) -> bool {
         if let Some(output) = self.membership.outputs.pop_front() {
             self.carry_out_membership(output);
@@ -158,9 +158,8 @@ impl Node {
             }
             Effect::Running { number } => {
                 self.registry.handle_running(number);
-                // A nested child that has failed too often can make its parent fail. The parent has
-                // just started, so clear the failure records of such children. Otherwise, the
-                // parent would fail again.
+                // A nested child that has failed too often can make its parent fail. Clear the
+                // records of these failures, or the newly started parent `number` would fail too.
                 for key in self.supervisor.escalating(number, &self.view.candidates) {
                     self.clear_given_up(key);
                 }
@@ -176,8 +175,8 @@ impl Node {
                 } else if self.supervisor.is_present(number) {
                     self.supervisor.freeze(number, conflict);
                 } else {
-                    // The child has restarted while the node handled the current input, so the
-                    // process `number` no longer exists.
+                    // The process `number` no longer exists. Its child has restarted as a new
+                    // process while the node handled the current input.
                     self.conflicts.frozen.remove(&number);
                 }
             }
@@ -269,9 +268,8 @@ impl Node {
             MembershipOutput::Send { to, message } => self.send(&to, message),
             MembershipOutput::Joined { member_id, stamp_floor } => {
                 self.clock.handle_stamp(stamp_floor);
-                // Apply the queued journal changes before `Self::begin` applies the current content
-                // of the journals. Otherwise, a queued change could overwrite that content with an
-                // older value.
+                // Apply the queued journal changes first. `Self::begin` applies the current content
+                // of the journals, and an older queued change must not overwrite it.
                 while let Some(output) = self.replication.outputs.pop_front() {
                     self.carry_out_replication(output);
                 }
@@ -280,14 +278,15 @@ impl Node {
             MembershipOutput::Leave(reason) => self.leave_with_reason(reason),
             MembershipOutput::Exit(reason) => self.exit(reason),
             MembershipOutput::Up { member_id } => {
-                // Create an empty copy of the member's journal now, because peers learn of members
-                // from the list of journals in this node's digests. Without the copy, the peers
+                // Create an empty copy of the member's journal now, so that this node's digests
+                // list the member. Peers learn of members from digests. Without the copy, the peers
                 // could miss a member that fails before its first entry arrives. They would then
                 // underestimate the size of the cluster.
                 self.replication.admit(self.now, &member_id, Duration::ZERO);
                 self.retention.adoption.handle_recovered(&member_id);
                 self.set_visible(&member_id, true);
-                // Users must see the member before they see the names that it has registered.
+                // Report the member now, so that users learn of the member before they see its
+                // registered names.
                 self.show_member(member_id.node());
             }
             MembershipOutput::Down { member_id } => {
@@ -309,7 +308,8 @@ impl Node {
     /// Ends the previous incarnation of this node, and starts a new incarnation with an empty
     /// journal. If the node was leaving, the new incarnation leaves too.
     fn begin(&mut self, member_id: MemberId) {
-        // Do not place children until the node has updated its list of eligible members.
+        // This flag delays the placement of children until the node has updated its list of members
+        // that can run them.
         self.view.members_changed = true;
         let before = self.me.clone();
         if let Some(before) = &before {

@@ -16,40 +16,43 @@ use crate::wire::message::ClaimKey;
 /// that keep failing can keep a field above 0.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Tables {
-    /// Unanswered requests of users.
+    /// The number of unanswered user requests.
     pub requests: usize,
-    /// Processes on this node that have lost a conflict and wait for the winner to merge their
-    /// state.
+    /// The number of processes on this node that have lost a conflict and wait for the winning
+    /// process to merge their state.
     pub unmerged_losers: usize,
     /// Buffered conflict notices. A notice tells this node that one of its processes has lost a
     /// conflict. The node buffers the notice until the winner's journal entry arrives.
     pub notices: usize,
-    /// Records that a local process has won a conflict and merged the loser's state. Each record
-    /// normally remains until the loser's claim is removed.
+    /// The number of merge records. Each record says that a local process has won a conflict and
+    /// merged the loser's state. A record normally remains until the loser's claim is removed.
     pub merged_losers: usize,
     /// Names and children with conflicting claims.
     pub contested: usize,
-    /// Entries of stopped or silent members that a live member must still copy to its own journal.
+    /// Journal entries that a live member must still copy, because their writer is stopped or
+    /// silent.
     pub orphans: usize,
-    /// Processes of children that are starting, stopping or waiting for a restart.
+    /// The number of local children that are starting, stopping or waiting for a restart.
     pub not_running: usize,
-    /// Unfinished transfers of a child's state between nodes. Counts the states that this node is
-    /// fetching. Also counts the states of stopped processes that this node still keeps although
-    /// the child is already running again.
+    /// Unfinished transfers of a child's state between nodes. The count includes the states that
+    /// this node is fetching, and those that it still keeps although their child already runs
+    /// again.
     pub handovers: usize,
-    /// Whether this node has yet to tell the other members that it has room or can get leases.
+    /// Whether this node still has to tell the other members that it has room for children again,
+    /// or that it can now get leases.
     pub is_announcement_due: bool,
-    /// Journals for which this node has received only part of an update.
+    /// The number of journals for which this node has received only part of an update.
     pub staged: usize,
-    /// The number of unanswered requests for journal entries that this node has sent to peers.
+    /// The number of this node's unanswered requests for journal entries.
     pub journal_requests: usize,
-    /// Pending effects and outputs. The number is 0 once the caller has taken all outputs.
+    /// The number of queued outputs and internal actions. The number is 0 once the caller has taken
+    /// all of the node's outputs.
     pub queued: usize,
 }
 
 impl Node {
-    /// Returns this node's copy of the journal of `member_id`. The copy omits updates that have
-    /// arrived only in part.
+    /// Returns this node's copy of the journal of `member_id`. If an update spans several deltas,
+    /// the copy shows it only after the last delta has arrived.
     pub fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
         self.replication.journal(member_id)
     }
@@ -60,8 +63,8 @@ impl Node {
         replicas.filter_map(|member_id| Some((member_id, self.replication.journal(member_id)?)))
     }
 
-    /// Iterates over the children on which this node has withdrawn its claim since its journal was
-    /// at `version`. Withdrawing the claim on a child also releases the lease on that child.
+    /// Iterates over the children that this node has stopped claiming after version `version` of
+    /// its journal. Withdrawing the claim on a child also releases the lease on that child.
     pub fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)> {
         let own = self.me.as_ref().and_then(|me| self.replication.journal(me));
         let written = own.into_iter().flat_map(move |own| own.entries_after(version));
@@ -71,7 +74,8 @@ impl Node {
         })
     }
 
-    /// Iterates over the incarnations that are up. Lookups ignore the processes of all others.
+    /// Iterates over the incarnations that are up. Lookups ignore the processes of all other
+    /// incarnations.
     pub fn visible(&self) -> impl Iterator<Item = &MemberId> {
         self.view.visible.iter()
     }
@@ -90,7 +94,7 @@ impl Node {
     }
 
     /// Iterates over the names and their holders. If several processes claim a name, the holder is
-    /// the running process with the best rank. Takes O(n) time for n names.
+    /// the running process that the conflict rule ranks first. Takes O(n) time for n names.
     ///
     /// To follow changes, read the [`ViewChange`](crate::ViewChange)s in the outputs instead.
     pub fn names(&self) -> impl Iterator<Item = (Scope, &Name, Holder)> {
@@ -131,7 +135,7 @@ impl Node {
         })
     }
 
-    /// Returns how many writes of metadata the journals contain, including deletes and superseded
+    /// Returns the number of metadata writes in the journals, including deletes and superseded
     /// writes. Takes O(n) time for n metadata keys.
     pub fn metadata_writes(&self) -> usize {
         self.view.shared_entries.writes()
@@ -142,8 +146,8 @@ impl Node {
         self.supervisor.views(&self.config.rule)
     }
 
-    /// Iterates over the children for which this node still keeps a state to hand over. These
-    /// children are moving to another node, or have already moved.
+    /// Iterates over the children that are moving or have moved to another node, and that still
+    /// have a state on this node to hand over.
     pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.kept_states().map(|(key, _)| key)
     }
@@ -158,9 +162,9 @@ impl Node {
         self.supervisor.child(&(scope, child)).is_some_and(|known| known.end.is_some())
     }
 
-    /// If `child` has lost a name conflict and was merged into the winning child, returns the
-    /// winner. If the winner was later merged too, returns the final winner. Returns `None` if
-    /// `child` was not merged, or if this node no longer has the record of how `child` ended.
+    /// Returns the winner into which `child` was merged after a name conflict. If the winner was
+    /// later merged too, returns the final winner. Returns `None` if `child` was not merged, or if
+    /// this node has forgotten how `child` ended.
     pub fn merged_into(&self, scope: Scope, child: ChildId) -> Option<ChildId> {
         self.supervisor.children.merged_into((scope, child))
     }

@@ -11,8 +11,8 @@ use crate::types::{Blob, MemberId, NodeId};
 use crate::wire::entry::{DeletionReason, Key};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message};
 
-/// Summarizes the claim in a journal entry of `member_id` that requests or holds a lease. Returns
-/// `None` if the entry has no ballot number or cannot be decoded.
+/// Summarizes the claim in a journal entry of `member_id`, if the claim requests or holds a lease.
+/// Returns `None` if the entry has no ballot number or cannot be decoded.
 fn leased_claim(member_id: &MemberId, key: &Key, value: &Blob) -> Option<ClaimSummary> {
     let (_, claimant) = claims(member_id, key, value).into_iter().next()?;
     let (number, ballot) = (claimant.rank.process.number, claimant.rank.ballot?);
@@ -26,8 +26,8 @@ impl Node {
         self.count_voters(|node| visible.iter().any(|member_id| member_id.node() == node))
     }
 
-    /// Returns how many voters this node can reach, and how many voters there are. An unreachable
-    /// voter can still count as up, because other members relay its heartbeats to this node.
+    /// Returns how many voters this node can reach directly, and how many voters there are. An
+    /// unreachable voter still counts as up if other members relay its heartbeats.
     pub(super) fn voters_reached(&self) -> (usize, usize) {
         self.count_voters(|node| *node == self.config.id || self.membership.is_open(node))
     }
@@ -64,7 +64,7 @@ impl Node {
         ClaimKey::of(key.clone()).filter(|key| is_leased(&self.config, key))
     }
 
-    /// Tells the new `voter` which leases the members request or hold, according to their journals.
+    /// Passes the lease claims in the members' journals to the newly created `voter`.
     pub(super) fn add_claims_to_voter(&self, voter: &mut Voter) {
         let journals = self.replication.writers();
         for member_id in journals.filter(|of| !self.retention.adoption.has_stopped(of)) {
@@ -125,9 +125,9 @@ impl Node {
         }
     }
 
-    /// Expires leases and stops the processes that ran under them. The method runs before the node
-    /// handles an input, and that input may change which members are up. The method therefore
-    /// assigns no children to nodes.
+    /// Expires leases and stops the processes that ran under them. The node calls this method just
+    /// before it handles an input. Placement of children must wait, because that input may change
+    /// which members are up.
     pub(super) fn expire_leases(&mut self) {
         self.leasing.holder.expire_leases(self.now);
         if !self.leasing.holder.outputs.is_empty() {
@@ -186,9 +186,8 @@ impl Node {
     /// Deletes lease state that is no longer needed. Runs at every heartbeat.
     pub(super) fn tidy_leases(&mut self) {
         let has_ended = |key: &ClaimKey| {
-            // The journals record that a child has ended, but never that a name is no longer
-            // needed. The voter therefore deletes the lease state of a name after a fixed time
-            // without claims on the name.
+            // Return `None` for a name, because only children can end. The voter deletes the lease
+            // state of a name once the name has been unclaimed for a fixed time.
             let ClaimKey::Child(scope, child) = *key else { return None };
             self.supervisor.child(&(scope, child)).map(|child| child.end.is_some())
         };

@@ -18,9 +18,8 @@ impl Node {
         request: NameRequest,
     ) -> Result<Wait, WriteError> {
         if let Some(earlier) = self.leasing.name_requests.get(&claim_key) {
-            // An earlier request for this name is still pending. The later check in
-            // `Self::obstacle` would miss a request that waits for a retry, because such a request
-            // has no journal entry.
+            // An earlier request for this name is still pending. `request_name` below could miss
+            // it, because a request has no journal entry while it waits for a retry.
             let holder = NameHolder::Process(self.own_process(earlier.number));
             return Err(WriteError::NameTaken { name: claim_key.1, holder });
         }
@@ -61,7 +60,7 @@ impl Node {
         let Some(request) = self.leasing.name_requests.get(claim_key).cloned() else { return };
         let granted = self.registry.handle_granted(claim_key, number, request.value);
         let Some((ballot, key, value)) = granted else {
-            // The process was told to stop after it had requested the name.
+            // Since it requested the name, the process has been told to stop.
             let error = WriteError::NoProcess { process: self.own_process(number) };
             return self.refuse_name(claim_key, error);
         };
@@ -69,9 +68,9 @@ impl Node {
         let lease = Some(Lease { token: FencingToken::from_u64(ballot), until });
         let (scope, name) = claim_key.clone();
         self.outputs.push_back(Output::Hold { number, scope, name, lease });
-        // Write the entry directly instead of queuing an effect. Running the effect queue here
-        // would call this method again for the next grant, so the stack would grow with each
-        // granted name.
+        // Write the name's journal entry directly instead of queuing an `Effect`. Processing the
+        // effect queue here would call this method recursively, once for each further granted
+        // lease.
         let version = self.replication.put(key, value);
         let journal = self.me.clone().expect("only a node that has joined holds leases");
         let wait = Wait::Written { journal, version, replicas: request.replicas };
@@ -113,7 +112,8 @@ impl Node {
         }
     }
 
-    /// Refuses the name requests of the process `number`, which is stopping or has stopped.
+    /// Refuses the pending requests to register a name for the process `number`, because that
+    /// process is stopping or has stopped.
     pub(super) fn cancel_name_requests(&mut self, number: u64) {
         for claim_key in self.leasing.name_requests.of(number) {
             let error = WriteError::NoProcess { process: self.own_process(number) };

@@ -26,9 +26,9 @@ impl Node {
         }
     }
 
-    /// Performs the next step of leaving the cluster. The node announces that it has left once it
-    /// has handed over all children. The node exits once two conditions hold: its connected peers
-    /// have acknowledged the announcement, and the exit would lose no journal entries.
+    /// Performs the next step of leaving the cluster. After it has handed over all children, the
+    /// node announces that it has left. The node exits once two conditions hold: its connected
+    /// peers have acknowledged the announcement, and the exit would lose no journal entries.
     pub(super) fn check_leave(&mut self) {
         if self.own.presence == Presence::Leaving && self.remaining_children() == 0 {
             self.write_member(Presence::Left);
@@ -47,12 +47,11 @@ impl Node {
         self.supervisor.instances().len() + self.supervisor.kept_states().len()
     }
 
-    /// Returns the connected members that have not acknowledged this node's member entry. The
-    /// member entry is the journal entry in which this node announces that it is leaving or has
-    /// left.
+    /// Returns the connected members that have not acknowledged the journal entry that announces
+    /// this node's departure (`Key::Member`).
     ///
-    /// Later entries are not checked, because a member stops acknowledging entries once it knows
-    /// that this node has left.
+    /// The method ignores later journal entries, because a member stops acknowledging entries once
+    /// it knows that this node has left.
     pub(super) fn unaware(&self) -> Vec<NodeId> {
         let me = self.me.as_ref().expect("only a node that has joined can leave");
         let version =
@@ -63,12 +62,12 @@ impl Node {
         unaware.map(|other| other.node().clone()).collect()
     }
 
-    /// Yields the writer of each journal that no remaining member has fully acknowledged. Such a
-    /// journal could lose entries if this node exited. Yields nothing if no other member remains.
+    /// Yields the writer of each journal that could lose entries if this node left the cluster. A
+    /// journal is safe once one remaining member has acknowledged all its entries. Yields nothing
+    /// if no member would remain.
     ///
-    /// Skips writers that are up. Some entries, such as a child's specification, must outlive their
-    /// writer. A stopped or long-silent writer is also skipped once live members have copied those
-    /// entries.
+    /// Skips writers that are up. Also skips a stopped or long-silent writer once other members
+    /// have copied its cluster-wide entries, such as child specifications.
     fn unshared(&self) -> impl Iterator<Item = &MemberId> {
         let staying: Vec<&MemberId> = self.membership.staying().collect();
         let is_fresh = |member_id: &MemberId| {
@@ -88,8 +87,8 @@ impl Node {
 
     /// Returns whether every live member knows that `member_id` has stopped.
     ///
-    /// Returns `true` if a newer incarnation has replaced `member_id`, or if no live member
-    /// mentions `member_id` in its heartbeats.
+    /// A member knows this once its heartbeats omit `member_id`. The result is also `true` if a
+    /// newer incarnation has replaced `member_id`.
     pub(super) fn is_known_stopped(&self, member_id: &MemberId) -> bool {
         let mut others =
             self.view.visible.iter().filter(|&member| self.me.as_ref() != Some(member));
@@ -127,8 +126,8 @@ impl Node {
         for request_id in self.requests.open.ids(|_| true) {
             let Some(pending) = self.requests.open.remove(request_id) else { continue };
             let reply = match (&pending.wait, &self.me) {
-                // The request to leave succeeds, because a later incarnation has already replaced
-                // this node in the cluster.
+                // A later incarnation has replaced this node, so this node has in effect left the
+                // cluster.
                 (Wait::Leave, _) if is_superseded => Reply::Leave(Ok(())),
                 (Wait::Evict { member_id }, Some(me)) if member_id == me => Reply::Evict(Ok(())),
                 (wait, _) => self.late_reply(request_id, wait),

@@ -3,7 +3,8 @@
 //! | size, in multiples of `journal_bytes_max` | effect |
 //! |---|---|
 //! | 1 | Requests that add to the journal fail, on this node and on peers that see this size. |
-//! | 1.5 | The node takes on no children, entries of stopped members, or forwarded additions. |
+//! | 1.5 | The node claims no more children, and copies no entries of stopped members. |
+//! | 1.5 | The node refuses requests of peers that would add to its journal. |
 //! | 4 | Peers refuse updates that grow their copy beyond this size, and report that. |
 //!
 //! At any size, the node still deletes entries and records the status changes of its children.
@@ -53,8 +54,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns whether this node's journal is full, and records of ended children take at least an
-    /// eighth of its limit. Takes O(n) time for a full journal of n entries.
+    /// Returns whether this node's journal is full, with at least an eighth of its size limit used
+    /// by the entries of ended children. Takes O(n) time for a full journal of n entries.
     pub(super) fn is_full_of_ends(&self) -> bool {
         let Some(me) = self.me.as_ref().filter(|me| self.check_room(me).is_err()) else {
             return false;

@@ -53,7 +53,7 @@ impl Node {
                 self.answer_stopped_incarnation(&MemberId::new(from, incarnation), &heartbeat);
             }
             (SenderStatus::Stale, Message::Digest(digest)) => self.learn_own_incarnations(&digest),
-            // The sender is not known to be a current member, so ignore all other messages.
+            // Ignore all other messages from a sender that is not known to be a current member.
             (SenderStatus::Unverified | SenderStatus::Stale | SenderStatus::NotJoined, _) => (),
         }
     }
@@ -104,7 +104,7 @@ impl Node {
     /// Answers a heartbeat of the incarnation `sender`, which this node considers stopped.
     ///
     /// If this node knows a newer incarnation of the sender's node, the answer contains that
-    /// incarnation. The sender can then rejoin with a still higher incarnation. If the sender has
+    /// incarnation. The sender can then rejoin with an even newer incarnation. If the sender has
     /// left the cluster, the answer acknowledges the sender's whole journal.
     fn answer_stopped_incarnation(&mut self, sender: &MemberId, heartbeat: &Heartbeat) {
         let node = sender.node();
@@ -127,10 +127,9 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Learns from `digest` whether the sender knows a later incarnation of this node. The node
-    /// calls this method for a sender that it considers stopped, although it ignores most other
-    /// messages from that sender. Otherwise, two nodes that consider each other stopped could
-    /// ignore each other forever.
+    /// Learns from `digest` whether the sender knows a later incarnation of this node. The digest
+    /// comes from a sender that this node considers stopped, and otherwise mostly ignores. Without
+    /// this method, two nodes that consider each other stopped could ignore each other forever.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());

@@ -66,7 +66,7 @@ use crate::wire::message::{Envelope, Message};
 
 pub use crate::node::inspect::Tables;
 
-/// The maximum number of timer rounds during one input. Each round fires all expired timers.
+/// The maximum number of times that the node fires all expired timers while it handles one input.
 const TIMER_ROUNDS_MAX: usize = 8;
 
 /// The maximum number of steps for one input. A step applies one journal entry to `Node::view`, or
@@ -78,7 +78,7 @@ const STEPS_MAX: usize = 512;
 pub enum TimerKind {
     /// Sends heartbeats and detects failures.
     Membership,
-    /// Repeats unanswered messages and deletes data that is no longer needed.
+    /// Resends unanswered messages and deletes data that is no longer needed.
     Upkeep,
     /// Compares this node's journals with those of a peer.
     Replication,
@@ -99,9 +99,9 @@ pub enum TimerKind {
 
 /// A node of the cluster.
 ///
-/// The caller owns the clocks, the sessions and the processes. The caller must
-/// * pass every event to [`handle`](Self::handle), then [`Input::Flush`] when no other event is
-///   ready and [`wants_flush`](Self::wants_flush) returns `true`;
+/// The caller reads the clocks, does the network I/O and runs the processes. The caller must
+/// * pass every event to [`handle`](Self::handle), and also pass [`Input::Flush`] whenever no event
+///   is ready and [`wants_flush`](Self::wants_flush) returns `true`;
 /// * carry out the outputs that [`poll_output`](Self::poll_output) returns, in order;
 /// * call [`handle`](Self::handle) again at the time that [`poll_timeout`](Self::poll_timeout)
 ///   returns, or earlier.
@@ -224,8 +224,8 @@ impl Node {
             return;
         }
         if let Input::Load { key, value } = input {
-            // Fire no timers, because the node must not join before it has loaded all records from
-            // its store.
+            // Return without firing timers, because a timer could make the node join the cluster.
+            // The node must first load all records from its store.
             return self.load(key, value);
         }
         self.own.steps = 0;
@@ -274,7 +274,8 @@ impl Node {
             self.complete_input();
             let next = self.poll_timeout();
             // The `Backlog` timer stands for work that is deferred to the next input, so do not
-            // loop for it. `poll_timeout` returns `Backlog` only if no other timer is due.
+            // loop for it. Leaving the loop skips no other timer, because `poll_timeout` returns
+            // `Backlog` only if no other timer is due.
             if next.is_none_or(|(at, kind)| now < at || kind == TimerKind::Backlog) {
                 break;
             }
@@ -293,12 +294,12 @@ impl Node {
         self.outputs.pop_front()
     }
 
-    /// Returns the time by which the caller must call [`handle`](Self::handle) again, and the timer
-    /// that expires at that time. Returns `None` once the node has stopped.
+    /// Returns the deadline for the next call to [`handle`](Self::handle), together with the kind
+    /// of timer that expires then. Returns `None` once the node has stopped.
     ///
-    /// If the last input has left unfinished work, the returned time is the `now` of that input, so
-    /// the next call is due immediately. Work remains, for instance, after the failure of a member
-    /// with many children.
+    /// If the last input left work unfinished, the next call is due immediately: the deadline is
+    /// that input's `now`. Work remains, for instance, after the failure of a member with many
+    /// children.
     pub fn poll_timeout(&self) -> Option<(Time, TimerKind)> {
         if self.own.has_stopped {
             return None;
@@ -318,8 +319,9 @@ impl Node {
         timers.into_iter().filter_map(|(at, kind)| Some((at?, kind))).min()
     }
 
-    /// Returns whether the last input must be followed by [`Input::Flush`], for instance to send
-    /// new entries to peers. The result can stay `true` after the flush.
+    /// Returns whether the caller must pass [`Input::Flush`] after the most recent input. The node
+    /// needs a flush, for instance, to send new journal entries to peers. One flush is enough, even
+    /// if the result stays `true`.
     pub fn wants_flush(&self) -> bool {
         // A joining or leaving node may need another input to make progress, so it always requests
         // a flush.

@@ -1,5 +1,5 @@
-//! Quorums, which decide whether this node may run the children of a supervisor or hold the names
-//! of a registry.
+//! Quorums, which decide whether this node may run a supervisor's children or hold names in a
+//! registry.
 
 use alloc::vec::Vec;
 
@@ -37,9 +37,10 @@ impl Node {
         }
     }
 
-    /// Returns how many members are up and neither joining nor leaving, and how many members there
-    /// are. Client nodes are not counted. If the cluster has a list of allowed members, the first
-    /// number counts only listed nodes, and the second number is the length of the list.
+    /// Returns the number of active members, and the total number of members. An active member is
+    /// up, and is neither joining nor leaving. Client nodes are not counted. If the cluster has a
+    /// list of allowed members, only listed nodes count as active. The total is then the length of
+    /// the list.
     pub(super) fn quorum(&self) -> (usize, usize) {
         let live = self.membership.live().map(|(node, _)| node);
         match self.membership.listed() {
@@ -74,8 +75,8 @@ impl Node {
         }
     }
 
-    /// Returns the children or names for which this node holds or requests leases, within the
-    /// supervisor or registry `domain`.
+    /// Returns the keys of the leases that this node holds or requests in `domain` (a supervisor or
+    /// registry).
     fn lease_keys(&self, domain: Domain) -> Vec<ClaimKey> {
         match domain {
             Domain::Supervisor(scope) => {

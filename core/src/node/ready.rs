@@ -15,26 +15,27 @@ impl Node {
     /// Returns whether the node has joined and copied the state of all reachable members. A node
     /// that is not ready starts no children, registers no names, and refuses most requests.
     ///
-    /// A node that founds a cluster is ready immediately. If the other members have removed a node
-    /// from their membership tables, the node joins again as a new incarnation. The node is then
-    /// not ready until it has copied their state again.
+    /// A node that founds a cluster is ready immediately. A node that the other members have
+    /// removed joins again as a new incarnation. The node is then not ready until it has copied
+    /// their state again.
     pub fn is_ready(&self) -> bool {
         self.me.is_some() && self.own.presence != Presence::Bootstrapping
     }
 
-    /// Returns whether the node founded a cluster because no seed answered, and has not connected
-    /// to any peer since. The seeds may belong to a separate cluster, which may run the same
-    /// children as this node.
+    /// Returns whether the node is still alone after it founded a cluster because no seed answered.
+    /// The node is alone until it connects to a peer. The seeds may belong to a separate cluster,
+    /// which may run the same children as this node.
     pub fn is_alone(&self) -> bool {
         self.membership.is_alone
     }
 
-    /// Completes the current phase of an ongoing bootstrap if no data is missing.
+    /// Completes the current bootstrap phase if this node has copied the state of the other
+    /// members, or if the copying has stalled.
     ///
     /// In the first phase, the node copies the state of the other members and announces that it can
-    /// run children. Until the announcement reaches them, the others may start children that now
-    /// belong on this node. In the second phase, the node therefore copies the state again, so that
-    /// it starts no duplicates.
+    /// run children. Until the others learn this, they may start children that now belong on this
+    /// node. In the second phase, the node therefore copies the state again, so that it starts no
+    /// duplicates.
     pub(super) fn check_bootstrap(&mut self) {
         if !self.is_bootstrapped() {
             return;
@@ -63,8 +64,8 @@ impl Node {
     }
 
     /// Records which children ran on stopped incarnations, such as this node's previous
-    /// incarnation. Without this record, this node would treat the restart of such a child as its
-    /// first start.
+    /// incarnation. Otherwise, this node would mistake the restart of such a child for a first
+    /// start.
     fn recall_lost_children(&mut self) {
         let journals = self.replication.writers();
         let stopped = journals.filter(|journal| self.retention.adoption.has_stopped(journal));
@@ -83,9 +84,9 @@ impl Node {
         }
     }
 
-    /// Asks `member` for a second digest during the bootstrap (see `check_bootstrap`). Does nothing
-    /// until `member` has acknowledged the journal entry in which this node announces that it can
-    /// run children.
+    /// Asks `member` for a new digest, so that this joining node copies the cluster's state a
+    /// second time (see `check_bootstrap`). Does nothing until `member` has acknowledged this
+    /// node's announcement that it can run children.
     pub(super) fn request_second_digest(&mut self, member: &MemberId) {
         if self.own.reported_ready
             && self.own.bootstrap.as_ref().is_some_and(|own| !own.has_reported(member))
@@ -106,13 +107,14 @@ impl Node {
         }
     }
 
-    /// While this node bootstraps, uses the digest of `from` to record which journals this node
-    /// must still copy, and up to which versions.
+    /// Uses the digest of `from` to record which journals this node must still copy, and up to
+    /// which versions. Has an effect only while this node bootstraps.
     pub(super) fn handle_digest(&mut self, from: &MemberId, digest: &Digest) {
         let member_entry_version = self.member_entry_version();
         let Some(bootstrap) = &mut self.own.bootstrap else { return };
-        // The bootstrap needs a full list of the journals that the sender holds. A digest without
-        // the sender's own journal is only a partial list, so ignore it.
+        // The bootstrap (the initial copying of journals) needs a full list of the journals that
+        // the sender holds. A digest without the sender's own journal is only a partial list, so
+        // ignore it.
         if digest.rows.iter().all(|row| row.member_id != *from) {
             return;
         }
@@ -143,7 +145,7 @@ impl Node {
     }
 
     /// Returns whether this node has copied all journals that are listed in the digests of the live
-    /// members. Also returns `true` if the bootstrap has made no progress for the failure timeout.
+    /// members. Also returns `true` if the copying has stalled for `failure_timeout`.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let Some(bootstrap) = &self.own.bootstrap else { return true };
         if self.awaits_workers() {

@@ -14,8 +14,8 @@ impl Node {
     }
 
     /// Copies the conflict rule and the placement strategies from `config` into a deserialized
-    /// node, because their implementations are trait objects and cannot be serialized. Returns
-    /// `false` if the rule or the strategies in `config` differ from the node's.
+    /// node. The rule and the strategies are trait objects, so a serialized node contains only
+    /// their names. Returns `false` if those names differ from the names in `config`.
     pub(crate) fn supply_code(&mut self, config: &Config) -> bool {
         let (rule, strategies) = (&config.rule, &config.strategies);
         if *rule != self.config.rule || *strategies != self.config.strategies {
@@ -26,10 +26,10 @@ impl Node {
         true
     }
 
-    /// Discards the pending outputs, and calls `visit` for every process state that the node keeps.
+    /// Discards the pending outputs, and calls `visit` on each stored copy of a process's state.
     ///
-    /// The flight recorder's snapshot of the node must not depend on how many outputs have already
-    /// been polled, so the snapshot contains no outputs.
+    /// The flight recorder calls this method on a snapshot of the node. The snapshot keeps no
+    /// outputs, because it must not depend on how many outputs have already been polled.
     pub(crate) fn redact(&mut self, mut visit: impl FnMut(&mut Blob)) {
         self.outputs.clear();
         assert!(self.next_effect().is_none(), "no effects are pending between two inputs");

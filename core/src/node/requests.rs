@@ -30,7 +30,8 @@ pub(crate) enum Wait {
     /// request starts over with `retry_spec`.
     Start { key: ChildKey, entry: Option<(MemberId, Version)>, retry_spec: Option<Box<ChildSpec>> },
     /// The request has found an existing child by name, and waits until that child is running. If
-    /// the child ends or no longer holds the name, the request looks up the name again with `spec`.
+    /// the child ends or no longer holds the name, the request looks up the name again. If that
+    /// lookup finds no child, the request starts one from `spec`.
     Found { key: ChildKey, spec: Box<ChildSpec> },
     /// Waits until a restarted child runs in a new process.
     ///
@@ -38,24 +39,24 @@ pub(crate) enum Wait {
     /// `after` is the latest version of that member's journal at the time of the restart. `after`
     /// is `None` until the member has answered the restart request.
     Restarted { key: ChildKey, at: Option<MemberId>, after: Option<Version> },
-    /// Waits until a child has ended and its process has stopped. If this node wrote the record of
-    /// the child's end, `entry` gives the journal and version of that record. The request then also
-    /// waits until two members hold the record, unless this node is the only member.
+    /// Waits until a child has ended and its process has stopped. If this node recorded the child's
+    /// end, `entry` gives the journal and version of that record. The request then also waits until
+    /// a second member holds the record, unless no other member is up.
     Terminate { key: ChildKey, entry: Option<(MemberId, Version)> },
     /// Waits until a lease on a name is granted.
     Granted { claim_key: (Scope, Name) },
     /// This node has forwarded an operation to the node of `process`. The request waits until that
-    /// node has applied the operation, and `replicas` members hold the changed journal entry.
-    /// `name` is the affected name or group.
+    /// node has applied the operation and `replicas` members hold the result. `name` is the
+    /// affected name or group.
     Forwarded { name: Name, process: ProcessId, replicas: Replicas },
-    /// Waits until this node, and as many members as `replicas` requires, have the journal of the
-    /// member `journal` up to `version`.
+    /// Waits until this node and enough members hold the journal of the member `journal` up to
+    /// `version`. `replicas` determines how many are enough.
     Written { journal: MemberId, version: Version, replicas: Replicas },
-    /// Waits until this node has received each journal in `token` up to the version that `token`
-    /// lists for it. `behind` is the journal and version of one entry that is still missing.
+    /// Waits until this node has received all journal versions in `token`. `behind` is one of the
+    /// versions that are still missing.
     CatchUp { token: CausalToken, behind: (MemberId, Version) },
     /// The process `number` has saved its state under the sequence number `sequence`. The request
-    /// waits until the members that keep copies of the state have confirmed this save or a later
+    /// waits for the members that keep copies of the state. They must confirm this save or a later
     /// one.
     Copied { key: ChildKey, number: u64, sequence: u64 },
     /// Waits until this node has left the cluster.
@@ -164,8 +165,8 @@ impl Requests {
         ids.map(|(_, request_id)| *request_id).collect()
     }
 
-    /// Returns the requests that wait for a journal version that has now arrived. `held` returns
-    /// the latest version that this node has of a given journal.
+    /// Returns the requests that wait for a journal entry with a version of at most
+    /// `held(journal)`.
     pub(crate) fn of_journals(&self, held: impl Fn(&MemberId) -> Version) -> Vec<u64> {
         let journals = self.by_journal.iter();
         let waiting = journals.flat_map(|(of, waiting)| waiting.range(..=(held(of), u64::MAX)));
@@ -182,23 +183,23 @@ impl Requests {
         are_found.then_some(()).ok_or_else(|| "the indexes of pending requests are wrong".into())
     }
 
-    /// Returns request ids in ascending order. `is_wanted` selects the requests by the condition
-    /// that they wait for.
+    /// Returns the ids of the requests with a `Wait` that satisfies `is_wanted`, in ascending
+    /// order.
     pub(crate) fn ids(&self, is_wanted: impl Fn(&Wait) -> bool) -> Vec<u64> {
         let wanted = self.pending.iter().filter(|(_, pending)| is_wanted(&pending.wait));
         wanted.map(|(request_id, _)| *request_id).collect()
     }
 }
 
-/// Detects duplicate requests from peers, which occur if the network delivers a frame twice.
-/// Contains the ids of the recent requests of each incarnation, oldest first.
+/// Detects duplicate requests from peers, which occur if the network delivers a frame twice. The
+/// struct contains the ids of the recent requests of each incarnation, oldest first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RecentRequests {
     by_incarnation: Map<MemberId, VecDeque<u64>>,
 }
 
 impl RecentRequests {
-    /// The number of requests that are remembered for each incarnation.
+    /// The maximum number of request ids kept for each incarnation.
     const EACH_MAX: usize = 1_024;
 
     /// Records the id of a request from a peer. Returns `false` if the request is a duplicate.

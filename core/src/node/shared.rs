@@ -87,16 +87,17 @@ impl Node {
     pub(super) fn evict(&mut self, node: NodeId, at_once: bool) -> Result<Wait, EvictError> {
         let present = self.membership.member(&node).and(self.membership.current(&node));
         let Some(member_id) = present.cloned() else { return Err(EvictError::Unknown { node }) };
-        // Ignore `at_once` if this node evicts itself. The node would otherwise stop before any
-        // peer has received the eviction.
+        // Ignore `at_once` (immediate removal) if this node evicts itself. This node would
+        // otherwise stop before any peer has received the eviction.
         let at_once = at_once && self.me.as_ref() != Some(&member_id);
         let entry = EvictionEntry { incarnation: member_id.incarnation(), at_once };
         self.write_shared_entry(&SharedKey::Evicted(node), Some(entry.encode()));
         Ok(Wait::Evict { member_id })
     }
 
-    /// Deletes obsolete entries from this node's journal: evictions of incarnations that are no
-    /// longer known, and [`SharedKey::GivenUp`] entries of ended children. Runs at every heartbeat.
+    /// Deletes obsolete entries from this node's journal. An eviction is obsolete once its
+    /// incarnation is forgotten. The record of an exceeded restart budget ([`SharedKey::GivenUp`])
+    /// is obsolete once its child has ended. Runs at every heartbeat.
     pub(super) fn collect_decisions(&mut self) {
         let Some(me) = self.me.clone() else { return };
         let is_obsolete = |(key, value): &(&SharedKey, &Blob)| match key {
@@ -130,9 +131,9 @@ impl Node {
     }
 
     /// Returns whether the child `key` has too many `GivenUp` records to accept another one for
-    /// `node`. Each record names a node on which the child exceeded its restart budget. Only a
-    /// faulty member can cause more records than a cluster has nodes. The limit is higher if `node`
-    /// is a known member, so that records with invented node ids cannot crowd out real ones.
+    /// `node`. Each record names a node on which the child exceeded its restart budget. The limit
+    /// is the maximum cluster size, which only a faulty member's records can exceed. The limit is
+    /// higher if `node` is a known member, so that invented node ids cannot crowd out real ones.
     fn has_too_many_given_up(&self, key: &ChildKey, node: &NodeId) -> bool {
         let is_member = self.membership.current(node).is_some();
         let max = if is_member { INCARNATIONS_MAX } else { MEMBERS_MAX };
@@ -233,7 +234,7 @@ impl Node {
     /// the cluster already has stay unchanged. Only the first call has an effect.
     ///
     /// All nodes that restore a child write the same entry, so the child is not duplicated. This
-    /// node does not restore a child if it has a record that the child has ended.
+    /// node does not restore a child that is known to have ended.
     pub(super) fn add_configured_state(&mut self) {
         let Export { children, metadata, members } = mem::take(&mut self.config.restore);
         for (key, entry) in children {

@@ -66,8 +66,8 @@ impl Node {
     /// that has since ended or lost its name. The retry looks up the name again, and starts a new
     /// child if no child holds the name.
     ///
-    /// The caller must first carry out all pending effects, so that the lookup sees the current
-    /// children and starts no duplicate.
+    /// The caller must first carry out all pending `Effect`s. Otherwise, the lookup could miss a
+    /// child, and the retry would start a duplicate.
     pub(super) fn retry_lookups(&mut self) {
         while let Some(request_id) = self.requests.lookup_retries.pop_first() {
             let Some(Wait::Found { key, spec } | Wait::Start { key, retry_spec: Some(spec), .. }) =
@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Returns the child of the supervisor `scope` that holds the name in `spec`. If no process
-    /// holds the name, returns a child of `scope` that was specified with the same name.
+    /// holds the name, returns a child of `scope` that has the same name in its specification.
     pub(super) fn child_named(&self, scope: Scope, spec: &ChildSpec) -> Option<ChildId> {
         let reserved = spec.name.as_ref()?;
         let (registry, name) = reserved;
@@ -141,8 +141,8 @@ impl Node {
     }
 
     /// Writes `spec`, the encoded specification of the child `key`, to this node's journal. From
-    /// then on, the cluster keeps the child running. Returns the journal and the version of the
-    /// specification.
+    /// then on, the cluster keeps the child running. Returns this node's member id and the version
+    /// of the write.
     fn accept_as(
         &mut self,
         key: ChildKey,

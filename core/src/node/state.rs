@@ -28,8 +28,9 @@ pub(super) struct OwnStatus {
     pub(super) last_process: u64,
     /// Counts the children created on this node, to give each a unique id.
     pub(super) last_start: u64,
-    /// Until this time, the node starts no children if fewer than `Config::min_members` members are
-    /// up. `None` once that many members have been up, or the time has passed.
+    /// At startup, the node waits until this deadline for `Config::min_members` members. It starts
+    /// no children during this wait. The field becomes `None` when enough members are up or the
+    /// deadline has passed.
     pub(super) min_members_until: Option<Time>,
     pub(super) presence: Presence,
     /// The time when the current incarnation of this node joined.
@@ -54,13 +55,12 @@ pub(super) struct OwnStatus {
 /// The state of the cluster, derived from the journals of all members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ClusterView {
-    /// The incarnations that are up. `claims` contains the claims of these incarnations only. The
-    /// exception is an incarnation in `outdated`: the node may still be adding or removing its
-    /// claims.
+    /// The incarnations that are up. `claims` contains the claims of these incarnations only, once
+    /// the node has applied the pending changes in `outdated`.
     pub(super) visible: Set<MemberId>,
-    /// The incarnations with a status change (up, down or stopped) that this view does not fully
-    /// reflect yet. The node adds their journal entries to the view, or removes them from it, in
-    /// batches. Each map value is the version of the last entry processed.
+    /// The incarnations that this view does not fully reflect yet, because they just came up, went
+    /// down or stopped. The node adds their journal entries to the view, or removes them from it,
+    /// in batches. Each map value is the version of the last entry processed.
     pub(super) outdated: Map<MemberId, Version>,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
@@ -142,13 +142,13 @@ impl Retention {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct OpenRequests {
     pub(super) open: Requests,
-    /// The ids of the requests that must repeat their lookup of a child by name. The child that
-    /// each request waited for has ended or lost the name.
+    /// The ids of the requests that waited for a named child that has since ended or lost its name.
+    /// These requests must look up the name again.
     pub(super) lookup_retries: Set<u64>,
     pub(super) convergence: ConvergenceCheck,
     /// Detects duplicate operations that peers have forwarded.
     pub(super) forwards_seen: RecentRequests,
-    /// Replies to users. The node outputs them only after it has fully handled the current input,
-    /// so that users can already read the changes that a reply confirms.
+    /// Replies to users. The node outputs them only after it has fully handled the current input. A
+    /// request's changes are therefore readable when its reply arrives.
     pub(super) replies: VecDeque<Output>,
 }

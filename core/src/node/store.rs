@@ -1,5 +1,5 @@
 //! Writes cluster-wide entries (such as specifications and metadata) and saved states of children
-//! to the node's durable store. Restores the entries and states when the whole cluster restarts.
+//! to the node's durable store. The node restores both when the whole cluster restarts.
 //!
 //! The state of a running cluster takes precedence over a store, because the store may list a child
 //! that ended while the node was down. A *run* of the cluster lasts until all members have stopped.
@@ -23,35 +23,36 @@ use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Set, Time, hash64, quo
 use crate::wire::entry::{Entry as _, Key, Presence, SharedKey, SpecEntry};
 use crate::wire::message::Message;
 
-/// A node stops if writes to its durable store are pending and none completes for this long.
+/// How long a node waits for its durable store to complete any pending write. After this time, the
+/// node stops.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The store keys for `SharedKey::ClusterRun`, and for the list of the other nodes that run
-/// children. Every other record is stored under the key of a journal entry. For example, a child's
-/// saved state is stored under the child's `Key::Claim`.
+/// Two special keys in the durable store. `RUN_KEY` holds the value of `SharedKey::ClusterRun`.
+/// `WORKERS_KEY` holds the list of the other nodes that run children. Every other record is stored
+/// under the key of a journal entry. For example, a child's saved state is stored under the child's
+/// `Key::Claim`.
 const RUN_KEY: &[u8] = b"\xff run";
 const WORKERS_KEY: &[u8] = b"\xff workers";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Store {
-    /// The records that the node has loaded from its store at startup, except children's saved
-    /// states. `None` once the node has restored or discarded them.
+    /// The records that the node loaded from its store at startup, except children's saved states.
+    /// The field is `None` once the node has restored or discarded the records.
     loaded: Option<Map<Blob, Blob>>,
-    /// The deadline for the other worker nodes to come up after this node starts. The store lists
-    /// those nodes under `WORKERS_KEY`.
+    /// The deadline of this node's wait at startup for the other workers (nodes that run children).
+    /// The store lists the workers under `WORKERS_KEY`.
     awaits_until: Time,
-    /// The hash of the value that `store_entry` last wrote under each key. `store_entry` skips a
-    /// write if the hash is unchanged.
+    /// The hash of the value that the node last loaded or wrote under each key, except children's
+    /// saved states. `store_entry` skips a write if the hash is unchanged.
     hashes: Map<Blob, u64>,
-    /// The keys of entries that may differ between the journals and the store.
+    /// The keys of the journal entries that may be out of date in the store.
     changed: Set<Blob>,
-    /// The keys of children's saved states to delete from the store at the end of the current
-    /// input.
+    /// The keys of the saved child states to delete from the store after the current `Input`.
     deleted_copies: Set<Blob>,
-    /// The version of this node's journal right after the node has restored entries from its store.
-    /// Becomes `None` once the peers have the restored entries. Until then, the store keeps the id
-    /// of the previous cluster run under `RUN_KEY`. If the node crashes, that outdated id makes it
-    /// restore the entries again.
+    /// The journal version of the last entry that this node restored from its store. It becomes
+    /// `None` once the peers have acknowledged that version. Until then, the node does not update
+    /// `RUN_KEY`, the stored id of the cluster's run. If the node crashes meanwhile, the outdated
+    /// id makes it restore the entries again.
     restored_head: Option<Version>,
     /// Each change of the store has a sequence number. `written` is the number of the last change.
     /// `shared_written` is the number of the last change made by `store_entry`. `durable` is the
@@ -63,8 +64,9 @@ pub(super) struct Store {
     /// first element of each tuple is the sequence number of that change.
     messages: VecDeque<(u64, MemberId, Message)>,
     replies: VecDeque<(u64, u64, Reply)>,
-    /// The number of heartbeats since the store last confirmed a change. A pause of the whole node
-    /// adds only one heartbeat, so a long pause does not look like a hung store.
+    /// How many heartbeats this node has waited without any write confirmation from the store. A
+    /// long pause of the whole node counts as only one heartbeat, so it is not mistaken for a hung
+    /// store.
     stalled_heartbeats: u64,
 }
 
@@ -80,7 +82,7 @@ impl Store {
 }
 
 /// Returns whether the entry `key` belongs in the node's durable store. Evictions and records of
-/// repeated failures are not stored, because they lose their meaning when the whole cluster
+/// exceeded restart budgets are not stored. They lose their meaning when the whole cluster
 /// restarts.
 fn outlives_run(key: &Key) -> bool {
     if let Key::SharedEntry(key, _) = key {
@@ -228,8 +230,9 @@ impl Node {
     }
 
     /// Stores the list of the other workers (members that run children), including those that are
-    /// down. A leaving node no longer updates the list, so workers that leave at the same time stay
-    /// listed. They must stay listed because their stores can hold the final states of children.
+    /// down. This node stops updating the list when it begins to leave. The list therefore keeps
+    /// the workers that leave together with this node. Those workers must stay listed, because
+    /// their stores can hold the final states of children.
     pub(super) fn store_workers(&mut self) {
         if self.config.has_store && self.own.presence == Presence::Active {
             let members = self.membership.members();
@@ -338,8 +341,9 @@ impl Node {
         }
     }
 
-    /// Sends the replies that still wait for a change to become durable. A reply that would confirm
-    /// such a change is replaced by an error. Called when the node stops.
+    /// Sends all replies that are still waiting for a write to the store. A reply that would
+    /// confirm an unstored change is replaced by an error. The node calls this method when it
+    /// stops.
     pub(super) fn fail_unstored_replies(&mut self) {
         if !self.config.has_store {
             return;
@@ -357,10 +361,9 @@ impl Node {
         let (now, config) = (self.now, &self.config);
         let is_late = |own: &Bootstrap| own.is_stuck(now, config.failure_timeout / 2);
         if self.own.bootstrap.as_ref().is_some_and(is_late) && self.awaits_workers() {
-            // This node still waits for other nodes to come up, so restart the bootstrap (the
-            // initial copying of journals) before it times out. After a timeout, this node would
-            // finish joining as soon as the last of those nodes is up, without copying that node's
-            // journals.
+            // This node still waits for other nodes to come up. Restart the bootstrap (the initial
+            // copying of journals), so that it does not time out. After a timeout, this node would
+            // become ready without the journals of nodes that come up later.
             self.own.bootstrap = Some(Bootstrap::new(now));
         }
         if let (Some(head), Some(me)) = (self.store.restored_head, &self.me)

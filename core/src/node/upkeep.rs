@@ -14,16 +14,16 @@ use crate::types::limits::ENDED_CHILDREN_MAX;
 use crate::types::{MemberId, Time};
 use crate::wire::entry::{DeletionReason, Key, Presence};
 
-/// Tracks the *watermark*, a version of this node's journal. The node can delete the records of
-/// ended children that it wrote up to this version.
+/// Tracks the *watermark*, a version of this node's journal. The node can delete the record of a
+/// child's end from its journal once the watermark has reached the record's version.
 ///
-/// All members have the records up to this version. If a member wrote an entry before it received
-/// those records, all members have that entry too. So no entry that would start an ended child
-/// again is still in transit.
+/// All members have this node's journal up to the watermark. They also have every entry that any
+/// member wrote before it received that part of the journal. So no outdated entry that could
+/// restart an ended child is still in transit.
 ///
 /// The watermark advances in rounds. In each round, every member must acknowledge this node's
-/// journal, then send a heartbeat, and then acknowledge all journals. A silent member blocks the
-/// watermark until it is removed from the membership table.
+/// journal, then send a heartbeat, and then acknowledge all journals. An unresponsive member blocks
+/// the watermark until this node forgets that member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Watermark {
     round: Round,
@@ -38,8 +38,8 @@ enum Round {
     AwaitingAcks {
         own: Version,
     },
-    /// Waits until every member has sent a heartbeat after the time in `since`. At that time, all
-    /// members held this node's journal up to the version in `own`.
+    /// Waits for a heartbeat from every member, sent after `since`. By `since`, all members held
+    /// this node's journal up to version `own`.
     AwaitingHeartbeats {
         own: Version,
         since: Time,
@@ -51,8 +51,8 @@ enum Round {
     },
 }
 
-/// The `Watermark` is considered stuck if it has not advanced for this long. It normally advances
-/// much more often.
+/// The `Watermark` counts as stuck if it has not advanced for this long. It normally advances much
+/// more often.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 impl Watermark {
@@ -92,11 +92,10 @@ impl Node {
     /// Updates this node's member entry, which states whether the node has free capacity and can
     /// get leases.
     ///
-    /// When a full node has free capacity again, it announces this only at the next heartbeat. With
-    /// immediate announcements, a nearly full node would often switch between full and free, and
-    /// children would move back and forth. A leaving node skips the update. Such a node exits only
-    /// after waiting for peers to acknowledge its latest member entry, and each update would
-    /// restart this wait.
+    /// When a full node has free capacity again, it announces this only at the next heartbeat.
+    /// Otherwise a nearly full node would often switch between full and free, and children would
+    /// move back and forth. Does nothing on a leaving node, which waits for peers to acknowledge
+    /// its latest member entry. Each update would restart this wait.
     pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
         let is_new = (is_full, can_lease) != (self.own.is_full, self.own.can_lease);
         if self.own.presence == Presence::Active && is_new {
@@ -105,8 +104,9 @@ impl Node {
         }
     }
 
-    /// Returns whether this node has room for children or can get leases, although its member entry
-    /// says the opposite. The next heartbeat updates the entry, and children may then move here.
+    /// Returns whether this node has regained room for children, or the ability to get leases,
+    /// since it last wrote its `MemberEntry`. The next heartbeat updates the entry, and children
+    /// may then move here.
     pub(super) fn is_announcement_due(&self) -> bool {
         let has_new_room = self.own.is_full && !self.supervisor.is_full();
         let has_new_majority = !self.own.can_lease && self.reaches_majority();
@@ -115,8 +115,8 @@ impl Node {
 
     fn collect(&mut self) {
         self.collect_merged_losers();
-        // Keep tombstones and the records of ended children while another member has a journal that
-        // this node has deleted. That journal could bring back an ended child or a deleted value.
+        // Another member may have a journal that this node lacks. That journal could bring back a
+        // deleted value or an ended child, so keep the records of both while it exists.
         let is_all_shared = self.is_all_shared();
         let old = self.retention.mark.handle_heartbeat(self.now, self.replication.head());
         let old = if is_all_shared { old } else { 0 };
@@ -127,9 +127,9 @@ impl Node {
         let is_stuck = self.retention.watermark.advanced_at + STUCK_AFTER <= self.now;
         let has_too_many = 2 * ENDED_CHILDREN_MAX < self.supervisor.children.ended().len();
         if is_stuck && (has_too_many || self.is_full_of_ends()) {
-            // Too many records of ended children have piled up, because deleting them needs an
-            // acknowledgement from every member. A member that is down sends none, so remove the
-            // down member that has been silent for longest.
+            // Too many records of ended children have piled up. Deleting them needs an
+            // acknowledgement from every member, and down members send none. So forget the down
+            // member that has been silent for longest.
             self.membership.forget_down();
             self.retention.watermark = Watermark::new(self.now);
         }
@@ -141,9 +141,9 @@ impl Node {
     /// conflict has merged the loser's state. The record is needed while the loser still claims the
     /// contested child or name.
     ///
-    /// There is one exception. If the winner exits before the loser knows of the merge, the loser
-    /// restarts and keeps its claim indefinitely. So after the winner has exited, this method
-    /// deletes the record as soon as the loser's node has received it.
+    /// If the winner exits before the loser knows of the merge, the loser restarts and may never
+    /// release its claim. So once the winner has exited, the record stays only until the loser's
+    /// node has received it.
     fn collect_merged_losers(&mut self) {
         let Some(me) = &self.me else { return };
         let (replication, adoption) = (&self.replication, &self.retention.adoption);
@@ -169,10 +169,10 @@ impl Node {
 
     /// Returns whether this node has every journal that the other members have.
     ///
-    /// After this node has found a journal missing, it waits for one failure timeout, and then for
-    /// a new digest from every other member. The result is `false` during this wait. The wait is
-    /// necessary because a journal can still be in transit to one member after all other members
-    /// have deleted it.
+    /// If a member's digest lists a journal that this node lacks, the result is `false`. It becomes
+    /// `true` only after a wait: first one failure timeout, then a new digest from every other
+    /// member. The wait covers journals in transit, which digests do not show. Such a journal can
+    /// reach a member after all others have deleted it.
     fn is_all_shared(&mut self) -> bool {
         let others = self.others();
         let heard: Option<Vec<Time>> =
@@ -185,14 +185,14 @@ impl Node {
         heard.into_iter().all(|at| since < at)
     }
 
-    /// Deletes the record of a child's end from this node's journal, if no other entry mentions the
-    /// child. Keeps records with a version above `seen` (see `Watermark`). An older entry about
-    /// such a child may still be in transit, and would start the child again if the record were
-    /// gone.
+    /// Deletes the record that a child has ended from this node's journal, if no other entry
+    /// mentions the child. Records up to version `seen` are safe to delete (see `Watermark`). A
+    /// newer record must stay, because an outdated entry may still be in transit and would start
+    /// the child again.
     ///
     /// If a child was started with an idempotency key, the record keeps a repeated request from
-    /// starting the child again. Such a record therefore stays while it is recent (its version is
-    /// above `old`), unless there are more than `ENDED_CHILDREN_MAX` ended children.
+    /// starting the child again. Such a record therefore stays while its version is above `old`.
+    /// With more than `ENDED_CHILDREN_MAX` ended children, the method ignores `old`.
     fn collect_child_ends(&mut self, seen: Version, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let ended = self.supervisor.children.ended();
@@ -202,8 +202,8 @@ impl Node {
                 && child.spec_journals.is_empty()
                 && child.end_journals.contains(&me)
         });
-        // Keep the record that a parent has ended as long as the parent has nested children. A
-        // member can learn of a nested child late, and must then know that the parent has ended.
+        // While an ended parent still has nested children, keep the record of its end. A member
+        // that learns of a nested child late needs this record to see that the parent has ended.
         let unused =
             unused.filter(|(key, _)| self.supervisor.children.nested(key).next().is_none());
         let own = self.replication.journal(&me);
@@ -219,8 +219,8 @@ impl Node {
     }
 
     /// Deletes outdated values of metadata and other cluster-wide entries from this node's journal.
-    /// Also removes tombstones, and each value's list of the writes that it replaced, but only in
-    /// entries with a version up to `old`.
+    /// Each value also lists the writes that it replaced. Removes these lists and the writes that
+    /// delete a key, but only up to journal version `old`.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);
@@ -235,8 +235,8 @@ impl Node {
     }
 
     /// Takes the next step towards a new `Watermark`: the journal version up to which this node can
-    /// delete its records of ended children. Returns that version after the last step. Runs at
-    /// every heartbeat.
+    /// delete its records of ended children. Returns that version if this call completes the last
+    /// step, and otherwise `None`. Runs at every heartbeat.
     fn advance_watermark(&mut self) -> Option<Version> {
         let me = self.me.as_ref()?;
         let next = match &self.retention.watermark.round {

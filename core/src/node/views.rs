@@ -46,7 +46,7 @@ impl Node {
     }
 
     /// Updates the candidates, which are the members that can run children. Returns `None` if
-    /// neither the candidates nor the cluster health have changed.
+    /// neither the candidates nor the `ClusterHealth` have changed.
     fn update_candidates(&mut self) -> Option<CandidateChange> {
         let members = self.membership.live().collect();
         let is_informed = self.membership.is_informed(self.now);
@@ -84,10 +84,10 @@ impl Node {
         }
     }
 
-    /// Reports the status of the member `node` to users. In a small cluster, this method also
-    /// reports the changes of all other members. In a large cluster, the node reports those only
-    /// after it has handled the current input. One message can add a thousand members, and scanning
-    /// all members for each new one would delay this node's heartbeats.
+    /// Reports the status of the member `node` to users. In a small cluster, this method also scans
+    /// all other members and reports their changes. In a large cluster, the node defers that scan
+    /// until it has handled the current input. A single message can add a thousand members, and a
+    /// scan for each of them would delay this node's heartbeats.
     pub(super) fn show_member(&mut self, node: &NodeId) {
         const FEW_MEMBERS: usize = 32;
         if self.view.shown_members.len() <= FEW_MEMBERS {
@@ -106,8 +106,8 @@ impl Node {
         peers.filter(|member_id| self.membership.is_visible(member_id))
     }
 
-    /// Updates how long each member has been silent, because replication sends these times to
-    /// peers.
+    /// Tells the replication layer how long each member has been silent. That layer sends these
+    /// durations to peers in its digests.
     pub(super) fn update_silence(&mut self) {
         for member_id in self.membership.not_forgotten() {
             if let Some(silence) = self.membership.silence(member_id, self.now) {

@@ -35,8 +35,8 @@ impl Node {
         Ok(Wait::VotersChanged)
     }
 
-    /// Cancels the request `request_id` to change the voter set. Returns why the change was not
-    /// decided in time.
+    /// Cancels the request `request_id` to change the voter set, after its timeout. Returns the
+    /// error to reply with.
     pub(super) fn cancel_voter_change(&mut self, request_id: u64) -> ChangeVotersError {
         let Some(acceptor) = &self.leasing.acceptor else { return ChangeVotersError::NoVoters };
         self.leasing.proposer.cancel(self.now, request_id, acceptor.voter_set())
@@ -103,8 +103,8 @@ impl Node {
         }
     }
 
-    /// Handles the result of an [`Output::Persist`]. Sends the Paxos reply that had to wait until
-    /// the acceptor's state was on disk.
+    /// Handles the result of an [`Output::Persist`]. Sends the vote that had to wait until the
+    /// acceptor's state was on disk.
     pub(super) fn handle_persisted(&mut self, number: u64, is_stored: bool) {
         let acceptor = self.leasing.acceptor.as_mut();
         let message = acceptor.and_then(|acceptor| acceptor.handle_stored(number, is_stored));
@@ -113,16 +113,16 @@ impl Node {
         }
     }
 
-    /// Switches to a peer's voter set if that set is newer. If it is older, sends this node's set
-    /// to the peer.
+    /// Switches to a peer's voter set if that set is newer. If the peer's set is older, sends this
+    /// node's set to the peer.
     pub(super) fn handle_voter_set(&mut self, from: &NodeId, theirs: VoterSet) {
         let Some(ours) = self.leasing.acceptor.as_ref().map(|own| own.voter_set().clone()) else {
             return;
         };
         if !theirs.is_sound() || !theirs.is_related(&ours) {
             // Ignore a voter set that is invalid or unrelated to this node's set. Two sets are
-            // related if they are equal, or if one is a later version of the other. The next
-            // handshake rejects a peer with an unrelated set.
+            // related if they are equal, or if one is a later version of the other. If the peer's
+            // set is unrelated, this node rejects the peer at their next handshake.
             return;
         }
         // Prefer the higher epoch. If the epochs are equal, prefer the voter set that lists more of
@@ -168,9 +168,8 @@ impl Node {
     /// Starts or stops granting leases, depending on whether this node is in `voters`.
     ///
     /// A node that remains a voter remembers the leases that it has granted. A removed voter
-    /// forgets these leases, which is safe even if the node is added again. Adding the node takes a
-    /// second change of the voter set, and the voters accept that change only after the old leases
-    /// have expired.
+    /// forgets them. This is safe, because the voters accept a change that adds the node again only
+    /// after these leases have expired.
     fn update_voter_role(&mut self, voters: &Voters) {
         if !voters.nodes.contains(&self.config.id) {
             self.leasing.voter = None;

@@ -20,8 +20,10 @@ use crate::wire::entry::{MemberEntry, SpecEntry};
 pub(crate) struct CandidateSet {
     /// The entries that the members have published about themselves.
     members: Map<NodeId, MemberEntry>,
-    /// The time at which each member last became full, or had room again. A
-    /// [`CandidateChange::Members`] clears the map, because it restarts the wait of rebalancing.
+    /// The time at which each member last ran out of room for children, or got room again. For a
+    /// while after that time, rebalancing moves no children to the member. A
+    /// [`CandidateChange::Members`] clears the map, because that change delays rebalancing for all
+    /// members.
     capacity_changed: Map<NodeId, Time>,
     cluster_health: ClusterHealth,
     pub(crate) restrictions: Restrictions,
@@ -36,13 +38,13 @@ type Parts = (Map<NodeId, MemberEntry>, Map<NodeId, Time>, ClusterHealth, Restri
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Restrictions {
     pub(crate) cordons: Map<NodeId, Cordon>,
-    /// For each kind of child that has newer code, the percentage of the children that must run the
-    /// newer code.
+    /// The rollouts of new code, by kind of child. Each value is the percentage of that kind's
+    /// children that must run the new version of the code.
     pub(crate) rollouts: Map<Blob, u8>,
 }
 
 impl Restrictions {
-    /// Returns whether a drain or a rollout of new code may force children off `node`.
+    /// Returns whether children may have to leave `node` because of a drain or a code rollout.
     pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
         !self.rollouts.is_empty() || self.cordons.get(node) == Some(&Cordon::Drained)
     }
@@ -51,13 +53,14 @@ impl Restrictions {
 /// What this node knows about the state of the cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClusterHealth {
-    /// Whether this node may place children. The node first waits until enough members are up and
-    /// it has received the `MemberEntry` of each. This wait has a time limit.
+    /// Whether this node may place children. Before it places any child, the node waits until
+    /// enough members are up and their `MemberEntry` records have arrived. This wait has a time
+    /// limit.
     pub(crate) is_informed: bool,
     /// Whether this node may take over the children of members that are down.
     pub(crate) may_take_over: bool,
-    /// Whether this node is sure that no member is still running on the other side of a network
-    /// partition. If so, this node knows of every running child.
+    /// Whether this node can rule out that members are still running behind a network partition. If
+    /// so, this node knows of every running child.
     pub(crate) is_complete: bool,
     /// Whether a majority of the voters is up.
     pub(crate) has_majority: bool,
@@ -116,9 +119,9 @@ impl CandidateSet {
         self.members.values().any(|able| able.kinds.iter().any(|known| known == kind))
     }
 
-    /// Returns why no member can run a child with the specification `spec`. If the reasons differ
-    /// between members, returns the one that comes latest in the checks of the method `exclusion`.
-    /// Returns `None` if some member can run the child.
+    /// Returns why no member can run a child with the specification `spec`. If members have
+    /// different reasons, returns the reason that comes last in the enum `Exclusion`. Returns
+    /// `None` if some member can run the child.
     pub(crate) fn obstacle(&self, spec: &ChildSpec) -> Option<Exclusion> {
         let exclusions = self.members.keys().map(|node| self.exclusion(node, spec));
         exclusions.collect::<Option<Vec<Exclusion>>>()?.into_iter().max()
@@ -130,8 +133,8 @@ impl CandidateSet {
         self.members.get(node).is_some_and(|able| able.can_lease)
     }
 
-    /// Returns whether the member `node` has become full, or has had room again, during the last
-    /// `period`.
+    /// Returns whether the member `node` has switched between full and not full during the last
+    /// `period`. A full member has no room for more children.
     pub(crate) fn has_changed_capacity(&self, node: &NodeId, now: Time, period: Duration) -> bool {
         self.capacity_changed.get(node).is_some_and(|since| now.since(*since) < period)
     }
@@ -167,8 +170,8 @@ impl CandidateSet {
 
     /// Returns whether `node` has the wrong version of the code for the child that `entry`
     /// specifies. During the gradual rollout of new code, each child is assigned either the old or
-    /// the new version. Returns `false` if no member with the assigned version can run the child,
-    /// according to `is_able`.
+    /// the new version. Returns `false` if no member with the assigned version can run the child.
+    /// `is_able` tells whether a member can run the child.
     pub(crate) fn has_wrong_version(
         &self,
         node: &NodeId,
@@ -176,8 +179,9 @@ impl CandidateSet {
         is_able: impl Fn(&NodeId) -> bool,
     ) -> bool {
         let Some((kind, percent)) = self.rollout_for(&entry.spec.kind) else { return false };
-        // Each child hashes to a fixed number below 100. The child needs the new code if its number
-        // is below `percent`. Raising `percent` therefore never moves a child back to the old code.
+        // Each child hashes to a fixed number below 100. The rollout assigns the new version of the
+        // code to the child if that number is below `percent`. Raising `percent` therefore never
+        // moves a child back to the old code.
         let needs_new = hash64(&entry.stamp.as_u64().to_le_bytes()) % 100 < u64::from(percent);
         let is_right = |member: &MemberEntry| member.replaces(kind) == needs_new;
         let is_alternative =
@@ -185,9 +189,9 @@ impl CandidateSet {
         !self.members.get(node).is_some_and(is_right) && self.members.iter().any(is_alternative)
     }
 
-    /// Returns the rolling upgrade that applies to the children of `kind`: the kind to upgrade, and
-    /// the percentage of children to upgrade. A member may already have replaced `kind` with a
-    /// newer process kind. An upgrade of that newer kind then takes precedence.
+    /// Returns the rollout for the children of `kind`, as the kind to replace and the percentage of
+    /// children to upgrade. If a member has already replaced `kind` with a newer kind, a rollout
+    /// for that newer kind takes precedence.
     fn rollout_for<'a>(&'a self, kind: &'a str) -> Option<(&'a str, u8)> {
         let rollouts = &self.restrictions.rollouts;
         if rollouts.is_empty() {
@@ -198,32 +202,32 @@ impl CandidateSet {
         kinds.find_map(|kind| Some((kind, *rollouts.get(kind.as_bytes())?)))
     }
 
-    /// Returns whether any member has replaced `kind` with a newer kind. That member runs children
-    /// of `kind` with the newer kind's code.
+    /// Returns whether any member uses the code of a newer kind to run the children of `kind`.
     pub(crate) fn is_replaced(&self, kind: &str) -> bool {
         self.members.values().any(|member| member.replaces(kind))
     }
 
-    /// Returns whether `a` and `b` are versions of the same kind of child. That holds if they are
-    /// equal, or if any member maps both to the same kind through its `replaced_kinds`.
+    /// Returns whether `a` and `b` are versions of the same kind of child. This is true if they
+    /// are equal, or if a member's `Config::replaced_kinds` maps both to the same kind.
     pub(crate) fn are_versions(&self, a: &str, b: &str) -> bool {
         let has_both = |member: &MemberEntry| member.code_of(a) == member.code_of(b);
         a == b || self.members.values().any(has_both)
     }
 
-    /// Iterates over the members that run children, in the ring's order of preference for `key`.
+    /// Iterates over the members that can run children, in hash ring order. The preferred member
+    /// for `key` comes first.
     pub(crate) fn workers<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a NodeId> + use<'a> {
         self.ring.candidates(key).filter(|node| self.members[*node].role.runs_children())
     }
 
-    /// Returns the member at index `place` in the list of members that the hash ring yields for
-    /// `key`, most preferred first. Indexes wrap around.
+    /// Returns the member at index `place` in the hash ring's order of preference for `key`. Index
+    /// 0 is the most preferred member. `place` is taken modulo the number of members.
     pub(crate) fn candidate(&self, key: &[u8], place: usize) -> Option<&NodeId> {
         self.ring.candidates(key).nth(place.checked_rem(self.members.len())?)
     }
 
     /// Records that a member is down. The member may still be running children behind a network
-    /// partition, so this node may not know all running children. `is_complete` is therefore
+    /// partition, so this node may not know all running children. `is_complete` therefore stays
     /// `false` until the next call of `update`.
     pub(crate) fn handle_member_down(&mut self) {
         self.cluster_health.is_complete = false;
@@ -265,7 +269,8 @@ mod tests {
         reaches_majority: true,
     };
 
-    /// The id, kinds and zone of each member, and whether it is full.
+    /// For each member: its id, the child kinds it can run, its zone, and whether it has no room
+    /// for more children.
     type Rows<'a> = &'a [(&'a str, &'a [&'a str], &'a str, bool)];
 
     fn update(

@@ -8,21 +8,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{ChildId, NodeId, Scope};
 
-/// What a node does with its children that belong on another node after a membership change.
+/// Whether a node moves misplaced children. A child is misplaced if it now belongs on another node,
+/// for example after a membership change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Rebalance {
     /// The children stay where they run.
     Passive,
-    /// The node stops a few misplaced children at a time. Each stopped child starts on the node
-    /// where it belongs. Children that are specified to [stay](crate::ChildSpec::stays) do not
-    /// move.
+    /// The node stops the children that belong on another node, a few at a time. Each stopped child
+    /// starts on the node where it belongs. A child does not move if its specification sets
+    /// [`stays`](crate::ChildSpec::stays).
     Active {
-        /// How many children the node may stop for a move at the same time. These children are
-        /// unavailable meanwhile. During a drain or a rollout, the limit is at least 100.
+        /// How many children the node may move at the same time. These children are unavailable
+        /// meanwhile. The limit is at least 100 while the node is being drained, or during a
+        /// rollout of newer code.
         at_once: usize,
         /// How long the set of members must be unchanged before children move. A member that was
-        /// full must also have had room for this long before it receives children.
+        /// full receives children only after it has had free capacity for this long.
         stable_for: Duration,
     },
 }
@@ -60,7 +62,7 @@ pub struct Move {
     pub child: ChildId,
     /// The node where the child runs.
     pub from: NodeId,
-    /// The node where the child belongs.
+    /// The node that the child should move to.
     pub to: NodeId,
 }
 
@@ -83,7 +85,7 @@ pub struct CordonView {
     pub node: NodeId,
     /// The restriction.
     pub cordon: Cordon,
-    /// The number of children that run on the node, or are moving away and still have their state
-    /// there.
+    /// The number of children that run on the node. A child that is moving away counts as long as
+    /// its state is still on the node.
     pub children: usize,
 }

@@ -1,12 +1,12 @@
 //! Multi-probe consistent hashing: each member has points on a ring, and each key is hashed to
 //! [`PROBES`] positions. A lookup finds the next point after each position. The point that is
-//! closest to its position wins. The member of that point owns the key.
+//! closest to its position wins. The key belongs to the member that owns the winning point.
 //!
 //! If each key had only one position, a point would own all keys between the previous point and
 //! itself. A member with wide gaps before its points would then own too many keys. For example,
 //! with 128 members of 128 points each, the busiest member would have 25 % more keys than its fair
-//! share. With several positions, 256 points per member spread the keys as evenly as 8,000 points
-//! do with one position.
+//! share. Multi-probe hashing with 256 points per member is as even as single-probe hashing with
+//! 8,000.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -18,13 +18,14 @@ use crate::types::{Map, NodeId, hash64, hash128};
 /// Number of ring positions to which each key is hashed. All nodes must use the same number.
 const PROBES: usize = 16;
 
-/// Number of low bits in a point that hold the member's rank. The rank is the member's index in the
-/// sorted list of members. The other 48 bits hold the position of the point.
+/// Each point on the hash ring is a `u64`. Its low `RANK_BITS` bits hold the *rank* of the point's
+/// owner: its index in the sorted list of members. The other 48 bits hold the point's position.
 const RANK_BITS: u32 = 16;
 
-/// Limits the walk along the ring in [`Ring::candidates`] to this many points per member. Without a
-/// limit, the walk could pass millions of points before it finds a member with a low weight. At the
-/// limit, the method directly computes the distance to each member that it has not found yet.
+/// Limits how far [`Ring::candidates`] walks along the hash ring, in ring points per member.
+/// Without a limit, the walk could pass millions of points before it finds a member with a low
+/// weight. At the limit, the method stops walking, and sorts the remaining members by their
+/// distance from the key.
 const STEPS_PER_MEMBER: usize = 16;
 
 const RANK_MASK: u64 = (1 << RANK_BITS) - 1;
@@ -42,7 +43,8 @@ const _: () = assert!(MEMBERS_MAX <= 1 << RANK_BITS, "the rank of every member f
 /// * `members` is sorted by id, without duplicates. The rank of a member is its index in `members`.
 /// * `points` is sorted, and each member has as many points as its weight.
 /// * A point has its position in the upper 48 bits, and the rank of its member in the lower 16.
-/// * `starts[b]` counts the points for which `point >> shift` is below `b`.
+/// * `starts` divides the ring into sections for fast lookup. The section of a point is
+///   `point >> shift`, and `starts[b]` counts the points in the sections below `b`.
 #[derive(Clone, Debug, Default)]
 pub struct Ring {
     members: Vec<(NodeId, Weight)>,
@@ -59,9 +61,9 @@ impl Ring {
     /// Returns the member that owns `key`, or `None` on an empty ring.
     ///
     /// The key is hashed to several positions on the ring. Each member has many points on the ring,
-    /// and the lookup finds the next point after each position. The point at the shortest distance
-    /// determines the owner. If two points are equally close, the smaller member id wins. Takes
-    /// O(1) time, without allocation.
+    /// and the lookup finds the next point after each position. The point that is closest to its
+    /// position determines the owner. If two points are equally close, the smaller member id wins.
+    /// The lookup takes O(1) time and does not allocate.
     ///
     /// Based on Appleton and O'Reilly, "Multi-Probe Consistent Hashing", 2015, but with several
     /// points for each member, and with integer arithmetic.
@@ -82,8 +84,8 @@ impl Ring {
     /// Takes O(n) time for the first member, and O(n log n) on average for all n members,
     /// whatever their weights.
     pub fn candidates<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a NodeId> + use<'a> {
-        // The key hashes to several positions on the ring. Each probe pairs one position with the
-        // index of the next entry of `self.points` to visit.
+        // The key hashes to several positions on the ring. `probes` holds each position, and the
+        // index in `self.points` where the search from that position continues.
         let mut probes = [(0, 0); PROBES];
         for (probe, place) in probes.iter_mut().zip(probed_places(key)) {
             *probe = (place, if self.points.is_empty() { 0 } else { self.next_at(place) });
@@ -110,9 +112,9 @@ impl Ring {
         })
     }
 
-    /// Returns one distance for each member that is not marked in `seen`: the shortest distance
-    /// from a ring position in `places` to a point of that member. The distances are sorted in
-    /// descending order, and encoded as in `distance`.
+    /// Returns each member's shortest distance on the ring from any position in `places`. Skips the
+    /// members marked in `seen`. The distances are in descending order. The lower 16 bits of each
+    /// value hold the member's index in `members`.
     fn unseen_by_distance(&self, seen: &[bool], places: [u64; PROBES]) -> Vec<u64> {
         let unseen = (0_u64..).zip(&self.members).zip(seen).filter(|(_, is_seen)| !**is_seen);
         let nearest = unseen.filter_map(|((rank, (node, weight)), _)| {
@@ -147,13 +149,14 @@ impl Ring {
     }
 
     /// Returns the distance from the position `place` to the point at index `next`. The upper 48
-    /// bits of the result hold the distance, and the lower 16 hold the index of the point's member
-    /// in `members`.
+    /// bits of the result hold the distance. The lower 16 hold the index of the point's owner in
+    /// `members`.
     fn distance(&self, next: usize, place: u64) -> u64 {
         self.points[next].wrapping_sub(place & !RANK_MASK)
     }
 
-    /// Finds the same point as [`Ring::owner`] by a binary search, to check the result.
+    /// Uses a binary search to find the point on the ring that is nearest to `key`. The result
+    /// serves as a cross-check for [`Ring::owner`].
     fn nearest_by_search(&self, key: &[u8]) -> u64 {
         let nearest = |place: u64| {
             let place = place & !RANK_MASK;
@@ -206,7 +209,8 @@ impl FromIterator<(NodeId, Weight)> for Ring {
 ///
 /// The hash input for a point is the node's name followed by the number of the point. Do not use
 /// the number as the hash seed instead. For a three-byte input, XXH3 combines the seed with the
-/// last byte by `xor`. The nodes "n10" to "n19" would then have the same points.
+/// last byte by `xor`. Names that differ only in that byte, such as "n10" to "n19", would then
+/// share points.
 fn unranked_points(node: &NodeId, weight: Weight) -> impl Iterator<Item = u64> + use<> {
     let mut bytes = Vec::from(node.as_str().as_bytes());
     let end = bytes.len();

@@ -1,9 +1,8 @@
 //! The processes of this node, with their names and groups.
 //!
 //! A process registers its names in the journal of its own node. `ClaimIndex` contains the names
-//! from all nodes, whereas this module tracks only local names. Registration is atomic on this
-//! node, because the node checks `ClaimIndex` and writes the journal entry while it handles a
-//! single `Input`.
+//! from all nodes, whereas this module tracks only local names. The node checks `ClaimIndex` and
+//! writes the journal entry within a single `Input`, so registration is atomic on this node.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -19,7 +18,7 @@ use crate::types::{Blob, Map, Name, NameHolder, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry, Key, NameEntry, RankInputs};
 use crate::wire::message::{ClaimKey, Refusal};
 
-/// The processes of this node that can hold names, with their names and groups.
+/// The names and groups of this node's processes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Registry {
     /// The processes are boxed, so that the map moves few bytes when it removes a process.
@@ -35,9 +34,8 @@ struct LocalProcess {
     rank_inputs: RankInputs,
     /// Whether the process has started. `false` while its start function runs.
     has_started: bool,
-    /// Set once the process has been told to stop, because it has lost a conflict or no longer
-    /// holds its name. The value is the reason that the node records when it deletes the process's
-    /// journal entries.
+    /// `Some` if the process was told to stop because it lost a conflict or lost its name. The
+    /// value is the reason that the node records when it deletes the process's journal entries.
     stops_for: Option<DeletionReason>,
     /// The names that the process holds or requests, with their leases.
     names: Map<(Scope, Name), Option<NameLease>>,
@@ -101,11 +99,11 @@ impl Registry {
         }
     }
 
-    /// Registers a name for the process `number`. If `ballot` is given, this method only writes a
-    /// request for a lease on the name into the journal.
+    /// Registers a name for the process `number`. If `ballot` is given, the name needs a lease, and
+    /// this method only writes the lease request into the journal.
     ///
-    /// `holder` is the process or child that already holds the name, if any. Takes O(log n) time
-    /// for n names.
+    /// `holder` is the process or child that already holds the name, if any. The method takes
+    /// O(log n) time for n names.
     ///
     /// # Errors
     ///
@@ -133,10 +131,11 @@ impl Registry {
     }
 
     /// Records that the lease on the name `claim_key` was granted to the process `number`. `value`
-    /// is stored with the name.
+    /// is the value to register under the name.
     ///
-    /// Returns the ballot of the lease, and the key and value of the journal entry that the node
-    /// must write. Returns `None` if the process has withdrawn the request or was told to stop.
+    /// Returns the ballot of the lease and the journal entry that the node must write, as
+    /// `(ballot, key, value)`. Returns `None` if the process has withdrawn the request or was told
+    /// to stop.
     pub(crate) fn handle_granted(
         &mut self,
         claim_key: &(Scope, Name),
@@ -163,10 +162,11 @@ impl Registry {
         lease.is_some() && self.delete_name(claim_key, number, reason)
     }
 
-    /// Deletes all leased names of the process `number`, which has lost a conflict and stopped.
+    /// Deletes all leased names of the process `number`, which has lost a name conflict and
+    /// stopped.
     ///
-    /// The node keeps its record of the process until the winner has merged the loser's state. The
-    /// merge can take a long time, and the leased names must not stay blocked meanwhile.
+    /// Otherwise, the names would stay blocked until the winner has merged the state of this
+    /// process. That merge can take a long time.
     pub(crate) fn handle_stopped(&mut self, number: u64) {
         let names = self.processes.get(&number).into_iter().flat_map(|local| &local.names);
         let leased = names.filter(|(_, lease)| lease.is_some());
@@ -228,8 +228,8 @@ impl Registry {
         true
     }
 
-    /// Adds the process `number` to `group`, or replaces its metadata there. Returns `false` if the
-    /// process is not on this node or was told to stop.
+    /// Adds the process `number` to `group`, or replaces its metadata if it is already in the
+    /// group. Returns `false` if the process is not on this node or was told to stop.
     pub(crate) fn join_group(&mut self, group: (Scope, Name), number: u64, metadata: Blob) -> bool {
         let local = self.processes.get_mut(&number).filter(|local| local.stops_for.is_none());
         let Some(local) = local else { return false };
@@ -262,7 +262,7 @@ impl Registry {
     }
 
     /// Returns whether the process `number` is starting or running on this node, and was not told
-    /// to stop. Only a reachable process receives messages and can register names.
+    /// to stop. Only such a process can receive messages and register names.
     pub(crate) fn is_reachable(&self, number: u64) -> bool {
         self.processes.get(&number).is_some_and(|local| local.stops_for.is_none())
     }

@@ -9,9 +9,10 @@ use crate::types::Scope;
 /// What happens to a supervisor's children, or to a registry's names, during a network partition.
 /// The mode must be the same on all nodes.
 ///
-/// If frames are lost in only one direction, both sides of a partition can have a quorum, because a
-/// node can hear members that do not hear it. Only [`Exclusive`](Self::Exclusive) guarantees that
-/// no child runs twice.
+/// Only [`Exclusive`](Self::Exclusive) guarantees that a child never runs on two nodes at once.
+/// `Stopping` cannot guarantee this, although it requires a quorum. If frames are lost in only one
+/// direction, node A can see B as up while B sees A as down. Both sides of a partition can then
+/// have a quorum.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Mode {
@@ -20,14 +21,13 @@ pub enum Mode {
     #[default]
     Eventual,
     /// A node that has no quorum under the given rule stops its children, and starts none until it
-    /// has a quorum again. For a registry, a node without a quorum releases the names of its
-    /// processes, tells these processes to stop
-    /// ([`StopReason::NoQuorum`](crate::StopReason::NoQuorum)), and registers no names.
+    /// has a quorum again. In a registry with this mode, a node without a quorum registers no
+    /// names. The node also releases the names that its processes hold, and tells these processes
+    /// to stop ([`StopReason::NoQuorum`](crate::StopReason::NoQuorum)).
     ///
-    /// A child can still run twice, and a name can still have two holders. If the network splits
-    /// into two disconnected sides, duplicates last until the side without a quorum has detected
-    /// the split and has stopped its processes. If only some links fail, or only in one direction,
-    /// duplicates can last as long as the fault.
+    /// Two nodes can still run the same child, or hold the same name. If the network splits in two,
+    /// duplicates last until the side without a quorum detects the split and stops its processes.
+    /// If only some links fail, or only in one direction, duplicates can last as long as the fault.
     Stopping(Quorum),
     /// A child runs only under a lease, which more than half of the [voters](crate::Voters) must
     /// grant. Two leases on the same child never overlap, provided that no clock drifts by more
@@ -43,7 +43,7 @@ impl Mode {
         if let Self::Stopping(quorum) = self { Some(quorum) } else { None }
     }
 
-    /// Returns whether children run, and names are held, only under leases.
+    /// Returns whether a node needs a lease to run a child or to hold a name.
     pub const fn is_exclusive(self) -> bool {
         matches!(self, Self::Exclusive)
     }
@@ -73,8 +73,8 @@ pub struct SharedSettings {
 
 impl SharedSettings {
     /// Returns whether leases are safe if one node has the settings `self` and another has `other`.
-    /// To be safe, the two voter sets must be equal, or one set must be a later version of the
-    /// other set. All other settings must be equal.
+    /// Their voter sets must be equal, or one must be a later version of the other. All other
+    /// settings must be equal.
     pub(crate) fn agree(&self, other: &Self) -> bool {
         let are_related = match (&self.voter_set, &other.voter_set) {
             (None, None) => true,

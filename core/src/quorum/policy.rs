@@ -3,7 +3,7 @@
 //! Each node applies the rule to the members from which it receives heartbeats. If the network
 //! splits cleanly into two sides, at most one side has a quorum. The exception is
 //! [`Quorum::Static`]: both sides can have a quorum if its `size` is at most half the number of
-//! members. With every quorum rule, a child can still run twice in these cases:
+//! members. With any quorum rule, two nodes can still run the same child in these cases:
 //!
 //! * If frames are lost in only one direction, a node can hear members that do not hear it. That
 //!   node keeps its quorum, and its children keep running. The other members consider the node
@@ -11,10 +11,12 @@
 //!   members can relay heartbeats in both directions.
 //! * The two sides detect a partition at different times, so one side can start a child before the
 //!   other side has stopped it.
-//! * If members join or are forgotten during a partition, the two sides apply the rule to different
-//!   sets of members. Both sides can then have a quorum.
+//! * During a partition, a side can gain new members, or forget silent members
+//!   (`Config::forget_after`). The two sides then apply the rule to different sets of members. As a
+//!   result, both sides can have a quorum.
 //!
-//! Only [`Mode::Exclusive`](crate::Mode::Exclusive) guarantees that a child never runs twice.
+//! Only [`Mode::Exclusive`](crate::Mode::Exclusive) guarantees that a child never runs on two nodes
+//! at once.
 
 use alloc::vec::Vec;
 
@@ -32,30 +34,29 @@ use crate::types::{NodeId, Stamp};
 /// [clients](crate::Role::Client). If an operator has set a list of allowed members, the total
 /// counts only the listed nodes. Listed nodes count even if they never joined.
 ///
-/// The guarantees of the rules hold if the network splits cleanly into two sides, and all members
-/// know each other. No rule guarantees that a child never runs twice
+/// Each rule's guarantees assume that the network splits cleanly into two sides, and that all
+/// members know each other. No rule guarantees that a child never runs twice
 /// ([`Mode::Stopping`](crate::Mode::Stopping)).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Quorum {
     /// The node must receive heartbeats from more than half of
-    /// [`Config::voters`](crate::Config::voters). If the node is itself a voter, it is included in
-    /// that majority.
+    /// [`Config::voters`](crate::Config::voters). If the node is a voter, it also counts itself.
     ///
     /// After a network split, at most one side has a quorum. This holds even if members join or
     /// leave, because the voters stay the same. No side has a quorum if each side has half of the
     /// voters, or if half of the voters are down.
     Voters,
     /// More than half of the members must be up. The rule ignores members that are leaving. If the
-    /// number of remaining members is even, the rule also ignores the one with the lowest name, to
-    /// prevent a tie.
+    /// number of remaining members is even, the rule also ignores the one with the lowest node id,
+    /// to prevent a tie.
     ///
     /// After a network partition into two sides, exactly one side has a quorum. In a cluster of two
-    /// members, the member with the higher name has a quorum on its own. If this member fails, no
-    /// children run. `Uniform` corresponds to Horde's `UniformQuorumDistribution`.
+    /// members, the member with the higher node id has a quorum on its own. If this member fails,
+    /// no children run. `Uniform` corresponds to Horde's `UniformQuorumDistribution`.
     Uniform,
     /// More than half of the members must be up. Exactly half is enough if this node receives
-    /// heartbeats from the member with the lowest name. The rule does not count members that are
+    /// heartbeats from the member with the lowest node id. The rule does not count members that are
     /// leaving the cluster.
     ///
     /// If a partition splits the cluster in two, exactly one side has a quorum. `KeepMajority`
@@ -63,17 +64,17 @@ pub enum Quorum {
     KeepMajority,
     /// At least `size` members must be up.
     ///
-    /// At most one side has a quorum if the cluster has fewer than twice `size` members. In a
-    /// larger cluster, both sides can have a quorum. `Static` corresponds to Pekko's
+    /// If the cluster has fewer than `2 * size` members, at most one side of a partition has a
+    /// quorum. In a larger cluster, both sides can have a quorum. `Static` corresponds to Pekko's
     /// `static-quorum`.
     Static {
-        /// How many members must be up, at least 1. `size` should be more than half of the largest
-        /// number of members that the cluster will ever have.
+        /// How many members must be up, at least 1. Choose more than half of the largest size that
+        /// the cluster will ever reach.
         size: usize,
     },
-    /// The node must receive heartbeats from the oldest member. The rule ignores leaving members.
-    /// The age of a member is the time since its current incarnation joined. If two members joined
-    /// at the same time, the one with the lower name is older.
+    /// A node has a quorum if it receives heartbeats from the oldest member. The rule ignores
+    /// leaving members. The age of a member is the time since its current incarnation joined. If
+    /// two members joined at the same time, the one with the lower node id is older.
     ///
     /// After a split, only the side with the oldest member has a quorum, even if that side is
     /// smaller. With `down_if_alone`, the oldest member loses the quorum if it is alone and the
@@ -81,16 +82,17 @@ pub enum Quorum {
     ///
     /// A member with a new incarnation, for example after a restart, is the youngest member. If the
     /// oldest member fails, no side has a quorum until that member restarts, is evicted, or is
-    /// forgotten after `Config::forget_after`. With `down_if_alone`, the other members keep their
-    /// quorum if the oldest member is the only member that is down.
+    /// forgotten after `Config::forget_after`. With `down_if_alone`, a side with at least two
+    /// members has a quorum if only the oldest member is down.
     ///
     /// Each member reports its own join time, [`MemberView::joined`](crate::MemberView::joined). A
-    /// new member gets a later join time than the members that admitted it, unless its clock is
-    /// more than a day behind theirs. If two clusters merge, the clocks of their members decide
-    /// which member is the oldest. `KeepOldest` corresponds to Pekko's `keep-oldest`.
+    /// new member gets a later join time than the members that admitted it. This guarantee fails if
+    /// the new member's clock is more than a day behind their clocks. If two clusters merge, the
+    /// clocks of their members decide which member is the oldest. `KeepOldest` corresponds to
+    /// Pekko's `keep-oldest`.
     KeepOldest {
-        /// If `true`, the oldest member loses its quorum when it is cut off from all other members,
-        /// and the other members keep their quorum. The setting has an effect only if there are at
+        /// If `true`, the oldest member loses its quorum when it is cut off from all other members.
+        /// The other members then keep their quorum. The setting has an effect only if there are at
         /// least two other members.
         down_if_alone: bool,
     },
@@ -107,8 +109,8 @@ pub(crate) struct ObservedMember<'a> {
     /// Whether the member has copied the cluster's state after joining.
     pub(crate) is_ready: bool,
     pub(crate) is_leaving: bool,
-    /// Whether the member is included in the total number of members. `false` for clients, and for
-    /// nodes that the list of allowed members omits.
+    /// Whether the member counts towards the cluster size. Clients do not count, nor do nodes that
+    /// are missing from the list of allowed members.
     pub(crate) counts: bool,
     /// The time at which the member's current incarnation joined, if the member has published it.
     pub(crate) joined: Option<Stamp>,
@@ -120,9 +122,9 @@ pub(crate) struct Tally {
     /// Whether this node has a quorum.
     pub(crate) is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
-    /// only if this field is `true`. A node that is cut off from the cluster marks its peers down
-    /// one by one, so `is_met` stays `true` at first. Without this field, the node would take over
-    /// the children of the first peers that it marks down.
+    /// only if this field is `true`. An isolated node marks its peers as down one by one, so
+    /// `is_met` stays `true` at first. If `is_met` were enough, the node would take over the
+    /// children of the first peers that it marks as down.
     pub(crate) is_met_without_suspects: bool,
     /// The number of members that are up and count toward the quorum.
     pub(crate) up: usize,
@@ -174,8 +176,9 @@ impl Quorum {
             }
             Self::Static { size } => (size <= up, up, size),
             Self::KeepOldest { down_if_alone } => {
-                // A member without a published join time is younger than all others. If no member
-                // has published its join time, there is no oldest member, and no side has a quorum.
+                // A member without a published join time counts as the youngest. If no member has
+                // published its join time, there is no oldest member, and no side of a partition
+                // has a quorum.
                 let aged = stay.iter().filter_map(|member| Some((member.joined?, member)));
                 let oldest = aged.min_by_key(|(joined, member)| (*joined, member.node));
                 let here = stay.iter().filter(|member| is_here(member)).count();
@@ -224,7 +227,7 @@ mod tests {
             is_ready: *is != Joining,
             is_leaving: *is == Leaving,
             counts: true,
-            // Members with higher names are older.
+            // Members that come later in `names` have joined earlier.
             joined: Some(Stamp::from_u64(100 - number)),
         };
         (0..).zip(names.iter().zip(are)).map(member).collect()
@@ -409,8 +412,8 @@ mod tests {
 
     proptest! {
         /// Behaviour B35 in `BEHAVIOURS.md`: after a clean partition, exactly one side has a
-        /// quorum. With [`Quorum::Voters`] or [`Quorum::Static`], both sides may lack a quorum. If
-        /// all members are leaving, no side has a quorum.
+        /// quorum. There are two exceptions. With [`Quorum::Voters`] or [`Quorum::Static`], both
+        /// sides may lack a quorum. If all members are leaving, no side has a quorum.
         #[test]
         fn at_most_one_side_of_split_has_quorum(
             members in prop::collection::vec((any::<bool>(), prop::bool::weighted(0.2)), 2..12),
@@ -428,7 +431,7 @@ mod tests {
             let voters = Voters::new(names.iter().take(5).cloned());
             let sees = |is_left: bool| {
                 let mut members_seen = seen(&names, &side(is_left));
-                // Both sides know which members are leaving.
+                // Both sides of the partition know which members are leaving.
                 for (seen, (_, leaves)) in members_seen.iter_mut().zip(&members) {
                     seen.is_leaving = *leaves;
                 }
@@ -453,8 +456,8 @@ mod tests {
             prop_assert!(sides(most) <= 1);
         }
 
-        /// If a node has a quorum without the suspect members, the node keeps the quorum when any
-        /// of these members go down.
+        /// If a quorum is met without the suspect members, it is still met after any of them go
+        /// down.
         #[test]
         fn quorum_without_suspects_survives_their_loss(
             members in prop::collection::vec((0..4_u8, any::<bool>(), 0..4_u64), 1..9),

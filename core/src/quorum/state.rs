@@ -16,10 +16,11 @@ use crate::types::{Map, Scope, Time};
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QuorumView {
-    /// The mode of the supervisor or registry.
+    /// How the supervisor or registry behaves during a network partition.
     pub mode: Mode,
-    /// Whether the node may run children or hold names. If `mode` is `Mode::Exclusive`, the node
-    /// needs leases, and the field is `true` if enough voters are up to grant one.
+    /// Whether the node may run children or hold names. With `Mode::Exclusive`, the field is `true`
+    /// if a majority of the voters is up. In that mode, the node also needs a lease for each child
+    /// or name.
     pub may_run: bool,
     /// The number of members that are up. With `Mode::Exclusive` or [`Quorum::Voters`], the number
     /// includes only voters.
@@ -31,8 +32,9 @@ pub struct QuorumView {
     pub decision_age: Duration,
     /// The voter set that this node knows; `None` if the node knows none.
     pub voter_set: Option<VoterSet>,
-    /// If this node is a voter: the time until the node starts to grant leases. A voter grants no
-    /// leases right after it starts, because leases from before a restart may still be valid.
+    /// The time until this node starts to grant leases, or `None` if it is not a voter. A voter
+    /// grants no leases right after it starts, because leases from before a restart may still be
+    /// valid.
     pub abstains_for: Option<Duration>,
     /// The number of leases that this node holds for this supervisor or registry.
     pub leases_held: usize,
@@ -68,8 +70,8 @@ impl Quorums {
         Self { began: now, tracked: tracked.collect() }
     }
 
-    /// If `domain` has no quorum, returns how many members or voters are up, and how many the
-    /// quorum rule considers in total. Without a quorum, no child starts and no name is registered.
+    /// If `domain` has no quorum, returns `(up, total)`, the quorum rule's counts of members or
+    /// voters. Without a quorum, no child starts and no name is registered.
     pub(crate) fn missing(&self, domain: Domain) -> Option<(usize, usize)> {
         let tally = self.tracked.get(&domain)?.tally;
         (!tally.is_met).then_some((tally.up, tally.of))
@@ -82,7 +84,8 @@ impl Quorums {
         (!tracked.mode.is_exclusive()).then_some(tracked.tally)
     }
 
-    /// Applies all quorum rules to the members in `seen`, which must be sorted by node id.
+    /// Evaluates the quorum of each supervisor and registry against the members in `seen`. `seen`
+    /// must be sorted by node id.
     ///
     /// Returns each [`Tally`] that has changed, with its supervisor or registry. The `bool` is
     /// `true` if the quorum was gained or lost. Omits supervisors and registries in the exclusive

@@ -9,19 +9,20 @@
 //! ```
 //!
 //! * A copy of a journal is *closed* at a version if it has all entries up to that version. Readers
-//!   see only the closed content of a copy. Newer entries are *staged*: they stay hidden until the
-//!   rest of their transfer has arrived.
-//! * At each flush, a node *pushes* its new writes to its peers. Pushes start once the peer has
-//!   reported its *head*: the latest version of the journal that the peer's readers see. During a
-//!   session, a node sends an entry again only if the peer requests it.
-//! * In clusters with more than `push_to_all_max` live members, a node pushes its writes to O(log
-//!   n) peers, which relay them to the other members ([`relay`]).
+//!   see only the closed content of a copy. A transfer of newer entries can span several deltas.
+//!   These entries are *staged*: they stay hidden until the whole transfer has arrived.
+//! * A node *pushes* its new writes to its peers at each call of `handle_flush`. Pushes to a peer
+//!   start once that peer has reported the *head* of its copy: the latest version that readers see.
+//!   During a session, a node sends an entry again only if the peer requests it.
+//! * In clusters with more than `push_to_all_max` live members, a node pushes its writes to only
+//!   O(log n) peers. These peers relay the writes to the other members ([`relay`]).
 //! * A node *pulls* the entries that are missing in its copies. If a digest, a heartbeat or a delta
 //!   shows that entries are missing, the node requests them from the sender of that message. A node
 //!   requests each journal from one peer at a time, so that no two peers send the same entries.
-//! * A *digest* lists the head and a hash of each journal on a node. Digests reveal lost messages,
-//!   and copies that have the same head but different content. Every session starts with an
-//!   exchange of digests. Once per digest interval, a node also sends a digest to a random peer.
+//! * A *digest* lists the head and a hash of each journal on a node. Digests reveal lost messages.
+//!   They also reveal copies that have the same head but different content. Every session starts
+//!   with an exchange of digests. Once per digest interval, a node also sends a digest to a random
+//!   peer.
 //!
 //! The periodic work of replication takes time proportional to the number of members, not to the
 //! number of names.
@@ -49,8 +50,9 @@ use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
 use crate::wire::message::Message;
 
-/// Up to this number of tombstones, a journal keeps each tombstone until even the down members have
-/// acknowledged it. A full journal does not wait for down members.
+/// A journal with at most this many tombstones keeps each one until all members acknowledge it,
+/// including members that are down. The exception is a full journal, which waits only for the
+/// members that are up.
 const TOMBSTONES_MIN: usize = 1_024;
 
 /// Configuration of a [`Replication`].
@@ -59,9 +61,9 @@ pub struct ReplicationSettings {
     /// Interval at which a node sends a digest to a random peer. A shorter interval repairs lost
     /// messages sooner, but uses more bandwidth.
     pub digest_interval: Duration,
-    /// How long a node remembers a member that sends no heartbeats. After half this time, nodes
-    /// that do not know the member refuse to copy its journal. Otherwise, a new copy of the journal
-    /// could bring the member back after other nodes have forgotten it.
+    /// How long a node remembers a member that sends no heartbeats. Once the member has been silent
+    /// for half this time, no node creates a new copy of its journal. Otherwise, such a copy could
+    /// reintroduce the member to nodes that have already forgotten it.
     pub forget_after: Duration,
     /// Maximum size of one delta.
     pub budget: DeltaLimits,
@@ -84,8 +86,8 @@ pub enum ReplicationOutput {
     /// This node has learned of the incarnation `member_id`, and has created an empty copy of its
     /// journal. `silence` is the time since the incarnation's last known heartbeat.
     Appeared { member_id: MemberId, silence: Duration },
-    /// The entries that readers see in `member_id`'s journal have changed. The journal is this
-    /// node's own journal or a copy. `changes` contains each changed key once.
+    /// Reports changes to the visible entries of `member_id`'s journal. The journal is this node's
+    /// own journal or a copy. `changes` contains each changed key once.
     Changed { member_id: MemberId, changes: Vec<Change> },
     /// The copy of `member_id`'s journal has advanced: readers now see all entries up to version
     /// `head`. The changes were already reported by [`Changed`](Self::Changed).
@@ -99,8 +101,9 @@ pub enum ReplicationOutput {
 /// The `handle_*` methods process events, and add the resulting actions to `outputs`.
 /// [`poll_timeout`] returns the time by which to call [`handle_timeout`].
 ///
-/// Invariants: no message from a peer writes to `own`; `keys` has one entry for `me` and one for
-/// each incarnation in `held`; no incarnation is in both `held` and `forgotten`.
+/// Invariants: A message from a peer never changes the journal `own`. The map `keys` has one entry
+/// for `me`, and one for each incarnation in `held`. No incarnation is in both `held` and
+/// `forgotten`.
 ///
 /// [`poll_timeout`]: Self::poll_timeout
 /// [`handle_timeout`]: Self::handle_timeout
@@ -123,8 +126,8 @@ pub struct Replication {
     members: Set<MemberId>,
     /// The members that are up, including this node, sorted.
     live: Vec<NodeId>,
-    /// Other members' journals that may have entries to relay. This node relays the entries the
-    /// next time that it sends deltas.
+    /// Other members' journals that may have entries to relay. This node relays the entries at the
+    /// next flush.
     unrelayed: Set<MemberId>,
     forgotten: ForgottenKeys,
     /// Whether this node's journal may have entries that the next flush must send.
@@ -144,15 +147,16 @@ struct CopyState {
     request: Option<PendingRequest>,
     /// The time at which the copy was created or last extended by a delta.
     last_progress: Time,
-    /// The version at which this copy was last known to equal the owner's journal. The field is set
-    /// when a digest from the owner matches the copy's latest version and fingerprint, or after
-    /// this node has fetched the whole journal again from the owner.
+    /// The version at which this copy was last known to equal the original journal. The field is
+    /// set when a digest from the journal's owner matches the copy's latest version and content
+    /// hash. The field is also set after this node has fetched the whole journal again from the
+    /// owner.
     confirmed: Option<Version>,
     /// Set while the journal's owner reports a lower version than this copy has. Contains the time
     /// at which the owner first reported a lower version, and the copy's version at that time.
     ahead_of_owner: Option<(Time, Version)>,
-    /// Whether the journal's owner has had a session with this node, which proves that the owner is
-    /// not a forged member.
+    /// Whether the journal's owner has had a session with this node. A session proves that the
+    /// owner exists. Without one, a faulty peer may have invented the owner.
     is_direct: bool,
 }
 
@@ -170,8 +174,8 @@ struct PeerState {
     /// The journals that this node sends to the peer. This node's own journal is added once the
     /// peer has reported how much of that journal it already has.
     streams: Map<MemberId, Stream>,
-    /// The journals of other members that this node cannot send yet, because too many bytes are in
-    /// flight to the peer.
+    /// The journals of other members that this node cannot send to the peer yet, because too many
+    /// bytes are in flight.
     waiting: Set<MemberId>,
     /// Limits how often this node answers the peer's requests for a digest.
     answers: TokenBucket,
@@ -222,10 +226,10 @@ impl Replication {
         self.check();
     }
 
-    /// Starts the journal of `me`, which replaces an earlier incarnation of this node. This node
-    /// keeps the earlier incarnation's journal, and treats it like a copy of another member's
-    /// journal. If this node already has the maximum number of journals, it first drops the copy
-    /// with the fewest entries.
+    /// Starts an empty journal for `me`, the new incarnation of this node. This node keeps the
+    /// earlier incarnation's journal, and treats it like a copy of another member's journal. If
+    /// this node already has the maximum number of journals, it first drops the copy with the
+    /// fewest entries.
     ///
     /// # Panics
     ///
@@ -271,9 +275,9 @@ impl Replication {
 
     /// Sets the members that this node remembers, whether they are up or down.
     ///
-    /// This node's journal drops a tombstone when all remembered members have acknowledged it. A
-    /// full journal does not wait for down members. Neither does a journal that has more than 1,024
-    /// tombstones and more tombstones than values.
+    /// This node's journal drops a tombstone when all remembered members have acknowledged it. The
+    /// journal does not wait for down members if it is full. The same holds if it has over 1,024
+    /// tombstones and they outnumber its values.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
     }
@@ -330,8 +334,8 @@ impl Replication {
     /// Removes the copy of `member_id`'s journal, and prevents this node from copying the journal
     /// again.
     ///
-    /// This node blocks only the journals of the last 16,384 incarnations that were passed to this
-    /// method.
+    /// This node remembers only the last 16,384 incarnations that were passed to this method. It
+    /// may copy the journal of an earlier one again.
     pub fn forget(&mut self, member_id: &MemberId) {
         assert!(self.me.as_ref() != Some(member_id), "a node does not forget itself");
         self.remove(member_id);
@@ -360,14 +364,12 @@ impl Replication {
         self.own.size()
     }
 
-    /// Iterates over the members that write the journals stored on this node. Includes this node
-    /// itself.
+    /// Iterates over the owners of all journals on this node, including its own journal.
     pub fn writers(&self) -> impl Iterator<Item = &MemberId> {
         self.me.iter().chain(self.held.keys())
     }
 
-    /// Returns `member_id`'s journal as readers see it, without the entries of unfinished
-    /// transfers.
+    /// Returns the journal of `member_id`. Omits the entries of an unfinished transfer.
     pub fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
         if self.me.as_ref() == Some(member_id) {
             return Some(&self.own);
@@ -385,14 +387,14 @@ impl Replication {
         self.journal(member_id).into_iter().flat_map(Journal::iter)
     }
 
-    /// Returns the latest version of `member_id`'s journal that readers on this node see, or 0 if
-    /// the journal is unknown.
+    /// Returns the latest locally readable version of `member_id`'s journal, or 0 if the journal is
+    /// unknown.
     pub fn closed_head(&self, member_id: &MemberId) -> Version {
         self.journal(member_id).map_or(0, Journal::head)
     }
 
-    /// Returns a hash of the keys and versions that readers see in `member_id`'s journal. Nodes of
-    /// all protocol versions compute the same hash.
+    /// Returns a hash of the keys and versions of the visible entries in `member_id`'s journal. The
+    /// hash does not depend on the node's protocol version.
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {
         self.journal(member_id).map_or(0, Journal::key_fingerprint)
     }
@@ -406,8 +408,8 @@ impl Replication {
         }
     }
 
-    /// Returns the version up to which the member `by` has acknowledged a journal. The argument
-    /// `journal` identifies that journal by its owner.
+    /// Returns the version up to which the member `by` has acknowledged a journal. `journal` is the
+    /// id of the journal's owner.
     pub fn acked(&self, journal: &MemberId, by: &MemberId) -> Version {
         if self.me.as_ref() == Some(by) {
             return self.closed_head(journal);
@@ -415,8 +417,8 @@ impl Replication {
         self.acks.get(by).and_then(|heads| heads.get(journal)).copied().unwrap_or(0)
     }
 
-    /// Returns whether the copy of `member_id`'s journal is complete. A copy is complete if no
-    /// transfer of the journal is unfinished, and no member is known to have a newer version.
+    /// Returns whether the copy of `member_id`'s journal is complete. A copy is complete if all
+    /// transfers into it have finished and no member is known to have a newer version.
     pub fn is_complete(&self, member_id: &MemberId) -> bool {
         let Some(CopyState { copy, .. }) = self.held.get(member_id) else { return false };
         let names_it = |(_, listed): &(_, Set<_>)| listed.contains(&member_id.key());
@@ -439,8 +441,8 @@ impl Replication {
         self.next_digest
     }
 
-    /// Returns two counts: the journal copies that hold entries from an unfinished transfer, and
-    /// the pending requests for missing entries.
+    /// Returns two counts: the copies with entries from an unfinished transfer, and the pending
+    /// requests for missing entries.
     pub fn pending(&self) -> (usize, usize) {
         let staged = self.held.values().filter(|held| held.copy.staged_until().is_some());
         let request = self.held.values().filter(|held| held.request.is_some());
@@ -475,10 +477,10 @@ impl Replication {
     /// Drops the tombstones of this node's journal that all members have acknowledged.
     ///
     /// If the journal has too many tombstones (`is_long`), this node does not wait for members that
-    /// are down. If a member has missed a dropped tombstone, the member receives the whole journal
-    /// when it returns. That transfer is cheap, because the journal had fewer live entries than
-    /// tombstones. This node also does not wait if the journal has reached its size limit, because
-    /// dropping tombstones frees space.
+    /// are down. A down member can then miss a tombstone, and must receive the whole journal when
+    /// it returns. That transfer is cheap, because most entries of the journal were tombstones.
+    /// This node also does not wait for down members if the journal is full, because dropping
+    /// tombstones frees space.
     fn collect_tombstones(&mut self) {
         let Some(me) = &self.me else { return };
         if self.members.is_empty() && !(self.held.is_empty() && self.peers.is_empty()) {
@@ -520,7 +522,8 @@ impl CopyState {
     }
 }
 
-/// The most recently forgotten incarnations.
+/// The incarnations most recently passed to `Replication::forget`. This node refuses to copy their
+/// journals.
 ///
 /// Invariant: `order` contains each element of `keys` once.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Handles new sessions, and the messages of peers.
+//! Handles new sessions and incoming replication messages.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -12,26 +12,26 @@ use crate::types::{MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 
 /// How long a node waits for missing entries before it repeats the request. For this long after a
-/// delta arrives, heartbeats trigger no request either, because more deltas may still be in flight.
+/// delta arrives, heartbeats trigger no request, because more deltas may be in flight.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// How long a partly received journal transfer may stall. After this time, the next heartbeat makes
-/// this node request the missing entries. The time is longer than [`RETRY_AFTER`], because a peer
-/// is probably still sending the rest.
+/// How long this node waits for the rest of a transfer that has only partly arrived. After
+/// this time, the next heartbeat makes this node request the missing entries. This wait is longer
+/// than [`RETRY_AFTER`], because a peer is probably still sending the rest.
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
 /// How many digests a peer can request in a burst. After a burst, this node answers at most one
-/// request per 100 ms, or one per half digest interval if that is shorter.
+/// request per period. The period is the shorter of 100 ms and half the digest interval.
 const ANSWERS_MAX: u32 = 8;
 
-/// How many times in a row a peer can make this node send the same entries again. After that, the
-/// peer can cause one repetition every [`REPEATS_EVERY`]. Each repetition resends at most one send
-/// window of data.
+/// How many times in a row a peer can make this node send the same entries again. After that, this
+/// node resends at most once per [`REPEATS_EVERY`]. Each time, it resends at most one send window
+/// of data.
 const REPEATS_MAX: u32 = 32;
 const REPEATS_EVERY: Duration = Duration::from_millis(50);
 
-/// The maximum time, in digest intervals, for which a journal copy may stay ahead of the version
-/// that the journal's owner reports. After this time, the node fetches the whole journal again.
+/// How long a journal copy may be ahead of the version that the journal's owner reports, in digest
+/// intervals. After this time, the node fetches the whole journal again.
 const AHEAD_INTERVALS_MAX: u32 = 10;
 
 impl Replication {
@@ -73,8 +73,8 @@ impl Replication {
     ///
     /// If the peer lacks entries of this node's own journal, this node pushes the entries. If the
     /// peer has a newer copy of another journal, this node requests the missing entries. If the
-    /// peer has an older copy, the peer requests the missing entries after receiving this node's
-    /// digest.
+    /// peer's copy of another journal is older, the peer requests the missing entries itself when
+    /// it receives this node's digest.
     pub fn handle_digest(&mut self, now: Time, from: &MemberId, digest: &Digest) {
         let Some(peer) = self.peer_of(from) else { return };
         let is_too_long = digest.rows.len() > INCARNATIONS_MAX;
@@ -99,8 +99,8 @@ impl Replication {
             self.send_digest(&peer, false);
         }
         let journals: Set<MemberKey> = digest.rows.iter().map(|row| row.member_id.key()).collect();
-        // Treat the digest as a complete list of the sender's journals only if it includes the
-        // journal that the sender writes.
+        // Treat the digest as a full list of the journals that the sender holds only if it includes
+        // the sender's own journal.
         if journals.contains(&from.key()) {
             for (_, held) in self.held.iter_mut().filter(|(of, _)| !journals.contains(&of.key())) {
                 // The peer lacks this journal, so cancel any pending request to the peer for the
@@ -110,7 +110,8 @@ impl Replication {
             self.listed.insert(from.clone(), (now, journals));
         }
         // Handle the rows in reverse order, so that the latest incarnation of each node comes
-        // first. This node then recognizes the earlier incarnations as stopped.
+        // first. This node can then recognize the earlier incarnations as replaced, and treat them
+        // as stopped.
         for row in digest.rows.iter().rev() {
             if Some(&row.member_id) != me.as_ref() {
                 self.handle_row(now, from, &peer, row);
@@ -131,15 +132,15 @@ impl Replication {
         }
         let PeerState { streams, repeats, .. } =
             self.peers.get_mut(&peer).expect("the session is up");
-        // If the peer lacks tombstones that this node has dropped, the peer rejects the delta and
-        // requests the journal from version 0.
+        // Send a delta from `need.from`. If the peer needs tombstones that this node has already
+        // dropped, the peer rejects the delta and requests the whole journal.
         let start = || Stream::new(now, need.from);
         let stream = streams.get_or_insert_with(need.member_id.clone(), start);
         if stream.need < need.from {
             stream.arrived(need.from);
         } else if need.from < stream.sent {
-            // The requested entries were already sent, but may be lost. Send the entries again.
-            // Ignore the request if it duplicates a recent request, or exceeds the rate limit.
+            // The requested entries were already sent, but may be lost. Send them again, unless the
+            // request duplicates a recent request or exceeds the rate limit.
             let is_same = stream.need == need.from;
             if is_same && now.since(stream.began) < RETRY_AFTER / 2
                 || !repeats.take(now, REPEATS_MAX, REPEATS_EVERY)
@@ -224,9 +225,9 @@ impl Replication {
     /// Handles a peer's report that its copy of a journal has reached version `head`. `from` is the
     /// peer, and `of` is the owner of the journal.
     ///
-    /// The report counts as an acknowledgement. If the peer has a newer copy and no delta has
-    /// arrived recently, this node requests the missing entries. While this node is connected to
-    /// the owner of the journal, it sends such requests only to the owner.
+    /// The report acknowledges the entries up to `head`. If the peer has a newer copy and no delta
+    /// has arrived recently, this node requests the missing entries. While this node is connected
+    /// to the owner of the journal, it sends such requests only to the owner.
     pub(super) fn handle_head(&mut self, now: Time, from: &MemberId, of: &MemberId, head: Version) {
         let Some(peer) = self.peer_of(from) else { return };
         if from == of {
@@ -274,8 +275,8 @@ impl Replication {
         if is_ours {
             let stream = peer.streams.get_or_insert_with(of.clone(), || Stream::new(now, head));
             stream.arrived(head);
-            // If peers relay this node's writes, schedule a send even if this peer is up to date.
-            // The relay routes may have changed, so this node may now have to send to other peers.
+            // When peers relay this node's writes, always schedule a send. The relay routes may
+            // have changed, so other peers may now need the writes from this node.
             self.unsent |= head < known || self.is_relaying();
         } else if let Some(stream) = peer.streams.get_mut(of) {
             stream.arrived(head);
@@ -286,8 +287,8 @@ impl Replication {
         true
     }
 
-    /// Reports a mismatch: the peer `from` says that it has a version of this node's journal that
-    /// this node has not written yet. The peer may have received forged entries.
+    /// Reports that the peer `from` says its copy of this node's journal is ahead of the original.
+    /// The peer may have received forged entries.
     fn refuse_head(&mut self, from: &MemberId, claimed: Version) {
         let head = self.own.head();
         self.refuse(from, format!("it has version {claimed} of a journal that ends at {head}"));
@@ -312,26 +313,26 @@ impl Replication {
     /// Returns whether this node accepts a peer's report that the journal of `owner` has reached
     /// version `head`.
     ///
-    /// While this node is connected to the journal's owner, other peers must not report a higher
-    /// version than the owner has reported. A forged higher version would make the copy ignore the
-    /// owner's next writes as duplicates. This check does not apply to deltas from a relay, a peer
-    /// that forwards the owner's writes ([`is_relay`](Self::is_relay)). A forged delta from a relay
-    /// puts the copy ahead of the version in the owner's heartbeats. This node then fetches the
-    /// whole journal again.
+    /// While connected to `owner`, this node accepts no higher version than `owner` itself has
+    /// reported. A forged higher version would make this node drop the owner's next writes as
+    /// duplicates. Deltas skip this check if they come from a relay, a peer that forwards the
+    /// owner's writes ([`is_relay`](Self::is_relay)). If a relay forges a delta, this node later
+    /// notices that its copy is ahead of the version in the owner's heartbeats. This node then
+    /// fetches the whole journal again.
     fn is_credible(&self, from: &MemberId, owner: &MemberId, head: Version) -> bool {
         from == owner || self.peer_of(owner).is_none() || head <= self.acked(owner, owner)
     }
 
     /// Creates a copy of `member_id`'s journal if this node has none. Returns whether a copy now
-    /// exists. No copy is created for a member that was permanently removed or has been silent for
-    /// too long, or if this node has too many copies.
+    /// exists. This node refuses a new copy if the member was permanently removed or has been
+    /// silent for too long. It also refuses if it already has too many copies.
     pub fn admit(&mut self, now: Time, member_id: &MemberId, silence: Duration) -> bool {
         if self.held.contains_key(member_id) {
             return true;
         }
         if self.forgotten.contains(member_id.key())
             || self.settings.forget_after / 2 <= silence
-            // The limit includes this node's own journal.
+            // Add 1, because this node's own journal also counts towards `INCARNATIONS_MAX`.
             || self.held.len() + 1 >= INCARNATIONS_MAX
             || self.keys.contains_key(&member_id.key())
         {
@@ -345,9 +346,9 @@ impl Replication {
         true
     }
 
-    /// Compares this node's copy of `owner`'s journal with `head`, the latest version that the
-    /// owner reports. Fetches the whole journal again if the copy stays ahead of the owner for
-    /// [`AHEAD_INTERVALS_MAX`] digest intervals.
+    /// Compares the version of this node's copy of `owner`'s journal with `head`, the version that
+    /// `owner` reports. Fetches the whole journal again if the copy's version stays higher than the
+    /// owner's for [`AHEAD_INTERVALS_MAX`] digest intervals.
     fn compare_with_owner(&mut self, now: Time, owner: &MemberId, head: Version) {
         if head < self.acked(owner, owner) {
             // The journal's owner has already reported a later version than `head`, so this message
@@ -368,14 +369,14 @@ impl Replication {
         }
     }
 
-    /// Fetches a whole journal again if this node's copy and the copy of the peer `from` have the
-    /// same version, but different fingerprints.
+    /// Compares this node's copy of a journal with that of the peer `from`. If the versions match
+    /// but the fingerprints (hashes) differ, fetches the whole journal again.
     ///
     /// If the journal's owner has already reported a matching fingerprint for this version, this
-    /// node ignores the fingerprints of other peers. This node fetches from the owner if it has a
-    /// session with the owner. Without that session, this node fetches the peer's copy with a
-    /// probability of one half. If this node and the peer both always fetched, they would only swap
-    /// their copies.
+    /// node ignores the fingerprints of other peers. If this node has a session with the owner, it
+    /// fetches the journal from the owner. Otherwise, it fetches the peer's copy, but only with a
+    /// probability of one half. If this node and the peer both fetched every time, they would just
+    /// swap their copies.
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
@@ -432,8 +433,8 @@ impl Replication {
     }
 
     /// Requests the entries of `member_id`'s journal above version `need`. Sends nothing if a
-    /// request for this journal is pending and younger than [`RETRY_AFTER`]. As an exception, the
-    /// same peer can be asked for a different version at once.
+    /// request for this journal has been pending for less than [`RETRY_AFTER`]. The exception is a
+    /// new request to the same peer for a different version.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.held.get_mut(member_id) else { return };
         if let Some(request) = &held.request
@@ -447,8 +448,8 @@ impl Replication {
         self.outputs.push_back(ReplicationOutput::Send { to: peer.clone(), message });
     }
 
-    /// Reports the changes from a completed transfer of `member_id`'s journal. The next flush
-    /// acknowledges the new version to the journal's owner and to `sender`.
+    /// Reports the changes from a completed transfer of `member_id`'s journal. Schedules an
+    /// acknowledgement of the new version to the journal's owner and to `sender`.
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
         let head = self.closed_head(&member_id);
         self.changed(member_id.clone(), changes);

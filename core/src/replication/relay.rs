@@ -1,4 +1,5 @@
-//! Relays writes in large clusters, where a writer sends directly to only a few members.
+//! Passes journal writes from member to member in large clusters. The node that makes a write (the
+//! writer) sends it directly to only a few members.
 //!
 //! ```text
 //!  first tree, by places     0 ──┬─▶ 4 ──┬─▶ 6 ──▶ 7        0 is the writer; it sends to a
@@ -9,7 +10,7 @@
 //!
 //! Each write is relayed along two trees, so that a single failed relay delays no other member.
 //! Every member computes both trees from the sorted ids of the live members, without exchanging
-//! messages. A write can miss a member if nodes temporarily disagree about which members are live,
+//! messages. A member can miss a write if nodes temporarily disagree about which members are live,
 //! or if several relays have failed. The member then learns of the write from the writer's next
 //! heartbeat, and requests the write. A missed write is delayed by at most one heartbeat interval
 //! plus 200 ms.
@@ -36,19 +37,18 @@ use crate::types::{MemberId, NodeId, Time};
 /// Number of broadcast trees along which the members relay each write.
 const TREES: usize = 2;
 
-/// The two trees along which the writes of one member (the writer) are relayed to all other
-/// members.
+/// Two trees for relaying the writes of one member (the writer) to all other members.
 ///
-/// Both trees are binomial. The position of a member in a tree is its *place*. The writer has place
-/// 0. The other members have the places 1, 2, 3, and so on, in the order of their ids. This order
-///    starts after the writer's id and wraps around. The writer relays to the places 1, 2, 4, and
-///    so on. The member at place `p` relays to the places `p + 1`, `p + 2`, `p + 4`, and so on. The
-///    number added to `p` stays below the largest power of two that divides `p`. For example, place
-///    4 relays only to places 5 and 6. With n members, no member is more than ⌈log₂ n⌉ hops from
-///    the writer. No member relays to more than ⌈log₂ n⌉ others.
+/// Both trees are binomial. The position of a member in a tree is its *place*. Place 0 belongs to
+/// the writer. In the first tree, the other members have the places 1, 2, 3, and so on, in the
+/// order of their ids. This order starts after the writer's id and wraps around. The writer relays
+/// to the places 1, 2, 4, and so on. Any other place `p` relays to `p + k`, for each power of two
+/// `k` below the lowest set bit of `p`. For example, place 4 relays only to places 5 and 6. With n
+/// members, no member is more than ⌈log₂ n⌉ hops from the writer. No member relays to more than
+/// ⌈log₂ n⌉ others.
 ///
-/// In the second tree, all members except the writer are shifted by one place. With at most one
-/// exception, a member that relays in one tree is a leaf in the other tree.
+/// In the second tree, all members except the writer move to the next place, wrapping around to
+/// place 1. Odd places are leaves, so only the writer relays in both trees.
 ///
 /// Source: binomial trees are used in the collective operations of message passing, as in Johnsson
 /// and Ho, "Optimum Broadcasting and Personalized Communication in Hypercubes", IEEE Transactions
@@ -56,11 +56,11 @@ const TREES: usize = 2;
 /// "SplitStream", SOSP 2003.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RelayTrees<'a> {
-    /// The live members, sorted by id. The list need not contain the writer.
+    /// The live members, sorted by id. The list need not contain `writer`.
     live: &'a [NodeId],
     writer: &'a NodeId,
-    /// The index in `live` of the first id that sorts after `writer`, the node that writes the
-    /// relayed journal.
+    /// The index in `live` of the first id that is greater than `writer`. `writer` is the node that
+    /// writes the relayed journal.
     first: usize,
     /// The number of live members, not counting the member that writes the journal.
     others: usize,
@@ -101,8 +101,9 @@ impl<'a> RelayTrees<'a> {
         next
     }
 
-    /// Returns whether the sender `from` is an ancestor of the receiver `to` in either tree. An
-    /// ancestor relays directly to the receiver if all members between them are unreachable.
+    /// Returns whether the sender `from` is an ancestor of the receiver `to` in either of the two
+    /// relay trees. Any ancestor may send writes directly to the receiver, because relaying skips
+    /// unreachable members.
     pub(super) fn is_upstream(self, from: &NodeId, to: &NodeId) -> bool {
         let above = |place: &usize| (*place > 0).then(|| place - lowest_bit(*place));
         (0..TREES).any(|tree| {
@@ -130,8 +131,7 @@ impl<'a> RelayTrees<'a> {
         &self.live[(self.first + after_writer) % self.live.len()]
     }
 
-    /// Returns the tree positions to which the member at position `place` relays. The result is the
-    /// same for both relay trees.
+    /// Returns the tree positions to which the member at position `place` relays.
     fn below(self, place: usize) -> impl Iterator<Item = usize> {
         let count = self.others + 1;
         let end = if place == 0 { count } else { lowest_bit(place).min(count - place) };
@@ -145,8 +145,8 @@ const fn lowest_bit(place: usize) -> usize {
 }
 
 impl Replication {
-    /// Sets the members that are up, including this node. These members form the relay trees.
-    /// `live` must be sorted.
+    /// Sets the live members, including this node. These members form the trees along which writes
+    /// are relayed. `live` must be sorted.
     pub fn set_live(&mut self, live: Vec<NodeId>) {
         assert!(live.is_sorted(), "the live members are sorted");
         self.live = live;
@@ -157,8 +157,8 @@ impl Replication {
     }
 
     /// Returns the members to which this node sends the writes of `writer`. If this node is the
-    /// writer, the result also includes the connected peers that are not up, because no member
-    /// relays to them.
+    /// writer, the result also includes connected peers that are not up, because no member relays
+    /// writes to them.
     pub(super) fn relay_targets(&self, writer: &MemberId) -> BTreeSet<NodeId> {
         let me = self.me.as_ref().expect("only a node with an incarnation relays").node();
         let has_session = |node: &NodeId| self.peers.contains_key(node);
@@ -177,19 +177,20 @@ impl Replication {
             && RelayTrees::new(&self.live, owner.node()).is_upstream(from.node(), me.node())
     }
 
-    /// Makes the next flush relay `member_id`'s journal. Call this when this node's copy of the
-    /// journal has new entries, or when an acknowledgement has made room in a peer's send window.
+    /// Marks `member_id`'s journal, so that the next call of `relay` forwards its new entries to
+    /// peers. Call this when this node's copy of the journal has new entries, or when an
+    /// acknowledgement has made room in a peer's send window.
     pub(super) fn mark_for_relay(&mut self, member_id: &MemberId) {
         if self.is_relaying() && self.me.is_some() {
             self.unrelayed.insert(member_id.clone());
         }
     }
 
-    /// Forwards new entries to peers, from each journal that `mark_for_relay` has marked since the
-    /// last call.
+    /// Sends peers the new entries of each journal that `mark_for_relay` has marked since the last
+    /// call.
     ///
-    /// Each peer reports the latest version that it has of a journal, and gets only later entries.
-    /// Nothing is relayed to a peer before its first report.
+    /// A peer gets only the entries after the journal version that it last reported. A peer that
+    /// has reported no version gets nothing.
     pub(super) fn relay(&mut self, now: Time) {
         for member_id in core::mem::take(&mut self.unrelayed) {
             let head = self.closed_head(&member_id);

@@ -10,9 +10,8 @@ use crate::crdt::Version;
 use crate::types::Time;
 
 /// How long a journal remembers the deletion of a shared entry, which is an entry that any member
-/// can write. If a child was started with an idempotency key, a journal remembers for the same time
-/// that the child has ended. A repeated start request with that key then learns how the child
-/// ended.
+/// can write. If a child was started with an idempotency key, the journal remembers the child's end
+/// for the same time. A repeated start request with that key then learns how the child ended.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// Minimum time between two samples of the journal's latest version.
@@ -28,10 +27,11 @@ pub(crate) struct RetentionMark {
 }
 
 impl RetentionMark {
-    /// Adds the current head of the journal to the history, unless the last sample is too recent.
+    /// Records `head`, the journal's latest version, as a new sample. Skips the sample if the
+    /// previous one is less than `NOTE_INTERVAL` old.
     ///
-    /// Returns the head that the journal had [`DELETE_RETENTION`] before `now`, or slightly
-    /// earlier. Returns 0 if the history does not reach back so far.
+    /// Returns the version in the newest sample that is at least [`DELETE_RETENTION`] old. Returns
+    /// 0 if no sample is that old.
     pub(crate) fn handle_heartbeat(&mut self, now: Time, head: Version) -> Version {
         if self.notes.back().is_none_or(|(at, _)| *at + NOTE_INTERVAL <= now) {
             self.notes.push_back((now, head));

@@ -15,7 +15,7 @@ use crate::wire::message::{Ack, Digest, DigestRow, Message};
 
 /// If the transfer of a journal stalls for this many digest intervals, the receiver drops the
 /// entries of the unfinished transfer. By then, any peer with the missing entries would probably
-/// have announced them in a digest.
+/// have announced those entries in a digest.
 const STAGED_INTERVALS: u32 = 10;
 
 /// Maximum bytes of other members' journals in flight to one peer. The last delta sent may exceed
@@ -26,9 +26,9 @@ const STAGED_INTERVALS: u32 = 10;
 /// own send window, and does not count towards the limit.
 const CATCH_UP_BYTES_MAX: usize = 4 * DELTA_BYTES_MAX;
 
-/// If the transfer of a journal to a peer has sent nothing for this long, its unacknowledged bytes
-/// no longer count towards the limit `CATCH_UP_BYTES_MAX`. Without this timeout, a lost delta could
-/// block the transfer of other journals.
+/// If the transfer of a journal to a peer is idle for this long, its unacknowledged bytes stop
+/// counting towards `CATCH_UP_BYTES_MAX`. Without this timeout, a lost delta could block the
+/// transfer of other journals.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The transfer of one journal to one peer.
@@ -37,16 +37,16 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// limits the number and size of deltas in flight, so that a slow peer costs little memory. A
 /// stream has no end: it also sends the entries that are written later.
 ///
-/// Invariants: `need` is at most `sent`. The versions in `in_flight` are in ascending order, above
-/// `need` and at most `sent`. `bytes` is the total size of the deltas in `in_flight`.
+/// Invariants: `need` is at most `sent`. The versions in `in_flight` are in ascending order. They
+/// are all above `need` and at most `sent`. `bytes` is the total size of the deltas in `in_flight`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stream {
-    /// The peer has received all entries up to this version. The peer may hide some of these
-    /// entries from its readers until later deltas arrive.
+    /// The peer has received all entries up to this version. Some of these entries may become
+    /// readable on the peer only after later deltas arrive.
     pub(super) need: Version,
-    /// This node sends the entries above this version next.
+    /// The next delta on the stream carries entries above this version.
     pub(super) sent: Version,
-    /// The last version and the size of each delta in flight.
+    /// For each unacknowledged delta, its last journal version and its size in bytes.
     in_flight: VecDeque<(Version, usize)>,
     bytes: usize,
     /// The time at which the stream was created or restarted.
@@ -59,7 +59,8 @@ impl Stream {
     /// Maximum number of deltas in flight. The limit is high, so that small deltas need not wait
     /// for acknowledgements.
     const DELTAS_MAX: usize = 256;
-    /// Maximum number of bytes in flight. The last delta sent may take the total above this limit.
+    /// The stream sends another delta only while fewer than this many bytes are in flight. That
+    /// delta may take the total above this number.
     const BYTES_MAX: usize = 3 * DELTA_BYTES_MAX;
 
     /// Creates a stream to a peer. `from` is the version up to which the peer has received all
@@ -180,9 +181,9 @@ impl Replication {
         self.outputs.push_back(ReplicationOutput::Send { to: to.clone(), message });
     }
 
-    /// Sends the next deltas of `member_id`'s journal to a peer, until the send window is full. For
-    /// the journal of another member, also stops once [`CATCH_UP_BYTES_MAX`] bytes of other
-    /// members' journals are in flight to the peer.
+    /// Sends the next deltas of `member_id`'s journal to a peer, until the send window is full.
+    /// Sending another member's journal also pauses once a total of [`CATCH_UP_BYTES_MAX`] bytes of
+    /// such journals is in flight to the peer.
     pub(super) fn send_more(&mut self, now: Time, to: &NodeId, member_id: &MemberId) {
         let is_ours = self.me.as_ref() == Some(member_id);
         let silence_ms = if is_ours { 0 } else { self.silence_ms(member_id) };
@@ -210,8 +211,8 @@ impl Replication {
         }
     }
 
-    /// Resumes the paused transfers to a peer, until the bytes in flight reach
-    /// [`CATCH_UP_BYTES_MAX`] again.
+    /// Resumes sending journals to the peer `to`. Pauses again when the bytes in flight reach
+    /// [`CATCH_UP_BYTES_MAX`].
     pub(super) fn send_waiting(&mut self, now: Time, to: &NodeId) {
         let me = self.me.clone();
         while let Some(peer) = self.peers.get_mut(to)
@@ -225,7 +226,7 @@ impl Replication {
 }
 
 impl PeerState {
-    /// Returns how many bytes of other members' journals can be sent to the peer now.
+    /// Returns how many more bytes of other members' journals this node may send to the peer now.
     fn room(&self, now: Time, me: Option<&MemberId>) -> usize {
         let others = self.streams.iter().filter(|(member_id, _)| me != Some(*member_id));
         let is_fresh = |stream: &&Stream| now.since(stream.sent_at) < CATCH_UP_TIMEOUT;

@@ -22,18 +22,19 @@ pub(crate) struct SharedEntries {
     cleanup_candidates: Set<SharedKey>,
     /// The value of each key, as last returned by `poll_change`.
     reported: Map<SharedKey, Blob>,
-    /// The keys with writes that `poll_change` has not examined yet. One delta can contain
-    /// thousands of writes of a key, and `poll_change` examines them together.
+    /// The keys that were written since `poll_change` last examined them. One delta can contain
+    /// thousands of writes of one key. `poll_change` examines all these writes at once.
     changed: Set<SharedKey>,
     pending_cleanup: Option<PendingCleanup>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
 
-/// Writes in this node's journal that wait for cleanup. The wait ends when every member has copied
+/// Writes in this node's journal that wait for cleanup. Cleanup runs when every member has copied
 /// all journals up to the versions in `heads`. If a write deletes its key, cleanup removes the
-/// whole write. If a write sets a value, cleanup removes only its list of superseded writes. This
-/// node records `heads` only after the superseded writes are gone from all journals.
+/// whole write. If a write sets a value, cleanup removes only `Write::seen`, which lists the older
+/// writes that it supersedes. A write enters `writes` only after those older writes are gone from
+/// all journals.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PendingCleanup {
     heads: Vec<(MemberId, Version)>,
@@ -51,9 +52,9 @@ pub(crate) struct JournalView<'a> {
 }
 
 impl SharedEntries {
-    /// Returns the key and the new value of the next shared entry that has changed since this
-    /// method last returned it. This method can also queue deletions of obsolete writes in
-    /// `effects`. `me` identifies this node.
+    /// Takes the next unreported change of a shared entry, and returns the key and the new value.
+    /// The method may also queue effects that delete obsolete writes from this node's journal. `me`
+    /// identifies this node.
     pub(crate) fn poll_change(
         &mut self,
         me: Option<&MemberId>,
@@ -72,7 +73,7 @@ impl SharedEntries {
         None
     }
 
-    /// Checks whether this node's journal has writes of `key` that need cleanup.
+    /// Adds `key` to `cleanup_candidates` if this node's journal may have obsolete writes of `key`.
     fn find_obsolete(&mut self, me: Option<&MemberId>, key: &SharedKey) {
         self.cleanup_candidates.remove(key);
         let (Some(me), Some(entry)) = (me, self.entries.get(key)) else { return };
@@ -80,10 +81,9 @@ impl SharedEntries {
         let own = entry.of(me).count();
         if 0 < own && entry.latest().filter(is_final).count() < own {
             self.cleanup_candidates.insert(key.clone());
-            // If a tombstone supersedes values in this node's journal, remove these values
-            // immediately. A peer may drop the tombstone from its journal once this node has
-            // acknowledged the tombstone. A value that was still in this node's journal would then
-            // become visible again.
+            // If a delete supersedes values in this node's journal, remove these values
+            // immediately. A peer may drop the delete from its journal once this node has
+            // acknowledged the delete. Any remaining value would then become visible again.
             let deleted = entry.outdated(me, |_| false);
             self.effects.extend(deleted.map(|dot| delete(key, dot)));
         }
@@ -158,8 +158,8 @@ impl SharedEntries {
         self.effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
     }
 
-    /// Returns the writes of `key` that are neither superseded nor in the journal of a live member.
-    /// A member must copy these writes into its own journal to preserve them. `is_living` tells
+    /// Returns the current (not superseded) writes of `key` that are in no live member's journal. A
+    /// member must copy these writes into its own journal to preserve them. `is_living` tells
     /// whether a member is live.
     pub(crate) fn orphans(
         &self,
@@ -176,15 +176,15 @@ impl SharedEntries {
 
     /// Removes obsolete writes from this node's journal.
     ///
-    /// A delete is a write that deletes its key. This node removes a delete in two steps. The first
-    /// step waits until every member has the delete, and no journal contains a write that the
-    /// delete supersedes. This node then records the head (latest version) of each journal. The
-    /// second step waits until every member has copied all journals up to these heads. No copy of a
+    /// This node removes a delete (a write that deletes its key) in two steps. The first step
+    /// waits until every member has the delete, and the writes that it supersedes are gone from
+    /// all journals. This node then records the head (latest version) of each journal. The second
+    /// step waits until every member has copied all journals up to these heads. No copy of a
     /// journal can then bring back a superseded write, so this node removes the delete.
     ///
     /// A write that sets a value also lists the writes that it supersedes. This node removes that
-    /// list in the same two steps. This node removes a delete or a list only if the write has a
-    /// version of at most `old` in this node's journal.
+    /// list in the same two steps. This node removes deletes and lists only up to version `old`
+    /// of its journal.
     pub(crate) fn handle_heartbeat(
         &mut self,
         me: &MemberId,
@@ -225,8 +225,8 @@ impl SharedEntries {
         }
     }
 
-    /// Cleans up the write `dot` in this node's journal. If the write deletes its key, removes the
-    /// whole write. If the write sets a value, removes only its list of superseded writes.
+    /// Cleans up the write with the id `dot` in this node's journal. A delete is removed. Any
+    /// other write keeps its value, but loses `seen`, the list of the writes that it replaced.
     fn clean_up(&mut self, me: &MemberId, key: &SharedKey, dot: Dot) {
         let value = self.entries[key].get(me, dot).and_then(|write| write.value.clone());
         self.effects.push_back(if value.is_some() {

@@ -49,8 +49,8 @@ fn settings(budget: DeltaLimits, push_to_all_max: usize) -> ReplicationSettings 
     }
 }
 
-/// Several nodes and the messages in flight between them. Records all writes of each node, and the
-/// content that readers on each node saw.
+/// Several nodes and the messages in flight between them. Records each node's writes, and the
+/// entries that were visible on each node.
 struct World {
     now: Time,
     nodes: Vec<Replication>,
@@ -70,8 +70,8 @@ impl World {
         Self::relaying(seed, count, budget, 16)
     }
 
-    /// Creates `count` nodes without sessions. Writes are relayed if there are more than
-    /// `push_to_all_max` nodes.
+    /// Creates `count` nodes without sessions. With more than `push_to_all_max` nodes, a writer
+    /// sends its writes to only some nodes, which relay them to the others.
     fn relaying(seed: u64, count: usize, budget: DeltaLimits, push_to_all_max: usize) -> Self {
         let mut world = Self {
             now: Time::ZERO,
@@ -159,8 +159,8 @@ impl World {
         self.drain(index);
     }
 
-    /// Reports a node's latest journal versions to all its peers. The report overtakes the messages
-    /// in flight.
+    /// Reports a node's latest journal versions to all its peers. The report arrives at once,
+    /// before the messages in flight.
     fn heartbeat(&mut self, index: usize) {
         let heads: Vec<(MemberId, Version)> = self.nodes[index]
             .writers()

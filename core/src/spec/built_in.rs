@@ -14,8 +14,8 @@ impl PlacementStrategy for Placement {
         }
     }
 
-    /// Returns `None` for a user-defined strategy, because this enum holds only the name of such a
-    /// strategy. [`Placement::strategy`] returns the implementation.
+    /// Returns `None` for a user-defined strategy, because this enum holds only its name. Use
+    /// [`Placement::strategy`] to get its implementation.
     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
         match self {
             Self::Ring => choice.able().next(),
@@ -32,10 +32,9 @@ impl PlacementStrategy for Placement {
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
             Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
-            // Hysteresis: the margin for keeping a child is twice the margin for accepting one. If
-            // `percent` is 110, a member accepts children up to 110% of its fair share, and keeps
-            // them up to 120%. Otherwise, children would move back and forth whenever a child
-            // starts or ends.
+            // Hysteresis: if `percent` is 110, a member accepts children up to 110% of its fair
+            // share, but keeps them up to 120% (twice the margin). With equal margins, children
+            // would move back and forth whenever a child starts or ends.
             Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }
@@ -55,9 +54,8 @@ fn choose_at_random<'a>(choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
 }
 
 /// Returns a function that tells whether a member has fewer children than its limit. The limit is
-/// the member's share of all children, plus a margin of `factor * (percent - 100)` percent. The
-/// share is proportional to the member's weight. The total number of children includes the child
-/// that is being placed.
+/// the member's share of all children (including the child to place), plus a margin of
+/// `factor * (percent - 100)` percent. The share is proportional to the member's weight.
 fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidate<'_>) -> bool {
     let excess = u64::from(percent).saturating_sub(100).saturating_mul(factor);
     let percent = excess.saturating_add(100);
@@ -70,9 +68,9 @@ fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidat
     }
 }
 
-/// Spreads children that have the same placement key over zones. Members with the same value of the
-/// label `key` form a zone. The function counts the children that share the placement key. It
-/// chooses the zone with the lowest count, and then that zone's member with the lowest count.
+/// Spreads children over zones. Members with the same value of the label `key` form a zone. The
+/// function counts the children that share the new child's `ChildSpec::placement_key`. It chooses
+/// the zone with the lowest count, and then that zone's member with the lowest count.
 fn choose_apart<'a>(choice: &Choice<'a>, key: Option<&str>) -> Option<&'a Candidate<'a>> {
     let zone = |candidate: &Candidate<'a>| key.and_then(|key| candidate.labels.value(key));
     let mut by_zone = Map::new();
@@ -99,8 +97,8 @@ mod tests {
     use crate::types::Labels;
     use crate::types::NodeId;
 
-    /// Describes a member: whether it can run the child, how many children it has, and how many of
-    /// these children have the same placement key.
+    /// Describes a member: whether it can run the new child, how many children it has, and how many
+    /// of them share the new child's `ChildSpec::placement_key`.
     type Row = (bool, usize, usize);
 
     /// Returns the index of the member that `placement` chooses, and the indexes of all members

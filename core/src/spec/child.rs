@@ -12,8 +12,8 @@ use crate::spec::rule::Precedence;
 use crate::spec::strategy::Placement;
 use crate::types::{Blob, ChildId, Name, Scope};
 
-/// The specification of a child. Any node that has registered process code under the name in `kind`
-/// can run the child.
+/// The specification of a child. Any node that has registered an implementation of the process kind
+/// `kind` can run the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ChildSpec {
     /// The kind of the process: the name under which nodes register its code.
@@ -42,9 +42,9 @@ pub struct ChildSpec {
     /// How often the child may fail on a node before that node stops restarting it. `None` sets no
     /// limit.
     pub budget: Option<Budget>,
-    /// The parent of this child, which is another child of the same supervisor. This child ends
-    /// when its parent ends permanently, for example by losing a conflict over a name. Restarts and
-    /// moves of the parent do not end the child.
+    /// The parent of this child, which is another child of the same supervisor. If the parent ends
+    /// permanently, for example by losing a name conflict, this child ends too. Restarts and moves
+    /// of the parent do not end the child.
     pub parent: Option<ChildId>,
     /// Whether the parent fails when this child is quarantined (kept stopped after too many
     /// failures). Restarting the parent ends the quarantine.
@@ -52,14 +52,14 @@ pub struct ChildSpec {
     /// Bytes that a custom conflict rule can compare to choose between two processes. The bytes
     /// never change after the child is started.
     pub precedence: Precedence,
-    /// How the cluster keeps backup copies of the child's state. With `None`, a failure of the
-    /// process or its node loses the state.
+    /// How the cluster keeps backup copies of the child's state. If this field is `None`, the state
+    /// is lost when the process or its node fails.
     pub copies: Option<Copies>,
 }
 
 impl ChildSpec {
     /// Returns the specification of a permanent child with default settings: no name, no placement
-    /// requirements, and a shutdown timeout of 5 s.
+    /// requirements, and 5 s to stop (`grace`).
     pub fn new(kind: impl Into<String>, args: impl Into<Blob>) -> Self {
         Self {
             kind: kind.into(),
@@ -97,8 +97,8 @@ pub struct Budget {
     pub failures: u16,
     /// How long a failure counts towards the budget. Default: 30 s.
     pub within: Duration,
-    /// Number of nodes on which the child must exceed its budget before it is quarantined. Default:
-    /// 3. A value of 0 is treated as 1.
+    /// Number of nodes on which the child must exceed its budget before it is quarantined (stays
+    /// stopped until an operator releases it). Default: 3. A value of 0 is treated as 1.
     pub nodes: u16,
 }
 

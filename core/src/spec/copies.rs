@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 /// After a failover, a move, a failure or a restart, the child's new process starts from the newest
 /// copy. A node with persistent storage also writes its copies to disk.
 ///
-/// Each copy contains the whole state. Before a node starts the child, it asks all members for
-/// their copies. This takes one round trip.
+/// Each copy contains the whole state. Before a node starts the child, it asks all members which
+/// copies they hold. This query takes one round trip.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Copies {
     /// How many workers (members that run children) keep a copy, besides the child's own node.
     /// Default: 1. If fewer workers are connected to the child's node, each of them keeps a copy.
     pub members: u8,
-    /// When the process saves its state.
+    /// Determines when the process saves its state.
     pub trigger: CopyTrigger,
 }
 
 impl Copies {
     /// Saves the state before each reply, so that the effect of every answered message survives the
-    /// crash of one node. A call that changes the state takes one more round trip.
+    /// crash of one node. Saving adds one round trip to each call that changes the state.
     pub const BEFORE_EACH_REPLY: Self = Self { members: 1, trigger: CopyTrigger::BeforeEachReply };
 
     /// Saves the state only when the process requests it.
@@ -35,8 +35,9 @@ impl Copies {
         Self { members: 1, trigger: CopyTrigger::Every(interval) }
     }
 
-    /// Sets how many workers (members that run children) keep a copy of the child's state, besides
-    /// the child's own node. With 0, only the child's own node keeps a copy.
+    /// Sets how many other members keep a copy of the child's state, in addition to the child's own
+    /// node. Only members that run children keep copies. With 0, only the child's own node keeps a
+    /// copy.
     #[must_use]
     pub const fn on(self, members: u8) -> Self {
         Self { members, ..self }
@@ -44,13 +45,14 @@ impl Copies {
 }
 
 /// Determines when a process saves its state with [`Command::SaveCopy`](crate::Command::SaveCopy).
-/// The caller of this crate must trigger the saves.
+/// The code that runs the process must send that command.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub enum CopyTrigger {
     /// The process saves its state explicitly.
     OnRequest,
     /// After handling a message, the process saves its state within this duration.
     Every(Duration),
-    /// The process saves its state after each message, and replies when the copies are stored.
+    /// The process saves its state after each message, and replies only after the copies are
+    /// stored.
     BeforeEachReply,
 }

@@ -10,10 +10,11 @@ use crate::types::{ChildId, ProcessId, Stamp};
 /// The creation time and the id of the child that a process runs.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Origin {
-    /// The time at which the child was created, or the unsupervised process was spawned.
+    /// The time at which the child was created. For an unsupervised process, this is the spawn
+    /// time.
     pub stamp: Stamp,
-    /// The id of the child. An unsupervised process has no child, so this id is derived from the
-    /// node's incarnation and the local id of the process.
+    /// The id of the child. An unsupervised process is not a child, so it gets an id derived from
+    /// its local id and the node's incarnation.
     pub id: ChildId,
 }
 
@@ -47,8 +48,8 @@ pub struct Rank {
     /// The number of planned moves of the child since its last failover. The number is always 0 if
     /// the process needs a lease.
     pub moves: u64,
-    /// The time at which the node of this process claimed the child. For an unsupervised process,
-    /// the time at which the process was spawned.
+    /// The time at which this process's node claimed the child. For an unsupervised process, this
+    /// is the spawn time.
     pub stamp: Stamp,
     /// The id of the process, which makes every rank unique.
     pub process: ProcessId,

@@ -40,8 +40,7 @@ impl Requirement {
     }
 }
 
-/// Why a member cannot run a child. The variants are sorted in the order in which the conditions
-/// are checked.
+/// Why a member cannot run a child. The checks run in the order of the variants.
 #[derive(
     Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize, thiserror::Error,
 )]
@@ -70,25 +69,25 @@ pub enum Exclusion {
     /// An operator has cordoned the member: it keeps its children, but accepts no new ones.
     #[error("is cordoned")]
     Cordoned,
-    /// The member has reached its maximum number of children.
+    /// The member has reached its maximum number of children, or its journal is full.
     #[error("has reached its maximum number of children")]
     Full,
 }
 
 impl Exclusion {
-    /// Returns whether the reason is temporary: the member is full, or an operator has restricted
-    /// the placement.
+    /// Returns whether the exclusion is temporary: the member is full, cordoned or being drained,
+    /// or a rollout excludes it.
     pub(crate) fn is_temporary(&self) -> bool {
         self.ends_runs() || self.allows_runs()
     }
 
-    /// Returns whether this exclusion makes a running child move away from the excluded member,
-    /// because an operator has started a rollout or a drain.
+    /// Returns whether a child that already runs on the excluded member must move away.
     pub(crate) fn ends_runs(&self) -> bool {
         matches!(self, Self::Version | Self::Drained)
     }
 
-    /// Returns whether a child that already runs on the excluded member may stay there.
+    /// Returns whether this exclusion bars only new children from the member. A child that already
+    /// runs there may then stay.
     pub(crate) fn allows_runs(&self) -> bool {
         matches!(self, Self::Cordoned | Self::Full)
     }

@@ -77,9 +77,9 @@ impl<'a> Contender<'a> {
 /// A custom rule that decides which process continues when two processes claim the same child or
 /// name.
 ///
-/// The rule must be a total order, except that it can treat different contenders as equal. The
-/// default order of [`Rank`] breaks such ties. The result must depend only on the arguments, and
-/// not on a clock, randomness or other state.
+/// The rule must order the competing processes (the contenders) consistently, like a comparator for
+/// sorting. Ties are allowed. The default order of [`Rank`] breaks such ties. The result must
+/// depend only on the arguments, and not on a clock, randomness or other state.
 /// [`laws::lawful_rule`](crate::testing::laws::lawful_rule) tests whether a rule is valid. All
 /// nodes must have the same rule: a node refuses peers that have a rule with a different name.
 ///
@@ -88,10 +88,10 @@ impl<'a> Contender<'a> {
 /// If the results of `compare(a, b)` and `compare(b, a)` contradict each other, `a` and `b` are
 /// treated as equal.
 ///
-/// If a rule is cyclic (`a` beats `b`, `b` beats `c`, and `c` beats `a`), nodes with the same
-/// replicated data still choose the same winner for each child or name. However, if processes
-/// compete for several names, every one of these processes can be the loser for some name. A loser
-/// never makes another process stop, so all of them keep running.
+/// A rule is cyclic if `a` beats `b`, `b` beats `c`, and `c` beats `a`. Under a cyclic rule, nodes
+/// with the same replicated data still choose the same winner for each child or name. However, if
+/// processes compete for several names, each process can lose at least one name. All of them then
+/// keep running, because a process that loses any conflict cannot make another process stop.
 ///
 /// If the result depends on more than the arguments, nodes can choose different winners, and the
 /// conflict can stay unresolved.
@@ -127,10 +127,11 @@ pub trait ConflictRule: Send + Sync {
     fn compare(&self, a: &Contender<'_>, b: &Contender<'_>) -> Ordering;
 }
 
-/// The conflict rule of a node. Default: [`Rule::oldest`].
+/// The rule that chooses the winner when two processes claim the same name or child. Default:
+/// [`Rule::oldest`].
 ///
-/// Only the name of a rule is serialized. After deserialization, the code of a custom rule must be
-/// supplied again; see [`Dump::config`](crate::flight::Dump::config).
+/// Only the name of a rule is serialized. After deserialization, the caller must supply a custom
+/// rule again; see [`Dump::config`](crate::flight::Dump::config).
 #[derive(Clone, Default)]
 pub struct Rule(Kind);
 
@@ -141,7 +142,7 @@ enum Kind {
     Newest,
     User {
         name: Arc<str>,
-        /// The code of the rule; `None` after deserialization.
+        /// The rule's implementation. It is `None` after deserialization.
         code: Option<Arc<dyn ConflictRule>>,
     },
 }
@@ -156,8 +157,9 @@ impl Rule {
         Self(Kind::Oldest)
     }
 
-    /// Returns the rule `newest/1`: the process with the later [`Origin`] continues. For two
-    /// processes that run the same child, the result is the same as with `oldest/1`.
+    /// Returns the rule `newest/1`: the process with the later [`Origin`] (creation time) wins a
+    /// conflict. Two processes of the same child normally have equal origins. For equal origins,
+    /// this rule chooses the same winner as `oldest/1`.
     pub const fn newest() -> Self {
         Self(Kind::Newest)
     }
@@ -172,8 +174,8 @@ impl Rule {
         Self(Kind::User { name, code: Some(Arc::new(wrap(code))) })
     }
 
-    /// Returns the name and version of the rule. Nodes with different rule names refuse to connect
-    /// to each other.
+    /// Returns the name of the rule, including its version, for example `oldest/1`. Nodes with
+    /// different rule names refuse to connect to each other.
     pub fn name(&self) -> &str {
         match &self.0 {
             Kind::Oldest => Self::OLDEST,
@@ -188,8 +190,9 @@ impl Rule {
         matches!(self.0, Kind::User { code: None, .. })
     }
 
-    /// Returns the name of the rule if the name is invalid. The name of a custom rule must have 1
-    /// to 64 bytes, contain no control characters, and differ from the built-in names.
+    /// Checks the name of the rule. Returns `None` if the name is valid, and the invalid name
+    /// otherwise. The name of a custom rule must have 1 to 64 bytes, contain no control characters,
+    /// and differ from the built-in names.
     pub(crate) fn invalid_name(&self) -> Option<&str> {
         let name = self.name();
         let is_valid = self.is_built_in()
@@ -211,7 +214,7 @@ impl Rule {
     ///
     /// # Panics
     ///
-    /// Panics if this is a custom rule without its comparison function, as after deserialization.
+    /// Panics if this is a deserialized custom rule, which has no comparison function.
     pub fn compare(&self, a: &Rank, b: &Rank) -> Ordering {
         match &self.0 {
             Kind::Oldest => a.cmp(b),

@@ -23,9 +23,10 @@ use crate::types::{ChildId, Labels, Map, NodeId, check_text};
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Placement {
-    /// Consistent hashing. Walks the hash ring from the child's placement key, and chooses the
-    /// first member that can run the child. Each member's share of the children is proportional to
-    /// its weight. When a member joins or leaves, only its own share of the children moves.
+    /// Consistent hashing. Chooses the first member on the hash ring that can run the child. The
+    /// search starts at the hash of `ChildSpec::placement_key`. Each member's share of the children
+    /// is proportional to its weight. When a member joins or leaves, only its own share of the
+    /// children moves.
     #[default]
     Ring,
     /// A random member, chosen with a probability proportional to its weight.
@@ -40,12 +41,12 @@ pub enum Placement {
         /// count as 100.
         percent: u16,
     },
-    /// Chooses the member with the fewest children that share this child's placement key. In a tie,
-    /// the member that comes first on the consistent-hash ring wins.
+    /// Chooses the member that has the fewest children with the same `ChildSpec::placement_key` as
+    /// this child. In a tie, the member that comes first on the consistent-hash ring wins.
     ///
-    /// A child without a placement key is placed as with `Ring`. Nodes that place children at the
-    /// same time can all choose the same member. Running children do not move to make the
-    /// distribution more even.
+    /// A child without a placement key is placed as with `Ring`. The spread can be uneven, because
+    /// nodes that place children at the same time may choose the same member. Running children are
+    /// not rebalanced.
     #[non_exhaustive]
     Spread {
         /// The key of a label, for example `zone`. Members with the same value of the label form a
@@ -94,11 +95,11 @@ impl Placement {
 ///
 /// The result should depend only on the arguments, so that a replay or a simulation gets the same
 /// result. Use [`Choice::chance`] instead of another source of randomness. Different nodes need not
-/// get the same result for a child.
+/// choose the same member for a child.
 ///
 /// A panic of the strategy unwinds out of [`Node::handle`](crate::Node::handle). The crate `ordu`
-/// catches and logs the panic. After a panic, a running child stays on its member, and a child that
-/// is not running waits, as if the strategy had returned `None`.
+/// catches and logs the panic. A running child then stays on its member. Any other child waits, as
+/// if the strategy had returned `None`.
 ///
 /// # Example
 ///
@@ -153,8 +154,8 @@ pub struct Choice<'a> {
     pub child: ChildId,
     /// The specification of the child to place.
     pub spec: &'a ChildSpec,
-    /// All members that are up, in the order in which consistent hashing ranks them for the child's
-    /// placement key.
+    /// All members that are up, in their order on the consistent-hash ring. The order starts at the
+    /// hash of `ChildSpec::placement_key`.
     pub candidates: &'a [Candidate<'a>],
     /// The member that calls the strategy.
     pub me: &'a NodeId,
@@ -163,7 +164,7 @@ pub struct Choice<'a> {
 }
 
 impl<'a> Choice<'a> {
-    /// Creates the input of a strategy for a test. [`chance`](Self::chance) is 0.
+    /// Creates a `Choice` for testing a placement strategy. Sets [`chance`](Self::chance) to 0.
     pub const fn new(
         child: ChildId,
         spec: &'a ChildSpec,
@@ -173,7 +174,7 @@ impl<'a> Choice<'a> {
         Self { child, spec, candidates, me, chance: 0 }
     }
 
-    /// Iterates over the members that can run the child, in their order on the consistent hash
+    /// Iterates over the members that can run the child, in their order on the consistent-hash
     /// ring.
     pub fn able(&self) -> impl Iterator<Item = &'a Candidate<'a>> + use<'a> {
         self.candidates.iter().filter(|candidate| candidate.able)
@@ -193,19 +194,19 @@ pub struct Candidate<'a> {
     /// How many children run on the member or are assigned to it, as far as the calling node knows.
     /// The count covers all supervisors, and excludes the child to place.
     pub children: usize,
-    /// How many of `children` have the same supervisor and placement key as the child to place. The
-    /// count omits children that use `Placement::Ring`. The count is 0 if the child to place has no
-    /// placement key.
+    /// How many of `children` have the same supervisor and `ChildSpec::placement_key` as the child
+    /// to place. The count omits children that use `Placement::Ring`. The count is 0 if the child
+    /// to place has no placement key.
     pub with_same_key: usize,
-    /// Whether the member can run the child. The member must have the child's code, meet the
-    /// child's requirements, and be below its maximum number of children. The child must not have
-    /// exceeded its restart budget on the member. If the child needs a lease, the member must also
-    /// be able to get one.
+    /// Whether the member can run the child. The member must have registered the child's process
+    /// kind. It must meet the child's requirements, and have room for another child. The child must
+    /// not have exceeded its restart budget on the member. If the child needs a lease, the member
+    /// must also be able to get one.
     pub able: bool,
 }
 
 impl<'a> Candidate<'a> {
-    /// Creates a candidate for a test. The candidate has no children, and [`able`](Self::able) is
+    /// Creates a candidate for a test. It has no children, and its field [`able`](Self::able) is
     /// `true`.
     pub const fn new(node: &'a NodeId, labels: &'a Labels) -> Self {
         Self { node, labels, weight: Weight::DEFAULT, children: 0, with_same_key: 0, able: true }
@@ -295,8 +296,8 @@ impl Weight {
     /// spread about as evenly as by random assignment.
     pub const DEFAULT: Self = Self(256);
 
-    /// Returns the weight with the given number of points, or `None` if the number is outside
-    /// `1..=4096`.
+    /// Creates a weight of `points` points on the consistent-hash ring. Returns `None` if `points`
+    /// is outside `1..=4096`.
     pub const fn new(points: u16) -> Option<Self> {
         if points == 0 || points > Self::MAX { None } else { Some(Self(points)) }
     }

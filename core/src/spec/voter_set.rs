@@ -23,7 +23,7 @@ pub struct VoterSet {
     /// The voters, 1 to 7 nodes.
     #[serde(deserialize_with = "crate::codec::ordered::set")]
     pub nodes: BTreeSet<NodeId>,
-    /// Hashes of this voter set's predecessors: the cluster's initial voter set, and up to 15 of
+    /// Hashes of this voter set's predecessors: the first voter set in its history, and up to 15 of
     /// the most recent voter sets.
     pub lineage: Vec<u64>,
 }
@@ -44,8 +44,8 @@ impl VoterSet {
     }
 
     /// Returns whether this voter set equals `other` or is a later version of `other`. The voters
-    /// agree on one set per epoch (version number). If two sets descend from the same first set
-    /// (`origin`), the set with the higher epoch therefore descends from the other.
+    /// agree on one set per epoch (version number). So if two sets descend from the same initial
+    /// set (`origin`), the one with the higher epoch is the later version.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         let fingerprint = other.fingerprint();
         let is_later = other.epoch < self.epoch;
@@ -154,7 +154,7 @@ impl VoterRecord {
 )]
 pub struct VoterRecordError;
 
-/// The content, at startup, of the durable store in which a node keeps its `VoterRecord`.
+/// The state, at startup, of the durable store that holds a node's `VoterRecord`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub enum VoterStore {
     /// The node has no store for its `VoterRecord`. Without a store, a node cannot vote on changes

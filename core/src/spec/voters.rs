@@ -18,10 +18,10 @@ const MILLION: u32 = 1_000_000;
 
 /// The nodes that grant leases, and the settings of leases.
 ///
-/// Voters are configured, and not derived from the membership. If the voters were the members that
-/// a node sees, each side of a network split could form its own majority. All nodes must have the
-/// same `Voters` configuration. A node refuses peers with a different one. At run time, a majority
-/// of the voters can add or remove one voter at a time ([`VoterChange`](crate::VoterChange)).
+/// Voters are configured, and not derived from the membership. Otherwise, each side of a network
+/// split could form its own majority. All nodes must have the same `Voters` configuration. A node
+/// refuses peers with a different one. At run time, a majority of the voters can add or remove one
+/// voter at a time ([`VoterChange`](crate::VoterChange)).
 ///
 /// Two leases on the same child or name never overlap if these conditions hold:
 /// * All running nodes have the same configuration. To change the lease duration or the voters in
@@ -32,9 +32,9 @@ const MILLION: u32 = 1_000_000;
 /// * No two running nodes have the same voter id.
 /// * Every restart of a voter must create a new [`Node`](crate::Node) value. A voter with
 ///   persistent storage must restart with the last record that it stored
-///   ([`VoterStore`](crate::VoterStore)). Once the voter set has changed, a former or current voter
-///   that loses this record must not restart with its old configuration. It needs either a new node
-///   id, or the current voter set and its `epoch`.
+///   ([`VoterStore`](crate::VoterStore)). If the voter set has ever changed, a current or former
+///   voter that loses this record must not restart with its old configuration. Give the node either
+///   a new node id, or the current voter set and its `epoch`.
 ///
 /// Leases are safe even if clocks show different times or nodes pause. They are also safe if
 /// messages are delayed, lost, duplicated or reordered.
@@ -47,7 +47,8 @@ pub struct Voters {
     pub nodes: BTreeSet<NodeId>,
     /// The duration of a lease, measured from the time of the lease request. Range: 200 ms to 1 h.
     /// Default: 5 s. A lease is renewed five times within its duration. With shorter leases, the
-    /// children of a failed node restart sooner. Longer leases tolerate longer network failures.
+    /// children of a failed node restart sooner. With longer leases, children survive longer
+    /// network failures.
     pub lease: Duration,
     /// How far the rate of a node's clock may deviate from true time, in parts per million.
     /// Default: 10,000 (1 %). Maximum: 100,000. With a higher value, voters wait longer before they
@@ -67,9 +68,9 @@ impl Voters {
         self.nodes.len() / 2 + 1
     }
 
-    /// Returns the duration of a voter's promise, measured on the voter's clock. After granting a
-    /// lease to one node, the voter promises to refuse that lease to all other nodes. The promise
-    /// outlasts the lease, even if the voter's clock runs fast and the holder's clock slow.
+    /// Returns how long a voter refuses a lease to all other nodes after granting it to one node.
+    /// This *promise* is timed on the voter's clock. The promise outlasts the lease, even if the
+    /// voter's clock runs fast and the lease holder's clock runs slow.
     ///
     /// A voter that has just started grants no leases for the duration of a promise, because it has
     /// forgotten its earlier promises.
@@ -174,10 +175,10 @@ pub enum VotersError {
         /// The configured epoch.
         epoch: u64,
     },
-    /// The configured bound on clock drift is too high for leases.
+    /// The configured bound on the clock rate error is too high for leases.
     #[error("clock rate error of {ppm} ppm is too high for leases; use at most {most}")]
     RateError {
-        /// The configured error of the clock rate, in parts per million.
+        /// The configured bound on the clock rate error, in parts per million.
         ppm: u32,
         /// The maximum permitted error of the clock rate, in parts per million.
         most: u32,
@@ -189,7 +190,7 @@ pub enum VotersError {
 /// A store can use the token to reject writes of a process that no longer holds its lease. The
 /// store remembers the highest token that it has seen, and rejects writes with lower tokens.
 ///
-/// In two cases, a later token is higher only if the wall clocks are accurate enough:
+/// In two cases, the order of the tokens depends on accurate wall clocks:
 /// * A voter was restarted or replaced after it granted the earlier lease. The later token is still
 ///   higher if wall clocks differ by less than the duration of a lease.
 /// * The leased name was unused for ten minutes, so the voters have forgotten its earlier tokens.
@@ -241,9 +242,10 @@ mod tests {
                 let promise = Voters { lease, rate_error_ppm, ..voters(3) }.promise();
                 let slow = u128::from(MILLION - rate_error_ppm);
                 let fast = u128::from(MILLION + rate_error_ppm);
-                // A voter's promise to refuse other nodes must outlast the lease. In true time, the
-                // promise lasts at least `promise / fast`, and the lease lasts at most `lease /
-                // slow`.
+                // A voter's promise to refuse other nodes must outlast the lease. In the worst
+                // case, the voter's clock runs fast and the lease holder's clock runs slow. On an
+                // exact clock, the promise then lasts `promise / fast`, and the lease lasts
+                // `lease / slow`.
                 assert!(
                     promise.as_micros() * slow > lease.as_micros() * fast,
                     "{rate_error_ppm} {lease:?} {promise:?}"

@@ -44,8 +44,8 @@ impl ChildClaim {
     }
 }
 
-/// An announcement by a member that it keeps the state of a stopped process, so that the child's
-/// next process can fetch that state.
+/// A member's announcement that it holds the state of a child's stopped process. The child's next
+/// process can fetch the state from that member.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Handover {
     pub(crate) member_id: MemberId,
@@ -74,8 +74,8 @@ pub(crate) struct DeletedClaim {
 /// The state of a child, from all journals that this node holds.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Child {
-    /// The specification of the child. `None` until the specification arrives, and after the child
-    /// has ended and stopped.
+    /// The specification of the child. It is `None` until the specification arrives. It becomes
+    /// `None` again once the child has ended and its process has stopped.
     pub(crate) spec: Option<SpecEntry>,
     pub(crate) parent: Option<ChildId>,
     pub(crate) spec_journals: Vec<MemberId>,
@@ -93,8 +93,8 @@ pub(crate) struct Child {
     pub(crate) history: Vec<ChildMove>,
     /// The nodes on which the child has exceeded its restart budget, sorted by id.
     pub(crate) given_up: Vec<GivenUp>,
-    /// The child's process, as reported by lookups. The outer `None` means that lookups do not find
-    /// the child. The inner `None` means that no process runs the child.
+    /// The result of a lookup of the child. `None` means that a lookup does not find the child.
+    /// `Some(None)` means that a lookup finds the child, but no process runs it.
     pub(crate) shown: Option<Option<ProcessId>>,
 }
 
@@ -120,8 +120,8 @@ impl Child {
         self.visible_claims().next().is_some()
     }
 
-    /// Returns the member on which a process of this child has received the state that an earlier
-    /// process handed over, if any. `id` identifies that handover.
+    /// Returns the member on which a process of this child has received the state `id`. An earlier
+    /// process of the child handed that state over.
     pub(super) fn recipient_of(&self, id: HandoverId) -> Option<&MemberId> {
         let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
@@ -136,8 +136,8 @@ impl Child {
         self.unreceived().filter(move |handover| handover.visible && is_valid(handover))
     }
 
-    /// Iterates over the handovers of state that no process has received, according to
-    /// `recipient_of`.
+    /// Iterates over the states that earlier processes of the child have handed over, but that no
+    /// process has received. For these states, `recipient_of` returns `None`.
     fn unreceived(&self) -> impl Iterator<Item = &Handover> {
         let claims = self.visible_claims().map(|claim| &claim.entry.includes);
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
@@ -146,7 +146,7 @@ impl Child {
         self.handovers.iter().filter(move |handover| !received.contains(&handover.id()))
     }
 
-    /// Returns whether the child is running, and its previous run was on `node`.
+    /// Returns `true` if the child is running and its previous run was on `node`.
     pub(super) fn has_just_moved_from(&self, node: &NodeId) -> bool {
         let last = self.deleted_claim.as_ref().filter(|last| last.node == *node);
         let epoch = last.and_then(|last| last.epoch.checked_add(1));
@@ -178,16 +178,17 @@ impl Child {
         claims.chain(self.deleted_claim.as_ref().map(|deleted| deleted.epoch)).max().unwrap_or(0)
     }
 
-    /// Returns the member that the placement strategy most recently chose for this child, skipping
-    /// members that fail `is_able`. Ignores a choice if the member that made it is down.
+    /// Returns the member that the placement strategy most recently chose for this child. Skips
+    /// chosen members for which `is_able` returns `false`. Also ignores choices made by a member
+    /// that is now down.
     fn latest_choice(&self, is_able: impl Fn(&NodeId) -> bool) -> Option<&NodeId> {
         let visible = self.assigned.iter().filter(|assigned| assigned.visible);
         let choices = visible.map(|assigned| &assigned.entry).filter(|choice| is_able(&choice.to));
         choices.max_by_key(|&choice| (choice.stamp, &choice.to)).map(|choice| &choice.to)
     }
 
-    /// Returns the member that the placement strategy has chosen most recently for the child. Skips
-    /// members that cannot run the child, or for which `can_claim` returns `false`.
+    /// Returns the member that the placement strategy has chosen most recently for the child.
+    /// Considers only members that can run the child and that pass `can_claim`.
     pub(super) fn chosen(
         &self,
         candidate_set: &CandidateSet,
@@ -197,8 +198,8 @@ impl Child {
         self.latest_choice(|node| is_able(node) && can_claim(node))
     }
 
-    /// Returns the location of the child, for counting the children on each node. The location is
-    /// the node that claims the child, or else the node that the placement strategy has chosen.
+    /// Returns the node that claims the child, or else the node that the placement strategy has
+    /// chosen. The child counts toward that node's load.
     pub(crate) fn location(&self, scope: Scope) -> Option<ChildLocation> {
         let claimed = self.visible_claims().next().map(|claim| claim.member_id.node());
         let chosen = || self.latest_choice(|_| self.active_spec().is_some());
@@ -206,19 +207,20 @@ impl Child {
         Some(ChildLocation { node, group: self.group(scope) })
     }
 
-    /// Returns the child's supervisor and placement key. Returns `None` if the child has no
-    /// placement key, or uses the default placement by hash ring.
+    /// Returns the child's supervisor and its `ChildSpec::placement_key`. Returns `None` if the
+    /// child has no placement key, or uses the default placement by hash ring.
     pub(crate) fn group(&self, scope: Scope) -> Option<PlacementGroup> {
         let spec = &self.spec.as_ref().filter(|entry| !entry.spec.placement.is_ring())?.spec;
         Some((scope, spec.placement_key.clone()?))
     }
 
-    /// Returns whether the child may still run on a member that this node does not see. The child
-    /// must have no claim from a member that is up.
+    /// Returns whether the child may still run on a member that this node does not see. Call this
+    /// only if no member that is up claims the child.
     ///
     /// A member that seems down may still run a child that it claims. During a network partition, a
-    /// claim may also be unknown to this node. This node suspects an unknown claim if the child was
-    /// claimed before, or if only members that are down have its specification.
+    /// member may also have made a claim that this node has not received. This node assumes such a
+    /// claim if an earlier claim on the child was deleted. It also assumes one if only down members
+    /// store the child's specification.
     pub(crate) fn may_run_unseen(&self, context: &Context<'_>) -> bool {
         let is_of_others = || {
             self.deleted_claim.is_some()
@@ -228,7 +230,7 @@ impl Child {
             || !context.candidate_set.cluster_health().is_complete && is_of_others()
     }
 
-    /// Returns the latest of the child's claims by members that are down. If there is no such
+    /// Returns the latest claim on this child from a member that is down. If there is no such
     /// claim, returns the last deleted claim.
     pub(super) fn last_claim(&self) -> Option<DeletedClaim> {
         let hidden = self.claims.iter().filter(|claim| !claim.visible);
@@ -239,8 +241,9 @@ impl Child {
             .or_else(|| self.deleted_claim.clone())
     }
 
-    /// Returns why the child's next process starts, the number of failovers, and the number of
-    /// moves since the last failover. Both numbers include the next start.
+    /// Returns the reason for the child's next start, the number of failovers, and the number of
+    /// moves since the last failover. If the next start is a failover or a move, it is already
+    /// counted.
     pub(super) fn succession(&self) -> (StartReason, u32, u64) {
         let Some(last) = self.last_claim() else { return (StartReason::Fresh, 0, 0) };
         let is_lost =
@@ -252,7 +255,8 @@ impl Child {
         }
     }
 
-    /// Returns why the child's last start failed. Returns `None` if the child has ever run.
+    /// Returns why the child's last start failed. Returns `None` once the child has run or has
+    /// ended.
     pub(crate) fn start_failure(&self) -> Option<&str> {
         let mut visible = self.visible_claims();
         if self.end.is_some() || visible.clone().any(|claim| claim.entry.running) {
@@ -261,20 +265,22 @@ impl Child {
         visible.find_map(|claim| claim.entry.failure.as_deref())
     }
 
-    /// Returns whether the child lost its last process through a node failure or an expired lease.
+    /// Returns whether the child's most recent process was lost, because its node failed or its
+    /// lease expired.
     pub(crate) fn is_lost(&self) -> bool {
         self.succession().0 == StartReason::FailedOver
     }
 
-    /// Returns the winning claim among the members that are up. A claim with a running process
-    /// beats a claim without one, and `rule` breaks ties.
+    /// Returns the winning claim on this child, ignoring members that are not up. A claim with a
+    /// running process beats a claim without one, and `rule` breaks ties.
     fn best_claim(&self, rule: &Rule) -> Option<&ChildClaim> {
         self.visible_claims().min_by(|a, b| {
             b.entry.running.cmp(&a.entry.running).then_with(|| rule.compare(&a.rank(), &b.rank()))
         })
     }
 
-    /// Returns the incarnation that has the winning claim, among the incarnations that are up.
+    /// Returns the incarnation with the winning claim on the child. Ignores incarnations that are
+    /// not up.
     pub(crate) fn runner(&self, rule: &Rule) -> Option<&MemberId> {
         self.best_claim(rule).map(|claim| &claim.member_id)
     }
@@ -313,8 +319,9 @@ impl Child {
         }
     }
 
-    /// Returns the member that must start the child, or must choose another member to start it.
-    /// Returns `None` if no member can run the child, or if the child has failed on too many nodes.
+    /// Returns the member that is responsible for starting the child. That member either starts the
+    /// child itself or chooses another member. Returns `None` if no member can run the child, or if
+    /// the child has failed on too many nodes.
     pub(crate) fn owner<'a>(
         &'a self,
         id: ChildId,
@@ -326,16 +333,15 @@ impl Child {
         let place = self.placement_key(id);
         let is_able = |node: &&NodeId| self.exclusion(node, candidate_set).is_none();
         self.chosen(candidate_set, |_| true)
-            // Try the first member on the hash ring separately. That member can usually run the
-            // child, and finding it requires no allocation.
+            // Try the hash ring's first choice for this child separately. That member can usually
+            // run the child, and finding it requires no allocation.
             .or_else(|| candidate_set.ring.owner(&place).filter(is_able))
             .or_else(|| candidate_set.ring.candidates(&place).find(is_able))
     }
 
-    /// Returns whether the child is in quarantine. No node starts a quarantined child. If a child
-    /// fails too often on a node, that node gives up and no longer restarts the child. The
-    /// quarantine begins once `budget.nodes` nodes have given up, or once no other node could run
-    /// the child.
+    /// Returns whether the child is in quarantine. No node starts a quarantined child. A node gives
+    /// up restarting a child that fails there too often. The quarantine begins once `budget.nodes`
+    /// nodes, or all nodes that could run the child, have given up.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
@@ -346,7 +352,8 @@ impl Child {
                 || self.checked_candidates(id, candidate_set).all(is_impossible))
     }
 
-    /// Returns whether the child makes its parent fail, because the child is in quarantine.
+    /// Returns whether the child makes its parent fail. It does if its specification sets
+    /// `escalates` and it is quarantined after too many failures.
     pub(super) fn escalates(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let escalates = self.active_spec().is_some_and(|spec| spec.escalates);
         escalates && self.is_in_quarantine(id, candidate_set)
@@ -366,24 +373,25 @@ impl Child {
         chosen.unwrap_or_else(|| Blob::from(id.to_bytes().as_slice()))
     }
 
-    /// Returns the process that runs the child, if any. Returns `None` if the child has ended.
+    /// Returns the process that runs the child. Returns `None` once the child is recorded as ended.
     pub(crate) fn process(&self, rule: &Rule) -> Option<ProcessId> {
         self.shown_process(rule).flatten()
     }
 
-    /// Returns the process that runs the child, if any. The outer `None` means that the child has
-    /// no specification yet or has ended.
+    /// Returns the process that runs the child. The inner `Option` is `None` if no process runs it
+    /// now. The outer one is `None` if the child has ended or has no specification yet.
     pub(crate) fn shown_process(&self, rule: &Rule) -> Option<Option<ProcessId>> {
         self.active_spec().map(|_| self.running(rule))
     }
 
-    /// Returns the process that runs the child, if any, even if the child has ended.
+    /// Returns the child's running process. Unlike `process`, this method also returns a process
+    /// that is still running after the child was recorded as ended.
     pub(crate) fn running(&self, rule: &Rule) -> Option<ProcessId> {
         let running = self.best_claim(rule).filter(|claim| claim.entry.running);
         running.map(|claim| claim.rank().process)
     }
 
-    /// Describes the child for lookups, with `process` as its current process.
+    /// Returns the user-facing description of the child, with `process` as its current process.
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
         let spec = &self.spec.as_ref()?.spec;
         let name = spec.name.as_ref().map(|(_, name)| name.clone());

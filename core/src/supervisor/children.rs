@@ -10,9 +10,9 @@ use crate::supervisor::loads::{ChildLocation, Loads};
 use crate::types::{ChildId, ChildKey, Name, ProcessId, Scope, Set, Table, TableSecret};
 use crate::wire::entry::SpecEntry;
 
-/// The maximum length of a chain "child A was merged into B, B into C" that `merged_into` follows.
-/// The chain can be a cycle, because the two sides of a network split can merge two children in
-/// opposite directions.
+/// The maximum number of merges that `merged_into` follows. Merges form a chain if child A was
+/// merged into B, and B later into C. The chain can be a cycle, because the two sides of a network
+/// split can merge two children in opposite directions.
 const MERGES_MAX: usize = 16;
 
 /// All children in the journals that this node holds.
@@ -24,9 +24,9 @@ const MERGES_MAX: usize = 16;
 /// * `reserved` contains the names of the children that have a specification and have not ended.
 /// * `ended` contains the children that have ended.
 /// * `given_up` contains the children that have exceeded their restart budget on at least one node.
-/// * `nested` pairs each child with its parent, if any, until the child has ended and its process
-///   has stopped.
-/// * `loads` counts each child toward the load of the node in its [`Child::location`].
+/// * `nested` contains a (parent, child) pair for each child that has a parent. The pair is removed
+///   once the child has ended and its process has stopped.
+/// * `loads` counts the children on each node, according to [`Child::location`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Children {
     /// The children are boxed, so that the table stays small and grows quickly.
@@ -115,16 +115,17 @@ impl Children {
         nested.map(|(_, key)| *key)
     }
 
-    /// Iterates over the children that have `name` in their specification and have not ended.
-    /// Covers all supervisors. Includes children that are not running.
+    /// Iterates over the children that have `name` in their specification and have not ended. The
+    /// result includes the children of all supervisors, whether they are running or not.
     pub(crate) fn reservers(&self, name: &(Scope, Name)) -> impl Iterator<Item = &ChildKey> {
         self.reserved.get(name).into_iter().flatten()
     }
 
-    /// Sets the result of lookups for the child `key`.
+    /// Sets the lookup result for the child `key`.
     pub(super) fn set_shown(&mut self, key: ChildKey, shown: Option<Option<ProcessId>>) {
         if shown.is_some() {
-            // Skip `Self::change`, because no index depends on `shown`.
+            // `Self::change` would also update the indexes. Bypass it, because no index depends on
+            // `shown`.
             self.table.get_or_default(&key).shown = shown;
         } else {
             // `Self::change` also removes the child if no journal has an entry for it.
@@ -190,8 +191,8 @@ impl Indexed {
     }
 }
 
-/// Replaces the index entry `before` with `after`, if they differ. `set` inserts or removes an
-/// entry.
+/// Replaces the index entry `before` with `after`, if they differ. `set(entry, true)` inserts an
+/// entry, and `set(entry, false)` removes it.
 fn update<T: PartialEq>(before: Option<T>, after: Option<T>, mut set: impl FnMut(T, bool)) {
     if before != after {
         before.into_iter().for_each(|entry| set(entry, false));

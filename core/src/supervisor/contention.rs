@@ -9,8 +9,8 @@
 //!       └────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The members take turns to request the lease, in their order on the hash ring: each member waits
-//! `STEP` longer than the previous member. A later member can thus take over if the first member
+//! The members take turns to request the lease, in their order on the hash ring. Each member waits
+//! `STEP` longer than the previous one. A later member can thus take over if the first member
 //! cannot reach a majority of the voters. A member that sees a claim on the child requests no
 //! lease. If two members request the lease at the same time, the member that is later in the order
 //! withdraws its request. A member that gets no majority of the voters withdraws its request, and
@@ -32,8 +32,8 @@ use crate::types::{ChildId, ChildKey, NodeId, Scope, Time};
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::ClaimKey;
 
-/// The delay between two members' turns to request the lease on a child. The members take turns in
-/// their order on the hash ring.
+/// Members take turns to request the lease on a child, in their order on the hash ring. This is the
+/// delay between two turns.
 const STEP: Duration = Duration::from_millis(100);
 
 /// Whether this node should claim a child now.
@@ -41,10 +41,11 @@ const STEP: Duration = Duration::from_millis(100);
 pub(super) enum ClaimTurn {
     /// This node is the preferred member for the child, and decides where the child runs.
     Owns,
-    /// This node should claim the child, because the members with an earlier turn have not claimed
-    /// it in time.
+    /// This node should claim the child. Members take turns to claim a child, and the members
+    /// before this node have not claimed it in time.
     StandsIn,
-    /// Another member should claim the child, or this node must wait for its turn.
+    /// This node must not claim the child now. Either another member should claim it, or this node
+    /// must wait before it requests the child's lease.
     Waits,
     /// No member can run the child.
     Nowhere,
@@ -52,8 +53,9 @@ pub(super) enum ClaimTurn {
 
 impl Supervisor {
     /// Returns whether this node should claim the unclaimed child `key`. Members take turns to
-    /// request the child's lease. If the turn of this node comes later, this method sets a timer.
-    /// If the child needs no lease, members take no turns: only [`Child::owner`] claims the child.
+    /// request the child's lease. If this node must wait for its turn, the method sets a timer. If
+    /// the child needs no lease, members take no turns: only the member returned by
+    /// [`Child::owner`] claims the child.
     pub(super) fn turn(&mut self, context: &Context<'_>, key: ChildKey) -> ClaimTurn {
         let child = self.children.child(&key).expect("unclaimed children are known");
         let owner = || child.owner(key.1, context.candidate_set);
@@ -88,10 +90,9 @@ impl Supervisor {
         if place == 0 { ClaimTurn::Owns } else { ClaimTurn::StandsIn }
     }
 
-    /// Returns whether `node` can claim children of the supervisor `scope`. If these children need
-    /// leases, `node` must have announced that it can get a lease. The local node skips this check,
-    /// because its own last announcement may be outdated. The result for the local node is always
-    /// `true`.
+    /// Returns whether `node` can claim children of the supervisor `scope`. If the children need
+    /// leases, a remote node must have announced that it can get a lease. The result for the local
+    /// node is always `true`, because its own last announcement may be outdated.
     pub(super) fn can_claim(&self, context: &Context<'_>, scope: Scope, node: &NodeId) -> bool {
         !context.config.is_exclusive(scope)
             || context.candidate_set.can_lease(node)
@@ -123,16 +124,16 @@ impl Supervisor {
         }
     }
 
-    /// Withdraws each pending lease request for which another member now takes precedence. Members
-    /// take turns to request a lease, and a membership change can reorder the turns.
+    /// Withdraws each pending lease request if another member claims the child and now has an
+    /// earlier turn. A membership change can reorder the turns in which members request a lease.
     pub(crate) fn recheck_requests(&mut self, context: &Context<'_>) {
         for key in self.instance_index.awaiting_lease.clone() {
             self.withdraw_if_outranked(context, key);
         }
     }
 
-    /// Starts the process `number`, because its lease was granted. The argument `until` is the
-    /// expiry time of the lease.
+    /// Starts the process with the local id `number`, because its lease was granted. The argument
+    /// `until` is the expiry time of the lease.
     pub(crate) fn handle_granted(&mut self, context: &mut Context<'_>, number: u64, until: Time) {
         let Some(instance) = self.instances.get(&number) else { return };
         if instance.phase != RunPhase::AwaitingLease {
@@ -144,14 +145,16 @@ impl Supervisor {
         self.start_or_fetch(context, number, Some(until));
         let child = self.children.child(&key).expect("claimed children are known");
         // Schedule rebalancing if the hash ring prefers another node for the child. Skip children
-        // with other placement strategies, because the journal entry that names their preferred
-        // node may already be deleted.
+        // that the ring does not place. The journal entry that names their preferred node may
+        // already be deleted.
         if is_first && self.is_placed_by_ring(&key) {
             self.misplaced_since =
                 match place_of(child, key.1, context.candidate_set, context.me.node()) {
                     Some(0) => self.misplaced_since,
                     Some(_) => Some(context.now),
-                    // The child may have filled this node. That must not postpone other moves.
+                    // This node no longer qualifies for the child, perhaps only because the child
+                    // has filled it to capacity. Restarting the rebalancing delay would postpone
+                    // other children's moves.
                     None => self.misplaced_since.or(Some(context.now)),
                 };
         }
@@ -176,8 +179,8 @@ impl Supervisor {
     }
 
     /// Withdraws the lease request of the process `number`, because no majority of the voters
-    /// granted it. This node can request the lease again after a back-off. The new request will
-    /// have a higher ballot than the argument `ballot`.
+    /// granted it. This node can request the lease again after a back-off. `ballot` is the highest
+    /// ballot (as in Paxos) that the voters have reported. The next request uses a higher one.
     ///
     /// `is_outbid` means that voters refused the request only because another request had a higher
     /// ballot. The back-off is shorter in that case.
@@ -190,10 +193,9 @@ impl Supervisor {
         }
     }
 
-    /// Withdraws this node's pending lease request for the child `key` if another member takes
-    /// precedence. A member takes precedence if it already runs the child. A member also takes
-    /// precedence if it claims the child and has a lower position than this node, according to
-    /// `place_of`.
+    /// Withdraws this node's pending lease request for the child `key` if another member already
+    /// runs the child. Also withdraws it if another member claims the child and ranks before this
+    /// node in `place_of`.
     pub(super) fn withdraw_if_outranked(&mut self, context: &Context<'_>, key: ChildKey) {
         if !context.config.is_exclusive(key.0) {
             return;
@@ -223,8 +225,8 @@ impl Supervisor {
         }
     }
 
-    /// Deletes the claim of the process `number`. The process must not have started yet: it still
-    /// waits for its lease, or fetches the child's saved state.
+    /// Deletes the claim of the process `number`. Call this only before the process starts, while
+    /// it waits for its lease or fetches the child's saved state.
     pub(super) fn withdraw_request(&mut self, number: u64) {
         let instance = &self.instances[&number];
         let has_run = instance.has_run_here();

@@ -8,15 +8,15 @@
 //!     │ answers the process                     │
 //! ```
 //!
-//! The *owner* is the node that runs the child. The *holders* are the owner and the worker nodes
-//! that follow the child's position on the hash ring. This module implements the holder's side, and
-//! the module `saves` implements the owner's side. The module `recovery` finds the newest copy
-//! before a child starts.
+//! The *owner* is the node that runs the child. The *holders* are the nodes that keep a copy: the
+//! owner, and the first worker nodes after the child's position on the hash ring. This module
+//! implements the holder's side, and the module `saves` implements the owner's side. The module
+//! `recovery` finds the newest copy before a child starts.
 //!
 //! A holder deletes a copy when the child has ended, or when the owner reports that the copy is no
 //! longer needed. The owner sends this report to a former holder only after the current holders
-//! have their copies. While no node runs the child, the holders replace lost copies by sending
-//! their own copies to those worker nodes.
+//! have their copies. While no node runs the child, each holder sends its copy to the worker nodes
+//! that the hash ring now selects. This replaces lost copies.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -40,24 +40,25 @@ use crate::wire::message::{
 /// the maximum number of copies in one check.
 const SWEEP_MAX: usize = 1_024;
 
-/// The maximum number of bytes of child state that a node offers to other nodes per heartbeat. The
-/// offers replace lost copies of the states.
+/// The maximum number of bytes of children's saved states that a node offers to other nodes per
+/// heartbeat. These offers replace lost copies of the states.
 const REPAIR_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum size of a child's state that is sent inside a `CopyOffer` message. The receiver
 /// fetches larger states in chunks.
 const INLINE_BYTES_MAX: usize = 8 << 10;
 
-/// How long a node keeps a copy of the saved state of an unknown child. The specification of the
-/// child can arrive later than the copy.
+/// How long a node keeps a copy of a child's saved state while it lacks the child's specification.
+/// The specification can arrive later than the copy.
 const UNKNOWN_CHILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// The bytes added to the size of each state when checking [`UNKNOWN_COPIES_BYTES_MAX`].
+/// The assumed overhead of one copy of a child's saved state, in bytes. The overhead counts towards
+/// [`UNKNOWN_COPIES_BYTES_MAX`].
 const COPY_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// The bit that is set in the number of each copy of a saved state. A request for a chunk of a
-/// state has one field for either a copy number or a process number. This bit keeps the two kinds
-/// of numbers distinct.
+/// The bit that distinguishes copy numbers from process numbers. A request for a child's state
+/// contains the number of either a saved copy or the child's previous process. Only copy numbers
+/// have this bit set.
 const COPY_NUMBER_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -67,8 +68,8 @@ pub(super) struct StateCopy {
 }
 
 impl StateCopy {
-    /// Returns the message that offers this copy. The message contains the state itself if the
-    /// state is small, or if `is_local` is `true`.
+    /// Returns the message that offers this copy to a member. The message includes the state if it
+    /// is small, or if the receiver is this node (`is_local`).
     pub(super) fn offer(&self, (scope, child): ChildKey, is_local: bool) -> Message {
         let state = (is_local || self.state.len() <= INLINE_BYTES_MAX).then(|| self.state.clone());
         Message::CopyOffer(CopyOffer { scope, child, header: self.header, state })
@@ -80,15 +81,15 @@ impl StateCopy {
 pub(super) struct HeldCopies {
     /// For each child, the copy of its state and the arrival time of that copy.
     held: Map<ChildKey, (StateCopy, Time)>,
-    /// For each unclaimed child, the members that have confirmed receipt of this node's copy of the
-    /// child's state.
+    /// For each unclaimed child, the members that have confirmed receipt of this node's copy of its
+    /// state. This node sends the copy while the child is unclaimed.
     repaired: Map<ChildKey, Set<MemberId>>,
     /// The headers of the state copies that other members have offered and that this node is
     /// fetching in chunks.
     offered: Map<ChildKey, CopyHeader>,
     transfers: Transfers,
-    /// The size of each copy that arrived before its child's specification. `unknown_bytes` is the
-    /// sum.
+    /// The sizes of the state copies that arrived before their child's specification.
+    /// `unknown_bytes` is the sum of these sizes.
     unknown: Map<ChildKey, usize>,
     unknown_bytes: usize,
     /// The key at which the periodic scan for obsolete copies continues.
@@ -108,8 +109,8 @@ impl HeldCopies {
         self.held.get(key).map(|(copy, _)| copy)
     }
 
-    /// Reserves `bytes` bytes for a state that arrives before the specification of its child `key`.
-    /// Returns `false` if there is no room.
+    /// Reserves `bytes` for a saved state of the child `key`, while the child's specification has
+    /// not yet arrived. Returns `false` if there is no room.
     fn reserve(&mut self, key: ChildKey, bytes: usize) -> bool {
         let before = self.unknown.get(&key).copied().unwrap_or(0);
         let size = before.max(bytes + COPY_OVERHEAD_BYTES);
@@ -154,14 +155,14 @@ impl HeldCopies {
 }
 
 impl Child {
-    /// Returns whether `copy`, a copy of a child's state, is obsolete. It is obsolete if this child
-    /// has ended, or if it comes from an earlier child with the same id.
+    /// Returns whether a copy of this child's state is obsolete. A copy is obsolete if this child
+    /// has ended, or if the copy comes from an earlier child with the same id.
     pub(super) fn rejects(&self, copy: &CopyHeader) -> bool {
         self.end.is_some() || self.spec.as_ref().is_some_and(|entry| copy.origin < entry.stamp)
     }
 }
 
-/// Returns whether this node has neither the child's specification nor a record that it has ended.
+/// Returns `true` if this node has no specification of the child and no record of the child's end.
 fn is_unknown(child: Option<&Child>) -> bool {
     child.is_none_or(|child| child.spec.is_none() && child.end.is_none())
 }
@@ -192,8 +193,9 @@ impl Supervisor {
     }
 
     /// Keeps `copy`, a backup of the state of the child `key`, unless this node has the same or a
-    /// newer copy. Returns the version of the copy that this node has afterwards, or `None` if
-    /// `copy` belongs to a child that has ended, or to an earlier child with the same id.
+    /// newer copy. Returns the version of the copy that this node has afterwards. Discards `copy`
+    /// and returns `None` if the child has ended, or if `copy` comes from an earlier child with the
+    /// same id.
     pub(super) fn hold(
         &mut self,
         now: Time,
@@ -230,9 +232,9 @@ impl Supervisor {
         };
         let known = self.usable_copy(&key).filter(|known| header.version <= known.header.version);
         let known = known.cloned();
-        // Limit the memory for the saved states of children that this node has no specification
-        // for. Ignore an offered state that exceeds the limit. The sender repeats the offer, and
-        // the specification has usually arrived by then.
+        // Limit the memory for the saved states of unknown children. Ignore an offered state that
+        // exceeds the limit. The sender repeats the offer, and the child's specification has
+        // usually arrived by then.
         if known.is_none() && is_unknown(self.child(&key)) && !self.copies.reserve(key, bytes) {
             return;
         }
@@ -246,7 +248,7 @@ impl Supervisor {
         }
     }
 
-    /// Handles a chunk of a child's state, if a peer has offered this node a copy of that state.
+    /// Handles a chunk of a child's state, if it belongs to a copy that a peer has offered.
     pub(super) fn handle_offered_chunk(&mut self, now: Time, from: &MemberId, chunk: StateChunk) {
         let key = (chunk.id.scope, chunk.id.child);
         let fetched = self.copies.transfers.handle_chunk(now, from, chunk, &mut self.effects);
@@ -260,8 +262,8 @@ impl Supervisor {
     pub(crate) fn handle_copy_release(&mut self, context: &Context<'_>, id: CopyId) {
         let key = (id.scope, id.child);
         let is_released = self.copies.get(&key).is_some_and(|of| of.header.version == id.version);
-        // The request to delete the copy can arrive late. By then, the hash ring may assign the
-        // copy to this node again.
+        // The request to delete the copy can arrive late. By then, the hash ring may have assigned
+        // the copy to this node again, so check that the copy is still unneeded.
         if is_released
             && self.process_of(&key).is_none()
             && self.surplus_for(context, key).is_some()
@@ -278,8 +280,8 @@ impl Supervisor {
     }
 
     /// Maintains this node's copies of child states. Repeats unanswered requests for chunks of a
-    /// copy, and deletes copies that are no longer needed. If no member claims a child, offers this
-    /// node's copy to other members to replace lost copies. Runs at every heartbeat.
+    /// copy, and deletes copies that are no longer needed. Offers the copies of unclaimed children
+    /// to other members, to replace lost copies. Runs at every heartbeat.
     pub(super) fn check_held_copies(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let stalled = self.copies.transfers.stalled(now, config.failure_timeout);
@@ -308,8 +310,9 @@ impl Supervisor {
         }
     }
 
-    /// If no member claims the child `key`, sends this node's copy of the child's saved state to
-    /// the next worker nodes on the hash ring. Returns the total number of state bytes sent.
+    /// Offers this node's copy of child `key`'s state to other workers. The receivers are the next
+    /// workers after the child's position on the hash ring. Offers nothing if a member claims the
+    /// child. Returns the total number of bytes in the offered states.
     fn repair_copy(&mut self, context: &Context<'_>, key: ChildKey) -> usize {
         let child = self.children.child(&key).filter(|child| !child.is_claimed());
         let copies = child.and_then(Child::active_spec).and_then(|spec| spec.copies);
@@ -334,9 +337,10 @@ impl Supervisor {
         bytes
     }
 
-    /// Deletes this node's copy of the saved state of the child `key`, if the child has ended,
-    /// was replaced, or has stayed unknown for too long. If the hash ring now assigns the copies to
-    /// other nodes, tells the node that runs the child that this node still has a copy.
+    /// Checks whether this node still needs its copy of the saved state of the child `key`. Deletes
+    /// the copy if the child has ended, or if a newer child has the same id. Also deletes the copy
+    /// if the child's specification is still missing after `UNKNOWN_CHILD_TIMEOUT`. If the hash
+    /// ring no longer assigns a copy to this node, reports the surplus copy to the child's node.
     fn check_held_copy(&mut self, context: &Context<'_>, key: ChildKey) {
         let (copy, arrived) = &self.copies.held[&key];
         let child = self.children.child(&key);
@@ -355,8 +359,9 @@ impl Supervisor {
         }
     }
 
-    /// Returns the other member that runs the child `key`, if this node need not keep a copy of the
-    /// child's state. The consistent-hash ring determines which nodes keep copies.
+    /// Checks whether this node's copy of the state of the child `key` is surplus. It is surplus if
+    /// another member runs the child and the hash ring assigns no copy to this node. If
+    /// so, returns that member.
     fn surplus_for(&self, context: &Context<'_>, key: ChildKey) -> Option<MemberId> {
         let child = self.child(&key)?;
         let owner = child.running(&context.config.rule).map(|process| process.member_id);

@@ -11,9 +11,9 @@
 //! ```
 //!
 //! The child moves from the *source* node to the *target* node. The source does not choose the
-//! target. The source announces the state in a journal entry, the *handover*, and the next member
-//! that claims the child fetches the state. The old process has ended before the new one starts, so
-//! the two never run at the same time.
+//! target. The source announces the state in a journal entry, the *handover*. The next member to
+//! claim the child fetches the state. The old process has ended before the new one starts, so the
+//! two never run at the same time.
 //!
 //! The source keeps the state until a new process of the child has received it. Faults have these
 //! results:
@@ -21,12 +21,13 @@
 //! * If the target fails, the next member that claims the child fetches the state.
 //! * If the source fails, the child starts without the state.
 //! * If the target has no session with the source, the target assigns the child back to the source.
-//!   If the source cannot run the child, the target picks a member that is connected to the source.
+//!   If the source cannot run the child, the target instead picks a member that is connected to the
+//!   source.
 //! * If no chunk of the state arrives within the failure timeout, the target assigns the child back
-//!   to the source. If the source cannot run the child, the target starts the child without the
-//!   state.
-//! * If the child has already started without the state, its process fetches and merges the state.
-//!   But if that process holds a newer lease than the old process did, the source discards the
+//!   to the source. If the source cannot run the child, the target instead starts the child without
+//!   the state.
+//! * If a new process has already started without the state, it fetches the state later and merges
+//!   it. But if that process holds a newer lease than the old process did, the source discards the
 //!   state as outdated.
 
 use alloc::vec::Vec;
@@ -44,19 +45,18 @@ use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Time};
 use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, HandoverId, Key};
 use crate::wire::message::{ChunkId, ClaimKey, Message, StateChunk};
 
-/// The states of children that have stopped on this node in order to move. This node keeps each
-/// state for the child's next node to fetch.
+/// The final states of children that are moving away from this node. This node keeps each state so
+/// that the child's next node can fetch it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeptStates {
     /// Each map key has two parts: the child, and the local id of the stopped process that the
     /// state comes from.
     pub(super) states: Map<(ChildKey, u64), KeptState>,
-    /// The time of the last progress in moving children away from this node. Progress means that a
-    /// stopped process provided its state, a new chunk of a state was sent, or a child started on
-    /// another node.
+    /// The time of the last progress in moving children away from this node. Three events count: a
+    /// stopped process provides its state, this node sends a new chunk of state, or a child starts
+    /// elsewhere.
     progress_at: Time,
-    /// The number of children's states that this node has discarded while it was leaving the
-    /// cluster.
+    /// How many process states this node has discarded while it was leaving the cluster.
     pub(super) lost_on_leave: usize,
 }
 
@@ -64,10 +64,10 @@ pub(super) struct KeptStates {
 pub(super) struct KeptState {
     pub(super) bytes: Blob,
     since: Time,
-    /// The ballot of the lease under which the state was written.
+    /// The ballot of the lease that the child held when it produced the state.
     ballot: Option<u64>,
-    /// The value of the child's run counter (`ClaimEntry::epoch`) for the process that produced
-    /// this state. Set only if members keep copies of the child's state.
+    /// Identifies which run of the child produced this state (see `ClaimEntry::epoch`). The field
+    /// is set only if members keep copies of the child's state.
     epoch: Option<u64>,
     /// The member that last received a chunk of this state, and the time at which it requested that
     /// chunk.
@@ -91,9 +91,9 @@ fn send_chunk(to: &MemberId, id: ChunkId, state: &[u8]) -> Option<Effect> {
 
 /// Methods for the source of a move, which is the node that the child leaves.
 impl Supervisor {
-    /// Keeps the state of the process `number`, which has stopped for a move, and announces the
-    /// state in the journal. Call this before deleting the claim, or another member could start the
-    /// child without the state.
+    /// Keeps the state of the process `number`, which has stopped because its child is moving, and
+    /// announces the state in the journal. Call this before deleting the claim on the child.
+    /// Otherwise, another member could start the child without the state.
     pub(super) fn keep_state(&mut self, context: &mut Context<'_>, number: u64, bytes: Blob) {
         self.include_initial_state(number);
         let instance = &self.instances[&number];
@@ -133,9 +133,9 @@ impl Supervisor {
         let state = self.kept.states.get_mut(&(key, id.number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
-            // `target` is the last member that was sent a chunk of this state. Ignore other members
-            // while `target` claims the child. Its claim can arrive later than its chunk request,
-            // so also ignore them for one heartbeat interval after that request.
+            // This node last sent a chunk of the state to `target`. Ignore requests from other
+            // members while `target` claims the child. Also ignore them for one heartbeat interval
+            // after sending the chunk, because the claim may still be in transit.
             let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != from && (is_recent || has_claim())
@@ -164,7 +164,8 @@ impl Supervisor {
             self.effects.push_back(Effect::event(event));
             self.kept.progress_at = context.now;
         } else if let Some(reason) = self.loss_of(context, key, child, state) {
-            // If the state is also on this node's disk, the child can start from it later.
+            // If no member can run the child now, it can still start later from the state on this
+            // node's disk. That state is not lost.
             let is_stored = state.epoch.is_some() && context.config.has_store;
             if !is_stored || reason != StateLoss::NoEligibleMember {
                 self.report_loss(key, number, reason);
@@ -177,7 +178,8 @@ impl Supervisor {
         self.effects.push_back(Effect::delete(&handover, DeletionReason::Ended));
     }
 
-    /// Returns why no process will receive `state`, or `None` if a process still can.
+    /// Returns the reason to discard `state`, which this node keeps for the child's next process.
+    /// Returns `None` if a process can still receive the state.
     fn loss_of(
         &self,
         context: &Context<'_>,
@@ -216,8 +218,9 @@ impl Supervisor {
         }));
     }
 
-    /// Iterates over the states that this node keeps for moving children until their next processes
-    /// fetch them. Each item is the child and the number of the process that left the state.
+    /// Iterates over the states of children that are moving to another node. This node keeps each
+    /// state until the child's next process fetches it. Each item is the child and the number of
+    /// the process that produced the state.
     pub(crate) fn kept_states(&self) -> impl ExactSizeIterator<Item = (ChildKey, u64)> {
         self.kept.states.iter().map(|(key, _)| *key)
     }
@@ -226,15 +229,16 @@ impl Supervisor {
         self.kept.lost_on_leave
     }
 
-    /// Counts the states of moving children that wait on this node to be fetched, and have waited
-    /// less than `move_timeout`.
+    /// Counts the child states that this node has kept for less than `move_timeout`. This node
+    /// keeps the state of a moving child for the child's next node to fetch.
     pub(super) fn recent_handovers(&self, context: &Context<'_>) -> usize {
         let timeout = move_timeout(context.config);
         self.kept.states.values().filter(|state| context.now.since(state.since) < timeout).count()
     }
 
-    /// Counts the unfinished handovers of children's states. These are the states that this node is
-    /// fetching, and the states that it still offers although the child is running again.
+    /// Counts the unfinished handovers of children's states. The count includes each state that
+    /// this node is fetching. It also includes each state that this node still keeps although the
+    /// moved child already runs again.
     pub(crate) fn pending_handovers(&self) -> usize {
         let runs = |child: &Child| child.visible_claims().any(|claim| claim.entry.running);
         let kept = self.kept_states().filter(|(key, _)| self.child(key).is_some_and(runs));
@@ -244,8 +248,8 @@ impl Supervisor {
 
 /// Methods for the target of a move, which is the node that runs the child next.
 impl Supervisor {
-    /// Starts the process `number`. If the process needs the state of an earlier process of the
-    /// same child, fetches that state first. `until` is the expiry time of the lease, if the
+    /// Starts the process with the local id `number`. First fetches the state of the child's
+    /// earlier process, if that state is needed. `until` is the expiry time of the lease, if the
     /// process needs one.
     pub(super) fn start_or_fetch(
         &mut self,
@@ -255,9 +259,8 @@ impl Supervisor {
     ) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if instance.spec.copies.is_some() {
-            // A process already has its state if it restarts because it lost a conflict and the
-            // winner then stopped. Every other process must first find the newest saved copy of the
-            // state.
+            // A process already has its state if it restarts after losing a conflict. Every other
+            // process must first find the newest saved copy of the state.
             let Some(state) = instance.state.clone() else {
                 return self.recover(context.now, number);
             };
@@ -272,15 +275,15 @@ impl Supervisor {
         }
     }
 
-    /// Starts to fetch a handed-over child state for the process `number`. Picks the child's latest
-    /// handed-over state that no process has received yet. Returns `false` if there is no such
-    /// state.
+    /// Starts to fetch a state for a child's process `number`. Members announce the final states of
+    /// the child's earlier processes. This function picks the latest one that no process has
+    /// received yet. Returns `false` if there is no such state.
     fn fetch(&mut self, now: Time, number: u64) -> bool {
         let instance = &self.instances[&number];
         let Some(child) = self.children.child(&instance.key) else { return false };
         let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
-        // Ignore replicated states from earlier runs of the child. Other states have no `version`,
-        // and pass this filter.
+        // If the child replicates its state to other members, ignore the states from earlier runs
+        // of the child. Only replicated states have a `version`.
         let open =
             open.filter(|of| of.entry.version.is_none_or(|of| instance.claim.epoch <= of.epoch));
         let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
@@ -326,17 +329,17 @@ impl Supervisor {
         self.emit_start(context, number, until);
     }
 
-    /// If the process `number` started from a state that an earlier process handed over, records
-    /// the id of that state in the process's claim. Returns `false` if the process started without
-    /// a handed-over state, or if the claim already records the id.
+    /// Records in the claim of the process `number` which handed-over state the process started
+    /// from. Returns `false` if the process received no state from an earlier process, or if the
+    /// state is already recorded.
     pub(super) fn include_initial_state(&mut self, number: u64) -> bool {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         instance.initial_state.take().map(|id| self.include(number, id)).is_some()
     }
 
-    /// Records in the claim of the process `number` that the process has received the handed-over
-    /// state `id`. The node that handed over the state can then delete it. Also records the earlier
-    /// states that `id` was derived from. Removes the ids of already deleted states from the claim.
+    /// Marks the handed-over state `id` as received, in the claim of the process `number`. The
+    /// state's sender can then delete the state. Also marks the earlier states that `id` was
+    /// derived from, and unmarks states that their senders have deleted.
     fn include(&mut self, number: u64, id: HandoverId) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let Some(child) = self.children.child(&instance.key) else { return };
@@ -348,9 +351,9 @@ impl Supervisor {
         includes.dedup();
     }
 
-    /// Called after the process `number` has won a conflict and merged the loser's state. The loser
-    /// may have received states from earlier processes of the child. Records in the winner's claim
-    /// that the winner has now received these states too.
+    /// Adds to the claim of the process `number` the ids of the handed-over states that the child's
+    /// other claims list. Call this after the process has won a conflict and merged the loser's
+    /// state.
     pub(super) fn include_rivals(&mut self, number: u64) {
         let Some(child) = self.child(&self.instances[&number].key) else { return };
         let ids = child.visible_claims().flat_map(|claim| &claim.entry.includes);
@@ -359,8 +362,9 @@ impl Supervisor {
         }
     }
 
-    /// Starts or cancels fetching the state of the moved child `key` for its local process
-    /// `number`. Called when the journal entries of the child have changed.
+    /// Starts or cancels the transfer of the moved child's state to this node. `key` identifies the
+    /// child, and `number` its process on this node. Called when the journal entries of the child
+    /// have changed.
     fn check_transfer(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
         let Some(child) = self.children.child(&key) else { return };
         let rivals = || child.visible_claims().filter(|claim| claim.member_id != *context.me);
@@ -380,7 +384,7 @@ impl Supervisor {
         } else if !is_open {
             self.transfers.remove(&key, &mut self.effects);
             // If another member also claims the child, wait until that conflict is resolved. Only
-            // the winner should merge the state.
+            // the winner should merge the state that an earlier process of the child handed over.
             let may_merge = !context.config.is_exclusive(key.0) && !has_rival;
             if phase == RunPhase::Running && may_merge {
                 self.fetch(context.now, number);
@@ -388,9 +392,9 @@ impl Supervisor {
         }
     }
 
-    /// Stops waiting for the state of the child `key`, because the member `source` does not answer.
-    /// Reassigns the child to a member that can get the state. If no member can get the state and
-    /// `is_overdue` is set, starts the child without the state.
+    /// Handles a stalled transfer of the state of the child `key` from the member `source`.
+    /// Reassigns the child to a member that can get the state from `source`. If there is no such
+    /// member and `is_overdue` is true, the child starts without that state.
     fn abort_fetch(
         &mut self,
         context: &mut Context<'_>,
@@ -435,14 +439,14 @@ impl Supervisor {
 
 /// Methods that run on both nodes of a child's move: the source and the target.
 impl Supervisor {
-    /// Continues the moves of the child `key`, after its journal entries have changed.
+    /// Advances any handover of the child `key` from one node to another. Called after the child's
+    /// journal entries have changed.
     pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
         if self.is_leaving && child.has_just_moved_from(context.me.node()) {
-            // This node discards the states of moving children if no move makes progress for too
-            // long. The move of a stateless child counts as progress too. The receiving node starts
-            // only a few children at once, so it may start stateless children before it fetches a
-            // state.
+            // A child has moved, so restart the timeout for discarding the states of the other
+            // moving children. Stateless children count too. They can delay the others, because the
+            // receiving node starts only a few children at once.
             self.kept.progress_at = context.now;
         }
         if child.handovers.is_empty()

@@ -40,8 +40,8 @@ impl Supervisor {
             let is_disputed = known.is_some_and(|known| *known != entry);
             if known.is_none_or(|known| is_before(&entry, known)) {
                 if known.is_some_and(|known| known.spec != entry.spec) {
-                    // Lookups still return the previous specification. Clearing `shown` makes
-                    // `reconcile` publish the new one.
+                    // Lookups would otherwise keep returning the previous specification. Clear
+                    // `shown`, so that `reconcile` publishes the new specification to lookups.
                     child.shown = None;
                 }
                 child.spec = Some(entry);
@@ -50,9 +50,9 @@ impl Supervisor {
             if is_disputed && is_ours { child.spec.clone() } else { None }
         });
         if let Some(entry) = correction {
-            // Two journals have different specifications for the child. Replace this node's entry
-            // with the winning specification. Otherwise, only the losing specification would remain
-            // after the node that wrote the winning one stops.
+            // Two journals have different specifications for the child. The older specification
+            // wins, so write it to this node's journal. Otherwise, the older specification would be
+            // lost when its writer stops.
             self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1), &entry));
         }
         self.stop_outdated_process(key);
@@ -60,8 +60,8 @@ impl Supervisor {
     }
 
     /// Stops the process of the child `key` on this node, if the process runs an outdated
-    /// specification. This can happen if two members accept the same child at the same time, with
-    /// different specifications.
+    /// specification. Two members can add the same child concurrently, with different
+    /// specifications. One specification wins, and the other becomes outdated.
     fn stop_outdated_process(&mut self, key: ChildKey) {
         let Some(number) = self.process_of(&key) else { return };
         let spec = self.children.child(&key).and_then(|child| child.spec.as_ref());
@@ -71,8 +71,8 @@ impl Supervisor {
         }
     }
 
-    /// Handles a change of a claim on `name`. Returns the unclaimed children with `name` in their
-    /// specification, and schedules a check of whether this node must claim them.
+    /// Handles a change of a claim on `name`. Returns the unclaimed children that have `name` in
+    /// their specification. Schedules a check of whether this node must claim them.
     pub(crate) fn handle_name(&mut self, name: &(Scope, Name)) -> Vec<ChildKey> {
         let unclaimed = &self.children.unclaimed;
         if unclaimed.is_empty() {
@@ -84,8 +84,8 @@ impl Supervisor {
         waiting
     }
 
-    /// Handles a change of the child `key`: updates the data for lookups and this node's journal,
-    /// and starts or stops the child if necessary.
+    /// Handles a change of the child `key`. Updates this node's journal and the child's lookup
+    /// result. Starts or stops the child if necessary.
     pub(crate) fn reconcile(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let is_unclaimed = self.children.unclaimed.contains(&key);
         if !is_unclaimed {
@@ -212,9 +212,9 @@ impl Child {
         self.assigned.extend(entry.map(|entry| Assigned { member_id: by.clone(), entry, visible }));
     }
 
-    /// Handles a change of a handover entry. This journal entry announces that `member_id` holds
-    /// the final state of a process of this child. The process ran on `member_id`, with the local
-    /// id `number`. `entry` is `None` if the entry was deleted.
+    /// Handles a change to the journal entry in which `member_id` announces that it holds this
+    /// child's final state. The state comes from process `number` on that member. `entry` is `None`
+    /// if the entry was deleted.
     pub(crate) fn set_handover(
         &mut self,
         (member_id, number): (&MemberId, u64),
@@ -231,16 +231,15 @@ impl Child {
         self.handovers.iter().any(|known| (&known.member_id, known.number) == (member_id, number))
     }
 
-    /// Returns whether `member_id` must not announce another handover state for this child. The
-    /// limit applies if the child has [`HANDOVERS_MAX`] such states, and `member_id` already keeps
-    /// one of them.
+    /// Returns whether this child already has at least [`HANDOVERS_MAX`] handovers (states saved
+    /// for a move), including one from `member_id`. If so, `member_id` must not add another.
     pub(crate) fn is_full_for(&self, member_id: &MemberId) -> bool {
         HANDOVERS_MAX <= self.handovers.len()
             && self.handovers.iter().any(|known| known.member_id == *member_id)
     }
 
     /// Records that the child has exceeded its restart budget on `node`. If `entry` is `None`,
-    /// `node` may run the child again.
+    /// removes that record instead, so that `node` may run the child again.
     pub(crate) fn set_given_up(&mut self, node: &NodeId, entry: Option<GivenUpEntry>) {
         let found = self.given_up.binary_search_by(|given_up| given_up.node.cmp(node));
         let place = found.unwrap_or_else(|place| place);
@@ -252,8 +251,8 @@ impl Child {
         }
     }
 
-    /// Adds a move to the child's history, if the new claim of `member_id` and the previous claim
-    /// come from different nodes.
+    /// Records a move in the child's history if the child was last claimed on a different node.
+    /// `entry` is the new claim, written by `member_id`.
     fn record_move(&mut self, member_id: &MemberId, entry: &ClaimEntry) {
         if self.is_claimed() {
             // The child already has a claim. A second claim is a conflict, and does not mean that

@@ -4,19 +4,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Blob, Map, NodeId, Scope};
 
-/// Identifies a group of children by their supervisor and placement key. A placement strategy can
-/// spread such a group over the members.
+/// Identifies the children that have the same supervisor and `ChildSpec::placement_key`. A
+/// placement strategy can spread them over the members.
 pub(crate) type PlacementGroup = (Scope, Blob);
 
-/// The node and the group under which [`Loads`] counts a child.
+/// The node and the `PlacementGroup` of a child, as counted in [`Loads`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ChildLocation {
-    /// The node that runs the child, or that the child's placement strategy has chosen.
+    /// The node that claims the child. For an unclaimed child, this is the node that the placement
+    /// strategy has chosen.
     pub(crate) node: NodeId,
     pub(crate) group: Option<PlacementGroup>,
 }
 
-/// The number of children on each node, in total and for each placement group.
+/// The number of children on each node, in total and for each `PlacementGroup`.
 ///
 /// Invariant: no count is 0.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@
 //! The member that receives a start request writes the child's specification into its journal. A
 //! hash ring orders the members for each child. The first member in that order that can run the
 //! child is the *ring owner*. The ring owner writes a *claim* into its own journal, and starts the
-//! child. A child is *unclaimed* if it has not ended and no member that is up claims it. So when a
-//! member goes down, other members claim the children that ran there.
+//! child. A child is *unclaimed* if it has not ended and no member that is up claims it. When a
+//! member goes down, its children become unclaimed, and their new ring owners claim them.
 
 mod child;
 mod children;
@@ -105,18 +105,18 @@ pub(crate) struct Supervisor {
     detection_time: Duration,
     random: Random,
     pub(crate) children: Children,
-    /// Unclaimed children for which this node must check whether to claim them.
+    /// The unclaimed children that this node has yet to consider claiming.
     due: Set<ChildKey>,
     /// The next child to check in a scan of all unclaimed children, in key order. `None` if no scan
     /// is in progress.
     next_recheck: Option<ChildKey>,
-    /// Unclaimed children that this node checks again at the next heartbeat. Either the placement
-    /// strategy chose no member, or another child is about to take the same name.
+    /// Unclaimed children that this node tries to place again at the next heartbeat. Either the
+    /// placement strategy chose no member, or another child is about to take the same name.
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
-    /// The values are boxed to save memory. Up to about half of the map's allocated slots are
-    /// empty, and an empty slot then costs only a pointer.
+    /// Up to about half of the map's allocated slots are empty. The values are boxed, so that an
+    /// empty slot costs only a pointer.
     instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
     kept: KeptStates,
@@ -126,13 +126,11 @@ pub(crate) struct Supervisor {
     recoveries: Recoveries,
     /// Processes of earlier incarnations of this node that were told to stop, but may still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
-    /// Children that no member has claimed and that cannot start, because another process has
-    /// registered their name. The value is a deadline: the child ends if its name is still taken at
-    /// that time.
+    /// Unclaimed children that cannot start because another process has registered their name. The
+    /// value is a deadline: the child ends if its name is still taken at that time.
     blocked_by_name: Map<ChildKey, Time>,
-    /// The children that have exceeded their restart budget on this node, during its current
-    /// incarnation. The value is the child's new process on another node, and the time when this
-    /// node first saw that process.
+    /// The children that have exceeded their restart budget on this incarnation of the node. The
+    /// value is the child's new process on another node, and the time when this node first saw it.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
     /// The time at which this node began to wait before rebalancing (moving children to other
     /// nodes). A membership change restarts the wait. `None` if all children on this node belong
@@ -218,8 +216,8 @@ impl Supervisor {
         self.instances.get(&number).map(|instance| instance.key)
     }
 
-    /// Returns whether the process `number` runs a child on this node and was not told to stop. The
-    /// process may still be starting, or waiting for a restart.
+    /// Returns whether the process `number` belongs to a child on this node and was not told to
+    /// stop. A process that is starting or waiting for a restart also counts.
     pub(crate) fn is_present(&self, number: u64) -> bool {
         let has_ended = |phase| matches!(phase, RunPhase::Stopping { .. } | RunPhase::Frozen);
         self.instances.get(&number).is_some_and(|instance| !has_ended(instance.phase))
@@ -249,24 +247,23 @@ impl Supervisor {
         instances.into_keys().collect()
     }
 
-    /// Schedules a new placement check for this node's children, and for the children that no node
-    /// has claimed. Called when the members or the placement restrictions change, and when
-    /// rebalancing resumes.
+    /// Schedules a new placement check for this node's children, and for the unclaimed children.
+    /// Called when the members or the placement restrictions change, and when rebalancing resumes.
     pub(crate) fn recheck_placement(&mut self, now: Time) {
         self.misplaced_since = Some(now);
         self.next_recheck = self.children.unclaimed.first().copied();
     }
 
-    /// Schedules a new check of where children belong. Unlike `recheck_placement`, does not restart
-    /// the delay before rebalancing. Called when a member reaches its maximum number of children or
-    /// has room again. This can happen every second, so restarting the delay could postpone
-    /// rebalancing forever.
+    /// Schedules a new check of where children belong. Unlike `recheck_placement`, this method does
+    /// not reset the timer that delays rebalancing. Called when a member becomes full or has room
+    /// for children again. Such changes can happen every second, so resetting the timer could
+    /// postpone rebalancing forever.
     pub(crate) fn handle_capacity(&mut self, now: Time) {
         self.recheck_placement(self.misplaced_since.unwrap_or(now));
     }
 
-    /// Returns `true` if some unclaimed children await a placement check and this node may start
-    /// children now.
+    /// Returns whether this node may start children now and has unclaimed children left to
+    /// consider.
     pub(crate) fn may_place(&self, candidate_set: &CandidateSet) -> bool {
         (!self.due.is_empty() || self.next_recheck.is_some())
             && self.instance_index.starting.len() < self.starts_at_once
@@ -279,8 +276,9 @@ impl Supervisor {
         self.saves.is_due() || self.recoveries.is_due()
     }
 
-    /// Offers saved child states to other members, and asks members for the states of starting
-    /// children. Runs at the end of an input, so that one query covers many children.
+    /// Offers saved child states to other members, and queries members for the states of children
+    /// that are about to start. Runs after the node has handled an `Input`, so that one query
+    /// covers many children.
     pub(crate) fn send_copies(&mut self, context: &mut Context<'_>) {
         if self.recoveries.is_due() {
             self.send_queries(context);
@@ -288,8 +286,8 @@ impl Supervisor {
         self.send_due_copies(context);
     }
 
-    /// Schedules `send_copies` for all children that save or recover a state, because members or
-    /// sessions have changed.
+    /// Schedules `send_copies` for each child that saves its state or waits for a saved state.
+    /// Called when members or sessions have changed.
     pub(crate) fn recheck_copies(&mut self) {
         self.saves.recheck();
         self.recoveries.recheck();
@@ -322,14 +320,14 @@ impl Supervisor {
         }
     }
 
-    /// Stops the process `number`, because another process has won the same child or name. Keeps
-    /// the state of the stopped process, so that the winner can merge it.
+    /// Stops the process `number`, which has lost a conflict over a child or name. Keeps its state,
+    /// so that the winning process can merge that state.
     pub(crate) fn freeze(&mut self, number: u64, conflict: NameConflict) {
         self.stop(number, StopReason::Conflict(conflict), AfterStop::Frozen);
     }
 
-    /// Restarts the process `number`. The process stopped because it lost a conflict, but the
-    /// winner has since stopped too.
+    /// Restarts the process `number`, which stopped after it lost a conflict. Called when the
+    /// winning process has stopped too.
     pub(crate) fn resume(&mut self, context: &mut Context<'_>, number: u64, state: Option<Blob>) {
         let Some(instance) = self.instances.get(&number) else { return };
         assert_eq!(instance.phase, RunPhase::Frozen, "only frozen processes can be resumed");
@@ -356,8 +354,8 @@ impl Supervisor {
     }
 
     /// Records that the process `number` has merged the state of a process that lost a conflict.
-    /// The process's claim gets a higher run number (`epoch`) than all other claims on the same
-    /// child.
+    /// The winner's claim gets a higher `epoch` than all other claims on the same child. The epoch
+    /// counts the child's runs.
     pub(crate) fn handle_merged(&mut self, number: u64) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
         let known = self.children.child(&instance.key).map_or(0, Child::epoch);
@@ -367,10 +365,11 @@ impl Supervisor {
     }
 
     /// Handles a change of the quorum for the supervisor `scope`. Without a quorum, this node stops
-    /// the children of `scope`. Starting a child has a stricter condition: the quorum must hold
-    /// without counting suspect members.
+    /// the children of `scope`. To start a child, this node needs a quorum of members that are not
+    /// suspected to have failed.
     ///
-    /// Processes that have lost a conflict are not stopped, because the winner needs their state.
+    /// This method skips processes that have lost a conflict with a duplicate, because the winner
+    /// needs their state.
     pub(crate) fn handle_quorum(&mut self, scope: Scope, tally: Tally) {
         if tally.is_met_without_suspects {
             self.next_recheck = self.children.unclaimed.first().copied();
@@ -386,7 +385,7 @@ impl Supervisor {
         }
     }
 
-    /// Iterates over the children that have not ended, each with its `ChildView` for lookups.
+    /// Iterates over the children that have not ended, with a description of each.
     pub(crate) fn views(&self, rule: &Rule) -> impl Iterator<Item = (Scope, ChildId, ChildView)> {
         self.children.iter().filter_map(move |(key, child)| {
             let view = child.view(key.1, child.shown_process(rule)?)?;
@@ -398,8 +397,9 @@ impl Supervisor {
         self.instances.iter().map(|(number, instance)| (*number, instance.key))
     }
 
-    /// Returns how many processes on this node are not in the phase [`RunPhase::Running`], or will
-    /// stop soon.
+    /// Returns the number of processes on this node that are not in the phase
+    /// [`RunPhase::Running`]. The count also includes processes that wait to stop until their
+    /// nested children have stopped.
     pub(crate) fn not_running(&self) -> usize {
         self.instance_index.not_running.len()
     }
@@ -411,8 +411,7 @@ impl Supervisor {
     /// * The child's supervisor has no quorum.
     /// * The child needs a lease, and no majority of the voters is up.
     /// * Another process holds the child's name, and the child may still run on an unreachable
-    ///   member. Members can disagree on whether an unreachable member still runs, so the result is
-    ///   approximate.
+    ///   member. Members can disagree on this case, so the count is approximate.
     pub(crate) fn pending(
         &self,
         config: &Config,
@@ -508,8 +507,8 @@ impl Supervisor {
         Some(*instance)
     }
 
-    /// Retries the children in `postponed` once fewer than `starts_at_once` lease requests are
-    /// pending.
+    /// Queues the children in `postponed` for another start attempt, if fewer than `starts_at_once`
+    /// lease requests are pending.
     fn place_postponed(&mut self) {
         if self.instance_index.awaiting_lease.len() < self.starts_at_once {
             self.due.append(&mut self.postponed);
@@ -523,7 +522,7 @@ impl Supervisor {
         self.effects.push_back(Effect::put(&key, &instance.claim));
     }
 
-    /// Removes the process `number`, and deletes its claim for `reason`.
+    /// Removes the process `number` and deletes its claim. The deletion records `reason`.
     pub(crate) fn drop_instance(&mut self, number: u64, reason: DeletionReason) {
         let Some(Instance { key, .. }) = self.take(number) else { return };
         self.effects.push_back(Effect::delete(&Key::Claim(key.0, key.1), reason));
@@ -560,9 +559,9 @@ impl Supervisor {
                 RunPhase::AwaitingLease | RunPhase::Fetching | RunPhase::Waiting { .. },
                 AfterStop::Frozen,
             ) => {
-                // The process has lost a conflict while it is not running. `instance.state` may
-                // still hold a state that `resume` stored for the next start. Pass that state to
-                // the winner of the conflict.
+                // This instance of the child has lost a conflict with another instance, but has no
+                // running process to stop. `instance.state` may still hold a state that `resume`
+                // stored for the next start. Pass that state to the winner of the conflict.
                 let (key, state) = (instance.key, instance.state.take());
                 self.recoveries.remove(&key);
                 self.set_frozen(number, state);

@@ -18,18 +18,18 @@ use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, NodeId, Scope, hash64};
 use crate::wire::entry::{DeletionReason, SharedKey};
 
-/// A node allows at least this many children to move at the same time during a drain of the node or
-/// a rollout of new code.
+/// Draining this node or rolling out new code raises the limit on simultaneous child moves to at
+/// least this number.
 const ORDERED_AT_ONCE: usize = 100;
 
 impl Supervisor {
     /// Plans a move for each child of the supervisor `scope` that is not on its preferred node. The
-    /// moves are sorted by child id. If the argument `without` names a node, the plan treats that
-    /// node as if it had left.
+    /// moves are sorted by child id. The plan treats the node in `without` as if it had left the
+    /// cluster.
     ///
-    /// A child with the option `stays` moves only if it runs on the node `without`, or if a drain
-    /// or a rollout forces it to move. Takes O(c) time, where c is the number of children of all
-    /// supervisors.
+    /// A child with `ChildSpec::stays` set is exempt from rebalancing. Only `without`, a node drain
+    /// or a rollout of new code can force it to move. Takes O(c) time, where c is the number of
+    /// children of all supervisors.
     pub(crate) fn plan(
         &self,
         scope: Scope,
@@ -63,8 +63,8 @@ impl Supervisor {
     }
 
     /// Iterates over the children that must move off this node because of rebalancing, a drain of
-    /// the node, or a rollout of new code. Yields the child's process number, the node to move to,
-    /// and whether a drain or a rollout requires the move.
+    /// the node, or a rollout of new code. Each item contains the local id of the child's process,
+    /// the destination node, and whether a drain or a rollout requires the move.
     fn misplaced<'a>(
         &'a self,
         candidate_set: &'a CandidateSet,
@@ -100,8 +100,8 @@ impl Supervisor {
 
     /// Stops the children on this node that belong on other nodes, so that they start there.
     ///
-    /// The node calls this method at every heartbeat. A call can scan all children on this node,
-    /// but only while `misplaced_since` is set.
+    /// The node calls this method at every heartbeat. A call may scan all local children, but
+    /// returns at once if they are all known to belong here.
     pub(crate) fn rebalance(&mut self, context: &Context<'_>) {
         let Some(since) = self.misplaced_since else { return };
         let (candidate_set, config) = (context.candidate_set, context.config);
@@ -125,12 +125,14 @@ impl Supervisor {
         let moving = self.instances.values().filter(|instance| is_moving(instance)).count();
         let moving = moving + self.recent_handovers(context);
         let misplaced = self.misplaced(candidate_set, config, context.shared_entries);
-        // A member that was full a moment ago probably has room for few of the children.
+        // Do not rebalance to a member that was recently full. That member probably has room for
+        // only a few more children.
         let has_room =
             |to: &NodeId| !candidate_set.has_changed_capacity(to, context.now, stable_for);
-        // Do not move a child that is starting, stopping or in a conflict. If a child moved during
-        // a conflict, its state would be lost instead of merged. The child's new node must have a
-        // session with this node, because it fetches the child's state from here.
+        // Do not move a child that is starting, stopping or in conflict with a duplicate. If a
+        // child moved during a conflict, its state would be lost instead of merged. Also require a
+        // session with the child's new node, because that node fetches the child's state from this
+        // node.
         let contested = &context.claim_index.contested;
         let next = misplaced.filter(|(number, to, is_ordered)| {
             (*is_ordered || is_due && has_room(to))
@@ -154,7 +156,7 @@ struct MovePlanner<'a> {
     children: &'a Children,
     candidate_set: &'a CandidateSet,
     config: &'a Config,
-    /// A node that is treated as if it had left.
+    /// A node that the planner treats as if it had left the cluster.
     without: Option<&'a NodeId>,
     /// The number of children on each node after the planned moves. `None` until a placement
     /// strategy needs these numbers.
@@ -162,15 +164,16 @@ struct MovePlanner<'a> {
 }
 
 impl MovePlanner<'_> {
-    /// Returns whether a drain or a rollout moves the child `key` away from the node `from`.
+    /// Returns whether the child `key` must leave the node `from`, because an operator is draining
+    /// that node or rolling out new code.
     fn is_ordered(&self, key: ChildKey, from: &NodeId) -> bool {
         let exclusion = || self.children.child(&key)?.exclusion(from, self.candidate_set);
         self.candidate_set.restrictions.may_end_runs_on(from)
             && exclusion().is_some_and(|exclusion| exclusion.ends_runs())
     }
 
-    /// Returns the node to which the child `key` should move, if any. The argument `from` is the
-    /// child's current node. The child may stay on its current node even if that node is full.
+    /// Returns the node to which the child `key` should move, if any. `from` is the child's current
+    /// node. A child need not move just because `from` has reached its child limit.
     fn preferred_node(&mut self, key: ChildKey, from: &NodeId) -> Option<NodeId> {
         let child = self.children.child(&key)?;
         let spec = &child.spec.as_ref()?.spec;
@@ -192,7 +195,8 @@ impl MovePlanner<'_> {
             without != Some(node) && can_run && can_claim
         };
         let candidates = describe_candidates(key, child, candidate_set, loads, is_able);
-        // Derive the random number from the child id, so that every plan makes the same choice.
+        // Derive the random number from the child id, so that repeated planning chooses the same
+        // node for the child.
         let (me, chance) = (from, hash64(&key.1.to_bytes()));
         let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
         let here = candidates.iter().find(|candidate| candidate.node == from);

@@ -1,5 +1,5 @@
 //! Nested children, which end with their parent. A nested child that fails too often is quarantined
-//! (no longer restarted), which can make its parent fail.
+//! (no longer restarted). Its parent can then fail too.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -28,12 +28,12 @@ impl Supervisor {
         }
     }
 
-    /// Stops the process `number` permanently, after all its nested children have stopped.
+    /// Stops the process with the local id `number` permanently, after all its nested children have
+    /// stopped.
     ///
     /// The node waits for the nested children only up to a time limit. The limit is the failure
-    /// timeout plus, for each nesting level, the longest time that a child on that level may take
-    /// to stop. The failure timeout gives other nodes time to learn that the nested children must
-    /// stop.
+    /// timeout plus the longest grace period at each nesting level. The failure timeout gives other
+    /// nodes time to learn that the nested children must stop.
     pub(super) fn stop_nested_first(&mut self, now: Time, number: u64, reason: StopReason) {
         let Some(instance) = self.instances.get(&number) else { return };
         if instance.deferred_stop.is_none() {
@@ -43,8 +43,8 @@ impl Supervisor {
         self.check_deferred_stop(now, number);
     }
 
-    /// Carries out the deferred stop of the process `number`, once its nested children have stopped
-    /// or the time limit has passed.
+    /// Carries out a deferred stop of the process `number` once its nested children have stopped,
+    /// or the deadline in `deferred_stop` has passed.
     pub(super) fn check_deferred_stop(&mut self, now: Time, number: u64) {
         let Some(instance) = self.instances.get(&number) else { return };
         let Some((at, reason)) = instance.deferred_stop.clone() else { return };
@@ -58,9 +58,10 @@ impl Supervisor {
         self.stop(number, reason, AfterStop::Removed(why));
     }
 
-    /// Returns whether `parent` must wait for a nested child to stop. If `parent` has ended
-    /// permanently, its process waits for its nested children on all nodes. If the process stops
-    /// only because this node is leaving, it waits only for the nested children on this node.
+    /// Returns whether the process of `parent` must wait for a nested child to stop first. If
+    /// `parent` is ending permanently, the process waits for its nested children on all nodes. If
+    /// the process stops only because this node is leaving, it waits only for the nested children
+    /// on this node.
     fn has_nested_to_stop(&self, parent: &ChildKey) -> bool {
         let has_ended = self.children.child(parent).is_some_and(|child| child.end.is_some());
         self.children.nested(parent).any(|key| {
@@ -69,8 +70,8 @@ impl Supervisor {
         })
     }
 
-    /// Returns the time that the descendants of `parent` may take to stop. Each nesting level adds
-    /// the longest grace period among its children.
+    /// Returns the time that the descendants of `parent` may take to stop. This is the sum of the
+    /// longest grace period at each nesting level.
     fn grace_of_nested(&self, parent: ChildKey) -> Duration {
         let (mut level, mut seen) = (Vec::from([parent]), Set::from_iter([parent]));
         let mut grace = Duration::ZERO;
@@ -83,8 +84,8 @@ impl Supervisor {
         grace
     }
 
-    /// Returns the nested children that have failed so often that their parent, the process
-    /// `number`, must fail too.
+    /// Returns the nested children that escalate a failure to their parent, the process `number`.
+    /// Each such child has `escalates` set, and has failed so often that no node starts it.
     pub(crate) fn escalating(&self, number: u64, candidate_set: &CandidateSet) -> Vec<ChildKey> {
         let Some(instance) = self.instances.get(&number) else { return Vec::new() };
         let nested = self.children.nested(&instance.key).filter(|key| {
@@ -93,11 +94,11 @@ impl Supervisor {
         nested.collect()
     }
 
-    /// Stops each parent on this node that must fail because one of its nested children is in
+    /// Fails each parent on this node if one of its nested children sets `escalates` and is in
     /// quarantine. A child is in quarantine when it has failed so often that no node starts it.
     ///
-    /// The node calls this method at every heartbeat, because a quarantine depends on which members
-    /// could still run the child. Those members change as nodes join and leave.
+    /// A quarantine depends on which members could still run the child, so it can begin when the
+    /// membership changes. The node therefore calls this method at every heartbeat.
     pub(crate) fn escalate(&mut self, candidate_set: &CandidateSet) {
         let parents = self.children.given_up().filter_map(|(key, child)| {
             // Check first that the parent runs on this node, because `escalates` is expensive.

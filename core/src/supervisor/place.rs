@@ -1,24 +1,25 @@
-//! Decides which of the unclaimed children this node claims, and when.
+//! Decides which unclaimed children this node should claim and start, and when.
 //!
 //! # Placement strategies
 //!
-//! By default, the ring owner claims a child. The ring owner is the member that the consistent-hash
-//! ring selects among the members that can run the child. If the child has another placement
-//! strategy, the ring owner calls the strategy and writes the chosen member into its journal. The
-//! chosen member claims the child, and the ring owner then deletes the choice from its journal.
+//! By default, the ring owner claims a child. The ring owner is the first member on the hash ring
+//! that can run the child. If the child has another placement strategy, the ring owner calls the
+//! strategy and writes the chosen member into its journal. The chosen member claims the child, and
+//! the ring owner then deletes the choice from its journal.
 //!
 //! ```text
 //!   unclaimed ──(the ring owner chooses)──▶ assigned ──(the chosen member starts it)──▶ claimed
 //! ```
 //!
 //! All nodes must agree on the chosen member, because two nodes with different choices could each
-//! wait for the other to start the child. Every node has the journals of the members that are up,
-//! even if the node has just joined. The nodes therefore read the choice only from these journals.
-//! If the chosen member can no longer run the child, the ring owner calls the strategy again.
+//! wait for the other to start the child. The nodes therefore read the choice only from the
+//! journals of members that are up. Every node has these journals, even a node that has just
+//! joined. If the chosen member can no longer run the child, the ring owner calls the strategy
+//! again.
 //!
-//! The chosen member may fail to get the lease that a child needs. If the child stays unclaimed for
-//! a fifth of the lease duration, another member may claim the child, provided that the strategy
-//! accepts that member.
+//! If a child needs a lease, the chosen member may fail to get it. Once the child has been
+//! unclaimed for a fifth of the lease duration, another member that the strategy accepts may claim
+//! it.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -42,10 +43,10 @@ impl Supervisor {
     /// Checks the next unclaimed child, and claims the child if this node should run it. Call this
     /// only if [`may_place`](Self::may_place) returns `true`.
     ///
-    /// Call this only after all received journal changes have been applied. Halfway through a batch
-    /// of changes, a claimed child can appear to be unclaimed. The caller must also carry out the
-    /// effects that the previous call has queued. These effects can change which names are free,
-    /// and how many children each node runs.
+    /// Before each call, the caller must apply all received journal changes. Otherwise a claimed
+    /// child can appear to be unclaimed. The caller must also carry out the effects that the
+    /// previous call has queued. These effects can change which names are free, and how many
+    /// children each node runs.
     pub(crate) fn place(&mut self, context: &mut Context<'_>) {
         let Some(key) = self.next_due() else { return };
         let end = self.blocked_by_name.remove(&key);
@@ -77,17 +78,18 @@ impl Supervisor {
         spec.is_none_or(|entry| entry.spec.placement.is_ring())
     }
 
-    /// Claims or ends the unclaimed child `key`, if this node is responsible for it. If another
-    /// process still holds the child's name at the time `end`, this node ends the child.
+    /// Claims the unclaimed child `key` if it is this node's turn, or ends the child if it cannot
+    /// start. If another process holds the child's name, this node waits for the name before it
+    /// ends the child. `end` is the deadline of that wait, or `None` if no wait has begun.
     fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey, end: Option<Time>) {
         let tally = context.quorums.tally(key.0);
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
             return;
         }
         let lost = self.children.child(&key).is_some_and(Child::is_lost);
-        // The child has lost its node, but this node still delays failovers, for example because it
-        // may be cut off. Skip the expensive search for a new owner. The delay does not apply to a
-        // child that needs a lease.
+        // Skip the expensive search for the child's next node while this node delays failovers. It
+        // delays them, for example, when it may be cut off from the cluster. The delay does not
+        // apply to a child that needs a lease.
         if lost
             && !context.candidate_set.cluster_health().may_take_over
             && !context.config.is_exclusive(key.0)
@@ -98,9 +100,10 @@ impl Supervisor {
         let (child, SpecEntry { spec, stamp, .. }) = self.children.unclaimed_child(&key);
         match turn {
             ClaimTurn::Owns => (),
-            // The member that placement prefers has not claimed the child in time, so this node
-            // claims it. The exception is a `Temporary` child that has lost its node: the preferred
-            // member must end that child.
+            // The preferred member for the child has not claimed it in time, so this node claims
+            // it. The exception is a `Temporary` child that has lost its process through a node
+            // failure or an expired lease. Such a child never restarts, and the preferred member
+            // ends it.
             ClaimTurn::StandsIn if !lost || spec.restart != Restart::Temporary => {
                 return self.claim_if_free(context, key, turn);
             }
@@ -123,16 +126,16 @@ impl Supervisor {
             return self.claim_if_free(context, key, turn);
         };
         if child.may_run_unseen(context) {
-            // Do not end the child, because it may still run on a member that this node does not
-            // see. Once that member is reachable, conflict resolution decides whether the child or
-            // the other process with the same name keeps that name.
+            // Another process holds the child's name. Do not end the child, because it may still
+            // run on a member that this node does not see. Once that member is reachable, conflict
+            // resolution decides which of the two processes keeps the name.
             return;
         }
         // Another process holds the child's name. Wait before ending the child, because this node's
         // information may be stale. The child may already run elsewhere, or the other process may
         // have released the name. Skip the wait only if this node sees all members, the name's
-        // holder is local, and the child was created within the failure timeout. The age matters
-        // because an older child may run in another cluster that this node is just discovering.
+        // holder runs here, and the child is new. A child older than the failure timeout may run in
+        // another cluster that this node is just discovering.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let is_certain = u128::from(age_ms) < self.detection_time.as_millis()
@@ -152,8 +155,8 @@ impl Supervisor {
     /// placement strategy chooses the member. If the child is already assigned to this node, the
     /// strategy is not called again.
     ///
-    /// Does nothing if the child's name is claimed. When a claim on the name changes, this node
-    /// checks the child again.
+    /// Does nothing if a process already claims the child's name. When a claim on the name changes,
+    /// this node checks the child again.
     fn claim_if_free(&mut self, context: &mut Context<'_>, key: ChildKey, turn: ClaimTurn) {
         if self.is_full() {
             // This node has no room for more children. The other members learn this from its
@@ -164,9 +167,10 @@ impl Supervisor {
         if let Some((scope, name)) = spec.name.clone()
             && context.claim_index.processes(&ClaimKey::Name(scope, name)).next().is_some()
         {
-            // Each member waits a different time before it requests the child's lease. Restart this
-            // node's wait. Otherwise the waits could all expire while the name is taken, and all
-            // members would request the lease at once when the name becomes free.
+            // Each member requests the child's lease after a different delay. Restart this node's
+            // delay while another process holds the child's name. Otherwise all delays could expire
+            // in the meantime. When the name became free, all members would then request the lease
+            // simultaneously.
             self.lease_retries.stop_waiting(&key);
             return;
         }
@@ -189,8 +193,9 @@ impl Supervisor {
                 let choice = AssignedEntry { stamp: context.clock.stamp(), to };
                 self.effects.push_back(Effect::put(&Key::Assigned(key.0, key.1), &choice));
             }
-            // This node only substitutes for the preferred member, so the placement strategy could
-            // choose only this node. The strategy may still accept another member.
+            // Another member should have claimed the child by now, so this node offered itself to
+            // the placement strategy as the only choice. The strategy rejected this node, but may
+            // still accept another member.
             None if turn == ClaimTurn::StandsIn => (),
             None => {
                 self.declined.insert(key);
@@ -199,14 +204,13 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether this node has already chosen a member for another child with the same name
-    /// as the child `key`. Ignores an assignment if the chosen member can no longer claim that
-    /// other child.
+    /// Returns whether this node has already assigned another child with the same name as `key` to
+    /// a member. The assignment counts only if that member can still claim the other child.
     fn has_assigned_rival(&self, context: &Context<'_>, key: ChildKey) -> bool {
         let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let reservers = spec.name.iter().flat_map(|name| self.children.reservers(name));
-        // To bound the cost, check at most `MEMBERS_MAX` other children that need the same name.
-        // Missing one only causes a name conflict, which conflict resolution settles.
+        // To bound the cost, check at most `MEMBERS_MAX` other children that need the same name. At
+        // worst, an unchecked child causes a name conflict, which the nodes resolve later.
         let mut rivals = reservers.filter(|rival| **rival != key).take(MEMBERS_MAX);
         let can_claim = |node: &NodeId| self.can_claim(context, key.0, node);
         rivals.any(|rival| {
@@ -227,8 +231,7 @@ impl Supervisor {
     }
 
     /// Records that no member can run the child `key`. To avoid duplicates, only one member emits
-    /// `ChildStranded`, and only once. Consistent hashing of the child's placement key selects that
-    /// member.
+    /// `ChildStranded`, and only once. That member is the child's first on the hash ring.
     fn mark_stranded(&mut self, context: &Context<'_>, key: ChildKey) {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let is_new =
@@ -242,9 +245,9 @@ impl Supervisor {
     }
 
     /// Calls the placement strategy of the child `key`, and returns the chosen member, if any. If
-    /// the preferred member has not claimed the child in time (`turn` is [`ClaimTurn::StandsIn`]),
-    /// the strategy can only choose this node. If the strategy is not registered on this node,
-    /// returns this node.
+    /// the preferred member has not claimed the child in time ([`ClaimTurn::StandsIn`]), the
+    /// strategy can only choose this node. If the strategy is not registered on this node, returns
+    /// this node.
     fn choose(&mut self, context: &Context<'_>, key: ChildKey, turn: ClaimTurn) -> Option<NodeId> {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let me = context.me.node();
@@ -271,8 +274,8 @@ impl Supervisor {
 
 /// Returns a `Candidate` for each member, as input to the placement strategy of `child`. The
 /// candidates are in the hash ring's order of preference for the child. The callback `is_able`
-/// decides whether a member can run the child. The callback's second argument is the reason to
-/// exclude the member, if any.
+/// decides whether a member can run the child. The callback also receives any reason to exclude the
+/// member.
 pub(crate) fn describe_candidates<'a>(
     key: ChildKey,
     child: &'a Child,
@@ -305,7 +308,7 @@ fn is_held_here(context: &Context<'_>, name: Option<&(Scope, Name)>) -> bool {
     holder.is_some_and(|holder| holder.has_run && holder.rank.process.member_id == *context.me)
 }
 
-/// Returns the outcome with which the child `key` must end if another process holds its name.
+/// Returns the outcome with which the child `key` must end because another process holds its name.
 /// Returns `None` if no other process holds the name.
 ///
 /// `was_blocked` tells whether the child has already been waiting for the name to become free. If

@@ -32,9 +32,9 @@ impl Supervisor {
         self.drop_instance(number, DeletionReason::GivenUp);
     }
 
-    /// Handles the news that a node may run the child `key` again, after the child exceeded its
-    /// restart budget there. If the child runs here, schedules rebalancing, because placement may
-    /// prefer that node.
+    /// Called when the child `key` may run again on a node where it had restarted too often. If the
+    /// child now runs on this node, schedules rebalancing, because placement may prefer the other
+    /// node.
     pub(crate) fn handle_release(&mut self, now: Time, key: &ChildKey) {
         if self.process_of(key).is_some() {
             self.misplaced_since.get_or_insert(now);

@@ -1,10 +1,10 @@
 //! Finds the newest copy of a child's state before the child starts.
 //!
-//! A hash ring selects the members that keep copies, and the ring may have changed since the state
-//! was saved. The node therefore asks every member that is up. Each member gets one query, which
-//! lists all children that are about to start. If a child needs a lease, the node gets the lease
-//! before it asks. The lease prevents an earlier process of the child from saving a newer state
-//! after the members have answered.
+//! A hash ring selects the members that keep copies, but the ring may have changed since the state
+//! was saved. The node that starts the child therefore requests a copy from every member that is
+//! up. Each member gets one query, which lists all children that are about to start. If a child
+//! needs a lease, the node gets the lease before it asks. The lease prevents an earlier process of
+//! the child from saving a newer state after the members have answered.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -28,8 +28,7 @@ use crate::wire::message::{CopyHeader, CopyList, CopyQuery, CopyVersion, Message
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Recoveries {
     by_child: Map<ChildKey, Recovery>,
-    /// The children for which the next call of `send_queries` continues the search for a saved
-    /// state.
+    /// The children that the next call of `send_queries` must process.
     due: Set<ChildKey>,
     last_query: u64,
 }
@@ -40,13 +39,14 @@ struct Recovery {
     /// The id of the last `CopyQuery` that this node sent before this recovery began. Only answers
     /// to later queries are used.
     after_query: u64,
-    /// The members that have answered, each with the header of its copy of the child's state, if it
-    /// has a copy.
+    /// The answer of each member: the header of its copy of the child's state, or `None` if it has
+    /// no copy.
     answers: Map<MemberId, Option<CopyHeader>>,
     /// The members that reported a copy of the child's state, but did not send the copy when this
     /// node requested it.
     silent: Set<MemberId>,
-    /// The copy of the child's state that this node is fetching, if it has chosen one.
+    /// The copy of the child's state that this node is fetching; `None` until this node has chosen
+    /// a copy.
     chosen: Option<Source>,
 }
 
@@ -88,14 +88,15 @@ impl Recovery {
         self.chosen.as_ref().filter(|source| source.saved_at.is_some())
     }
 
-    /// Iterates over the other members that are up, can keep copies, and have not answered.
+    /// Iterates over the other members that are up and have not answered the query for a saved
+    /// state. Skips members with the client role.
     fn unanswered<'a>(&'a self, context: &'a Context<'_>) -> impl Iterator<Item = &'a MemberId> {
         let others = context.visible.iter().filter(|member| *member != context.me);
         others.filter(|of| context.membership.counts(of) && !self.answers.contains_key(of))
     }
 
-    /// Returns all states that the child could start from: the copies that members have reported,
-    /// this node's copy `own`, and the states handed over in planned moves.
+    /// Returns all states that the child could start from. These are the copies that members have
+    /// reported, this node's copy `own`, and states from planned moves.
     fn sources(&self, me: &MemberId, own: Option<CopyHeader>, child: &Child) -> Vec<Source> {
         let answers = self.answers.iter().map(|(member_id, header)| (member_id, *header));
         let copies = answers.chain([(me, own)]).filter_map(|(member_id, header)| {
@@ -113,8 +114,8 @@ impl Recovery {
 }
 
 impl Supervisor {
-    /// The maximum number of children in one `CopyQuery`, which asks a member for copies of their
-    /// saved states.
+    /// The maximum number of children in one `CopyQuery`. The query asks a member which copies of
+    /// the children's saved states it keeps.
     pub(super) const QUERY_MAX: usize = 1_024;
 
     /// Begins to search for the newest copy of a child's state. The child's process, which has the
@@ -134,15 +135,15 @@ impl Supervisor {
     }
 
     /// Continues the search for the newest saved state of each child in `recoveries.due`. Queries
-    /// the members that have not yet reported which copy of that state they have.
+    /// the members that have not yet reported which saved state they have.
     pub(super) fn send_queries(&mut self, context: &mut Context<'_>) {
         let mut queries: Map<MemberId, Vec<ChildKey>> = Map::new();
         for key in mem::take(&mut self.recoveries.due) {
             self.check_recovery(context, key);
             let Some(recovery) = self.recoveries.by_child.get(&key) else { continue };
             let unanswered = recovery.unanswered(context).filter(|_| recovery.chosen.is_none());
-            // If this node has chosen a copy of the child's state to fetch, query the member with
-            // that copy again. The member may have replaced the copy with a newer one.
+            // This node may already have chosen a member to fetch the child's state from. Query
+            // that member again, because it may have a newer copy by now.
             let holder = recovery.chosen_copy().map(|source| &source.member_id);
             for member_id in unanswered.chain(holder.filter(|holder| *holder != context.me)) {
                 queries.get_or_default(member_id.clone()).push(key);
@@ -188,11 +189,11 @@ impl Supervisor {
         let is_complete = match &recovery.chosen {
             Some(source) => !context.visible.contains(&source.member_id),
             None => {
-                // If the child is in a planned move, its previous node already offers the latest
-                // state. In that case, do not wait for answers from members that are not connected.
+                // If the child is moving, its previous node still keeps the latest state and can
+                // hand it over. So wait only for connected members to report their copies.
                 let is_move = self.child(&key).is_some_and(|of| 0 < of.open_handovers().count());
                 let is_awaited = |of: &MemberId| !is_move || context.membership.is_open(of.node());
-                // Wait for answers long enough to detect that a member has crashed.
+                // The time limit is long enough to detect the crash of a member.
                 let limit = context.config.failure_timeout.saturating_mul(2);
                 limit <= context.now.since(recovery.began)
                     || !recovery.unanswered(context).any(is_awaited)
@@ -227,8 +228,8 @@ impl Supervisor {
         sources.retain(|Source { member_id, .. }| {
             context.visible.contains(member_id) && !recovery.silent.contains(member_id)
         });
-        // Among equal versions, prefer the state from a planned move, because the child's previous
-        // node keeps that state until a process has fetched it.
+        // Among equal versions, prefer the state that the child's previous node offers for a
+        // planned move. That node keeps the state until it is fetched.
         let rank = |of: &Source| (of.version, of.saved_at.is_none(), of.member_id == *context.me);
         let chosen = sources.into_iter().max_by_key(rank);
 
@@ -236,9 +237,9 @@ impl Supervisor {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if let Some(newest) = newest {
             if instance.claim.rank_inputs.ballot.is_some_and(|own| Some(own) < newest.ballot) {
-                // An existing copy of the child's state was saved under a lease with a higher
-                // ballot than the lease of this process. The members with that copy would reject
-                // every state that this process saves.
+                // A copy of the child's state has a higher fencing token (`ballot`) than this
+                // process. The members with that copy would reject every state that this process
+                // saves, so withdraw the claim.
                 return self.withdraw_request(number);
             }
             instance.claim.epoch = instance.claim.epoch.max(newest.epoch.saturating_add(1));
@@ -272,13 +273,12 @@ impl Supervisor {
         let saved_at = recovery.chosen.as_ref().and_then(|source| source.saved_at);
         let age = saved_at.map(|at| now.as_millis().saturating_sub(at.as_millis()));
         let age = age.map(Duration::from_millis);
-        // A `Temporary` child never fails over, so its start reason stays `Fresh`. A saved state
-        // does not prove a failover: the process that saved it may still run on a member that this
-        // node does not see.
+        // A `Temporary` child never fails over, so its start reason stays `Fresh` even if a saved
+        // state exists. That state can come from a process that still runs on an unseen member.
         let may_fail_over = instance.spec.restart != Restart::Temporary;
         if instance.reason == StartReason::Fresh && recovery.chosen.is_some() && may_fail_over {
-            // The recovered state proves that the child has run before. The reason was `Fresh` only
-            // because all nodes that knew of the earlier run have stopped.
+            // The recovered state proves that the child has run before. All nodes that knew of that
+            // run have stopped, so this start looked like the first (`Fresh`).
             (instance.reason, instance.has_run) = (StartReason::FailedOver, true);
         }
         let silent = recovery.unanswered(context).chain(&recovery.silent);

@@ -25,8 +25,9 @@ use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId, RankInputs};
 pub(crate) struct Instance {
     pub(crate) key: ChildKey,
     pub(crate) spec: Arc<ChildSpec>,
-    /// The claim on the child, as last written into the journal. Each restart gives the child's
-    /// process a new local id, and resets `claim.value` to `spec.value`.
+    /// The claim on the child, as last written into the journal. Each restart of the child stores
+    /// the new process's local id in the claim. A restart also resets `claim.value` (the value
+    /// registered with the child's name) to `spec.value`.
     pub(crate) claim: ClaimEntry,
     pub(crate) phase: RunPhase,
     /// Why the current process was started.
@@ -45,14 +46,14 @@ pub(crate) struct Instance {
     pub(crate) has_run: bool,
     /// The time at which the current process started.
     pub(crate) since: Time,
-    /// Set while the process waits for nested children to stop. Contains the deadline of that wait,
-    /// and the reason for the stop.
+    /// Set while a stop of the process is delayed until its nested children have stopped. The pair
+    /// is the deadline of the delay and the reason to stop the process.
     pub(crate) deferred_stop: Option<(Time, StopReason)>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum RunPhase {
-    /// The instance waits for its lease, and no process runs.
+    /// The child waits for its lease, and no process runs.
     AwaitingLease,
     /// The child waits for the state of its previous process. No process runs.
     Fetching,
@@ -67,7 +68,7 @@ pub(crate) enum RunPhase {
     Stopping {
         then: AfterStop,
     },
-    /// The process has lost a conflict and stopped, but the winner has not merged the loser's state
+    /// The process has lost a conflict and stopped. The winner has not merged this process's state
     /// yet.
     Frozen,
 }
@@ -78,7 +79,7 @@ impl RunPhase {
         matches!(self, Self::Starting | Self::Running | Self::Stopping { .. })
     }
 
-    /// Returns whether the process has lost a conflict, so that its state is kept for the winner.
+    /// Returns whether the process has lost a conflict and must pass its state to the winner.
     pub(crate) fn is_frozen(self) -> bool {
         matches!(self, Self::Frozen | Self::Stopping { then: AfterStop::Frozen })
     }
@@ -100,7 +101,7 @@ pub(crate) enum AfterStop {
 }
 
 impl Instance {
-    /// Returns whether this node has started the child before the current run.
+    /// Returns whether the child was restarted or resumed on this node.
     pub(crate) fn has_run_here(&self) -> bool {
         matches!(self.reason, StartReason::Restarted | StartReason::Resumed)
     }
@@ -110,14 +111,14 @@ impl Instance {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(super) struct InstanceIndex {
     pub(super) by_child: Map<ChildKey, u64>,
-    /// The instances that are not in `RunPhase::Running`, and those that delay their stop until
-    /// their nested children have stopped.
+    /// The process numbers of the local children that are not in `RunPhase::Running`. Also includes
+    /// the children that delay their stop until their nested children have stopped.
     pub(super) not_running: Set<u64>,
     /// The process numbers of the local children that are starting, or are fetching their state.
     pub(super) starting: Set<u64>,
     pub(super) awaiting_lease: Set<ChildKey>,
-    /// The deadlines of the processes that wait, either for a restart back-off to end or for their
-    /// nested children to stop.
+    /// The deadlines of waiting processes. A process waits either for its restart back-off to end,
+    /// or for its nested children to stop.
     pub(super) timers: Set<(Time, u64)>,
 }
 
@@ -191,10 +192,10 @@ impl Supervisor {
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
                 let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
-                // The process has lost a conflict, and the winner will merge its final state. If
-                // the process started from a state that an earlier process handed over, the final
-                // state already includes that state. Note this in the claim, so that the winner
-                // does not also fetch and merge the earlier state.
+                // The process has lost a conflict, and the winner will merge its final state. The
+                // final state includes any earlier state that was handed over to the process. List
+                // the earlier state in the process's claim, so that the winner does not merge it
+                // twice.
                 let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
                 if fits && self.include_initial_state(number) {
                     self.write_claim(number);
@@ -262,8 +263,8 @@ impl Supervisor {
         let includes = Vec::new();
         let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
         if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
-            // An earlier node could not fetch this child's state, and assigned the child to a
-            // specific member. The hash ring may prefer another node, so schedule rebalancing.
+            // After a failed fetch of its state, the child was assigned to a member regardless of
+            // the hash ring. The ring may prefer another node, so schedule rebalancing.
             self.misplaced_since = Some(context.now);
         }
         let instance = Instance {
@@ -283,7 +284,7 @@ impl Supervisor {
         self.start_or_request_lease(context, number, instance);
     }
 
-    /// Starts the process `number`. If the process needs a lease, the argument `until` is the
+    /// Starts the process with the given `number`. If the process needs a lease, `until` is the
     /// expiry time of the lease.
     pub(super) fn emit_start(
         &mut self,
@@ -334,8 +335,8 @@ impl Supervisor {
             Restart::Transient => !has_failed,
             Restart::Temporary => true,
         };
-        // Do not restart the process if it was about to be stopped, and was only waiting for its
-        // nested children to stop first.
+        // Do not restart a process that this node had already decided to stop. The node was only
+        // waiting for the nested children of the process to stop first.
         if !is_last && !is_stopping {
             return self.back_off(context, number, end);
         }
@@ -409,7 +410,7 @@ impl Supervisor {
     }
 
     /// Records that the process `number` has lost a conflict and has stopped. The supervisor keeps
-    /// its `Instance` record until the winning process has merged `state`.
+    /// its `Instance` record until the winning process has merged `state`, the loser's final state.
     pub(super) fn set_frozen(&mut self, number: u64, state: Option<Blob>) {
         self.set_phase(number, RunPhase::Frozen);
         self.effects.push_back(Effect::Frozen { number, state });

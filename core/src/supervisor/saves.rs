@@ -1,7 +1,7 @@
 //! Replicates the states that processes save. The members that keep a copy are its *holders*.
 //!
-//! Each child has at most one copy in transit. If the child's process saves more states meanwhile,
-//! this node later sends only the newest of these states.
+//! This node sends only one saved state of each child at a time. If the child's process saves more
+//! states meanwhile, this node later sends only the newest of these states.
 
 use alloc::vec::Vec;
 
@@ -17,29 +17,30 @@ use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time, WallTime};
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{CopyHeader, CopyId, CopyVersion, Message};
 
-/// The maximum number of copies of saved states that are sent but not yet confirmed. The message
-/// that offers a copy is small, so this number also limits the bytes in the send queues.
+/// The maximum number of children with an unconfirmed copy in transit. This also limits the bytes
+/// in the send queues, because each holder gets only a `CopyOffer` of limited size. The holder
+/// fetches a large state separately.
 const IN_TRANSIT_MAX: usize = 512;
 
 /// The saved states of the children that run on this node.
 ///
-/// Invariant: the other fields contain only keys of `by_child`. No key is in both `due` and
+/// Invariant: every key in the other fields is also in `by_child`. No key is in both `due` and
 /// `in_transit`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Saves {
     by_child: Map<ChildKey, Save>,
-    /// The children with a saved state that this node must send. Either the state is new, or the
-    /// set of members that keep a copy may have changed.
+    /// The children for which this node must send the saved state to other members. Either the
+    /// state is new, or the set of members that keep a copy may have changed.
     due: Set<ChildKey>,
     /// The children for which this node has sent a copy of the state and still waits for
     /// confirmation. The value is the time of the last send.
     in_transit: Map<ChildKey, Time>,
-    /// The children for which too few members may have a copy of the saved state. This happens when
-    /// a child has just started or the membership has changed.
+    /// The children with a saved state that may not have reached enough members yet. This happens
+    /// when a child has just started or the membership has changed.
     incomplete: Set<ChildKey>,
-    /// The children for which a member has reported that it keeps a newer copy of the state, saved
-    /// by another process. The value is the highest reported version, and the arrival time of the
-    /// first report.
+    /// The children with a newer saved state on another member, from another process of the child.
+    /// Each value holds the highest reported version, and the time when this node first learned of
+    /// a newer state.
     outranked: Map<ChildKey, (CopyVersion, Time)>,
 }
 
@@ -52,11 +53,11 @@ struct Save {
     next: Option<StateCopy>,
     /// The time of the last save.
     updated_at: Time,
-    /// The members that must keep a copy, including this node. The value is whether the member has
-    /// confirmed that it has the copy `current`.
+    /// The members that must keep a copy, including this node. A member maps to `true` once it has
+    /// confirmed that it has `current`.
     holders: Map<MemberId, bool>,
-    /// The sequence number of the last copy that all `holders` have confirmed, and how many other
-    /// members confirmed that copy.
+    /// The sequence number of the last copy that all `holders` have confirmed, and the number of
+    /// those holders, not counting this node.
     confirmed: Option<(u64, usize)>,
 }
 
@@ -85,8 +86,7 @@ impl Saves {
         self.by_child.get(key).map(|save| save.latest().header.version)
     }
 
-    /// Marks all children as due, so that this node chooses again which members keep copies of
-    /// their states.
+    /// Schedules a new choice of the members that keep copies of each child's state.
     pub(super) fn recheck(&mut self) {
         self.in_transit.clear();
         self.due.extend(self.by_child.keys().copied());
@@ -102,7 +102,8 @@ impl Saves {
 }
 
 impl Instance {
-    /// Returns whether the process exists and is not stopping because of an expired lease.
+    /// Returns whether a process exists and may save its state. A process may not save after its
+    /// lease has expired.
     fn may_save(&self) -> bool {
         let then = AfterStop::Removed(DeletionReason::LeaseExpired);
         self.phase.has_process() && self.phase != RunPhase::Stopping { then }
@@ -145,9 +146,9 @@ impl Supervisor {
         (sequence <= confirmed).then_some(Ok(members))
     }
 
-    /// Saves `state` as the newest backup copy of the state of the child that the process `number`
-    /// runs. Does nothing if the child is not configured to have backup copies, or if the state is
-    /// too large.
+    /// Saves `state` as the newest copy of a child's state. `number` identifies the child's
+    /// process. Does nothing if the child is not configured to have copies, or if the state is too
+    /// large.
     pub(super) fn save(
         &mut self,
         context: &Context<'_>,
@@ -160,9 +161,9 @@ impl Supervisor {
             return;
         }
         let (key, sequence) = (*key, self.copies.next_number());
-        // A child that needs no lease may have needed one earlier. Copies of its state are ranked
-        // by the ballot of the lease first. So a copy saved without a lease reuses the highest
-        // known ballot, and does not rank below the old copies.
+        // Copies of a child's state rank first by ballot (the lease's fencing token). A child that
+        // no longer needs a lease may still have old copies with a ballot. Reuse the child's
+        // highest known ballot, so that the new copy does not rank below those copies.
         let inherited = || Some(self.child(&key)?.ballot).filter(|ballot| *ballot != 0);
         let ballot = claim.rank_inputs.ballot.or_else(inherited);
         let (epoch, writer) = (claim.epoch, context.me.key());
@@ -203,7 +204,7 @@ impl Supervisor {
     }
 
     /// Stops sending copies of the state of the child `key` to other members, because the child's
-    /// process has ended. This node keeps the latest state for the next process.
+    /// process has ended. This node keeps the latest state for the child's next process.
     pub(super) fn end_saves(&mut self, key: ChildKey) {
         let Some(save) = self.saves.by_child.remove(&key) else { return };
         self.saves.due.remove(&key);
@@ -214,7 +215,7 @@ impl Supervisor {
     }
 
     /// Offers the saved state of each child in `saves.due` to the members that should keep a copy.
-    /// Stops at the limit of copies in transit.
+    /// Stops once `IN_TRANSIT_MAX` children have copies that await confirmation.
     pub(super) fn send_due_copies(&mut self, context: &Context<'_>) {
         while self.saves.is_due()
             && let Some(key) = self.saves.due.pop_first()
@@ -231,16 +232,16 @@ impl Supervisor {
         }
     }
 
-    /// Returns the members that must keep a copy of the state of the child `key`: this node, and up
-    /// to `Copies::members` connected workers (members that run children). The hash ring decides
-    /// which workers are preferred for the child.
+    /// Returns the members that must keep a copy of the child's state. They are this node and up to
+    /// `Copies::members` connected workers (members that run children), chosen in hash ring order.
     ///
-    /// Returns `None` if fewer than `Copies::members` other workers are connected, except in these
-    /// cases:
+    /// Returns `None` if too few other workers are connected. The required number is normally
+    /// `Copies::members`, with two exceptions:
     ///
-    /// * The child needs a lease, a majority of the voters is up, and all live workers are
-    ///   connected.
-    /// * The child needs no lease, and another worker is connected or no other worker is up.
+    /// * For a child that needs a lease, it is enough to be connected to all workers that are up. A
+    ///   majority of the voters must also be up.
+    /// * For any other child, one other worker is enough. If no other worker is up, this node alone
+    ///   is enough.
     fn choose_holders(&self, context: &Context<'_>, key: ChildKey) -> Option<Vec<MemberId>> {
         let child = self.child(&key)?;
         let count = usize::from(self.instances[&self.process_of(&key)?].spec.copies?.members);
@@ -259,8 +260,8 @@ impl Supervisor {
         (count < holders.len() || is_enough).then_some(holders)
     }
 
-    /// Offers the current copy of the state of the child `key` to each member that must keep the
-    /// copy and has not confirmed it.
+    /// Offers the `current` copy of the child `key` to the members that must keep a copy. Skips
+    /// members that have already confirmed their copy.
     fn offer(&mut self, context: &Context<'_>, key: ChildKey) {
         let Save { current, holders, .. } = &self.saves.by_child[&key];
         for (to, _) in holders.iter().filter(|(_, has_copy)| !**has_copy) {
@@ -315,10 +316,10 @@ impl Supervisor {
         }
     }
 
-    /// Resends the copies of saved states that the receiving members have not confirmed. A receiver
-    /// may report that it has a newer copy from another process of the same child. One failure
-    /// timeout after that report, this method calls `overrule` to resolve the conflict. Runs at
-    /// every heartbeat.
+    /// Resends the unconfirmed copies of children's saved states. Runs at every heartbeat. A
+    /// receiver may report that it has a newer copy from another process of the same child. One
+    /// failure timeout after that report, this method calls `overrule` to resolve the conflict
+    /// between the two processes.
     pub(super) fn check_saves(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let sent = self.saves.in_transit.iter();
@@ -334,12 +335,13 @@ impl Supervisor {
         }
     }
 
-    /// Handles a conflict between two processes of the child `key`. A node holds a copy of the
-    /// other process's state, and its version `newer` is above that of the local process's state.
+    /// Handles a conflict between the local process of the child `key` and another process of that
+    /// child. `newer` is the version of a state that the other process saved. It was higher than
+    /// the version of the offered state when a holder reported it.
     ///
-    /// If the local process has a lower fencing token than `newer`, the process stops, and the
-    /// child restarts from the newest copy. In all other cases, the process raises its run number
-    /// (`epoch`), so that its state replaces that copy.
+    /// The local process stops if its lease has a lower ballot than `newer`. The child then
+    /// restarts from the newest copy. In all other cases, the process raises its run number
+    /// (`epoch`), so that its state replaces the other process's copy.
     fn overrule(&mut self, context: &Context<'_>, key: ChildKey, newer: CopyVersion) {
         let Some(number) = self.process_of(&key) else { return };
         self.raise_ballot(key, newer);
@@ -361,8 +363,8 @@ impl Supervisor {
                 self.effects.push_back(Effect::event(Event::StateLost { child, number, reason }));
             }
         } else {
-            // Offer the local state again to the nodes that hold copies. If a node still answers
-            // with a newer copy, `overrule` runs again later.
+            // Resend the child's saved state to the nodes that hold copies of it. If a node still
+            // answers with a newer copy, `overrule` runs again later.
             self.saves.in_transit.remove(&key);
             self.saves.due.insert(key);
         }

@@ -16,11 +16,11 @@ use crate::wire::message::{ChunkId, Message, StateChunk};
 /// The limit keeps the member's send queue from overflowing.
 const WINDOW_BYTES: usize = 4 * CHUNK_BYTES_MAX;
 
-/// The bytes that a frame needs in addition to the chunk of state that it carries, rounded up.
+/// An upper bound on the bytes that a frame adds to a chunk of state.
 const FRAME_OVERHEAD: usize = 128;
 
-/// The states of children that this node is fetching from other members, at most one for each
-/// child.
+/// The ongoing transfers of child state from other members to this node. Each child has at most one
+/// transfer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Transfers {
     by_child: Map<ChildKey, Transfer>,
@@ -33,7 +33,7 @@ pub(super) struct Transfers {
 pub(super) struct Transfer {
     /// The member that has the state.
     pub(super) from: MemberId,
-    /// The number that identifies the state on the member `from`.
+    /// The number that identifies the requested state on the member `from`.
     number: u64,
     /// The length of the whole state.
     bytes: usize,
@@ -46,8 +46,7 @@ pub(super) struct Transfer {
 /// Limits the bytes that this node has requested from one member and not yet received.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Window {
-    /// The bytes of the window that are in use: the sum of [`Transfer::cost`] over the transfers
-    /// that have requested data.
+    /// The bytes reserved for the transfers in progress: the sum of their [`Transfer::cost`].
     used: usize,
     /// The transfers that wait for room in the window.
     queued: Set<ChildKey>,
@@ -141,8 +140,9 @@ impl Transfers {
         }
     }
 
-    /// Stores a chunk, and requests the next one. Returns the whole state once the last chunk has
-    /// arrived. Ignores a chunk that is not the next one, or that has the wrong length.
+    /// Stores a chunk of a child's state, and requests the next chunk. Returns the whole state once
+    /// the last chunk has arrived. Ignores a chunk that is not the next one, or that has the wrong
+    /// length.
     pub(super) fn handle_chunk(
         &mut self,
         now: Time,
@@ -178,9 +178,10 @@ impl Transfers {
     /// Iterates over the transfers that have been stalled for at least `duration`. Each item
     /// includes how long the transfer has been stalled.
     ///
-    /// A transfer is stalled while the source member sends no chunks at all. If the member sends
-    /// chunks only for other transfers, the requested chunk may be queued behind them. In that
-    /// case, only a quarter of the time spent waiting for the chunk counts as stalled time.
+    /// A transfer fetches a child's state from another member, in chunks. It is stalled while that
+    /// member sends no chunks at all. While the member sends chunks only for other transfers, a
+    /// quarter of the wait counts as stalled time. The requested chunk may just be queued behind
+    /// the others.
     pub(super) fn stalled(
         &self,
         now: Time,

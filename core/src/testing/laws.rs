@@ -66,7 +66,8 @@ use crate::spec::{ConflictRule, Contender, Rank};
 ///
 /// # Panics
 ///
-/// Panics if the rule violates a law for these three ranks. The panic message contains the ranks.
+/// Panics if the rule is not a total preorder on the three contenders in `ranks`. The panic message
+/// contains the ranks.
 pub fn lawful_rule(rule: &dyn ConflictRule, ranks: [&Rank; 3]) {
     let all = ranks.map(Rank::contender);
     for a in &all {

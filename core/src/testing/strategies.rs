@@ -27,8 +27,8 @@ pub fn precedences() -> impl Strategy<Value = Precedence> {
     bytes.prop_map(|bytes| Precedence::new(bytes).expect("no more than 64 bytes"))
 }
 
-/// Generates ranks, the data by which conflicts are decided. Two generated ranks often have the
-/// same value in `origin`, `takeovers` or `precedence`.
+/// Generates process ranks, which decide the winner of a conflict. Two generated ranks often have
+/// the same value in `origin`, `takeovers` or `precedence`.
 pub fn ranks() -> impl Strategy<Value = Rank> {
     let stamp = || (0..3_u64).prop_map(|ms| Stamp::first_of(WallTime::from_millis(ms)));
     let origin = (stamp(), 0..2_u8)

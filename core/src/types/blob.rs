@@ -27,12 +27,13 @@ pub struct Blob(Bytes);
 /// array is padded with zeros. Equal blobs therefore have equal fields.
 #[derive(Clone, Eq, PartialEq)]
 enum Bytes {
-    /// The number of bytes, and the bytes.
+    /// The length, and a buffer that holds the bytes.
     Inline(u8, [u8; INLINE_MAX]),
     Shared(Arc<[u8]>),
 }
 
-/// The maximum number of inline bytes. With the length and the enum tag, a blob takes 24 bytes.
+/// The maximum number of bytes that a `Blob` stores inline. The length and the enum tag add 2
+/// bytes, so a `Blob` takes 24 bytes.
 const INLINE_MAX: usize = 22;
 
 impl Blob {
@@ -59,8 +60,8 @@ impl Ord for Blob {
         else {
             return self.as_bytes().cmp(other.as_bytes());
         };
-        // The padded arrays sort like the unpadded bytes. The length breaks the tie if two blobs
-        // differ only in trailing zeros.
+        // Inline blobs are arrays padded with zeros. These arrays sort like the unpadded bytes. The
+        // length breaks the tie if two blobs differ only in trailing zeros.
         (as_integers(bytes), len).cmp(&(as_integers(other_bytes), other_len))
     }
 }

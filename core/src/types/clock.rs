@@ -19,7 +19,7 @@ pub struct Stamp(u64);
 impl Stamp {
     const COUNTER_BITS: u32 = 16;
 
-    /// Returns the first stamp of the millisecond `wall`.
+    /// Returns the lowest stamp that has the wall time `wall`.
     pub const fn first_of(wall: WallTime) -> Self {
         Self(wall.as_millis() << Self::COUNTER_BITS)
     }
@@ -48,10 +48,10 @@ impl fmt::Display for Stamp {
 
 /// A hybrid logical clock, which respects causality and stays close to wall time.
 ///
-/// Invariant: a timestamp (`Stamp`) from a peer can advance the field `last` only up to a bound.
-/// The bound is the highest reading of the wall clock plus [`AHEAD_MAX`](Self::AHEAD_MAX). Creating
-/// a stamp always increases `last`, even past this bound. No safety guarantee depends on
-/// `AHEAD_MAX`, because nodes use stamps only to break ties.
+/// The field `last` is the highest timestamp (`Stamp`) that the clock has created or accepted.
+/// Invariant: a peer's stamp can advance `last` at most to the local wall time plus
+/// [`AHEAD_MAX`](Self::AHEAD_MAX). Creating a stamp always increases `last`, even past this bound.
+/// No safety guarantee depends on `AHEAD_MAX`, because nodes use stamps only to break ties.
 ///
 /// Source: Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
 /// Distributed Databases", OPODIS 2014. Unlike in the paper, the time and the counter share one
@@ -67,8 +67,8 @@ impl HybridClock {
     /// The limit is one day, which covers the clock error of a peer with a wrong time zone.
     pub const AHEAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-    /// Records a reading of the wall clock. Stamps keep increasing even if the wall clock went
-    /// backwards.
+    /// Records a reading of the wall clock. The timestamps of this `HybridClock` keep increasing
+    /// even if the wall clock goes backwards.
     pub fn handle_wall(&mut self, wall: WallTime) {
         self.wall = wall;
     }

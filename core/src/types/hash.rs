@@ -58,11 +58,11 @@ mod tests {
     /// Returns two different suffixes that give the same XXH3 hash after the prefix `before`. The
     /// prefix can have up to 16 bytes.
     ///
-    /// XXH3 xors each 64-bit word with a known constant, and multiplies the two halves of the
-    /// result. It adds both this product and the word itself to its accumulators. The two inputs
-    /// differ in two words, chosen so that the xor clears the upper half of each word. Both
-    /// products are then 0, so only the sum of the two words affects the hash. That sum is the same
-    /// in both inputs.
+    /// XXH3 xors each 64-bit word with a known constant, and multiplies the upper half of the
+    /// result by the lower half. It adds both this product and the word itself to its accumulators.
+    /// The two inputs (prefix plus suffix) differ in two words. These words are chosen so that the
+    /// xor clears their upper halves. Both products are then 0, so only the sum of the two words
+    /// affects the hash. That sum is the same in both inputs.
     fn colliding(before: &[u8]) -> [Vec<u8>; 2] {
         let inputs = [1, 2].map(|first| {
             let mut bytes = [b'x'; 256];

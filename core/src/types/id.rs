@@ -123,13 +123,14 @@ short_text! {
     Address, "address"
 }
 
-/// One run of a node, from start to stop. Later incarnations of a node compare greater.
+/// One run of a node. A run ends when the node stops, or when the node has to rejoin the cluster as
+/// a new incarnation. Later incarnations of a node compare greater.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
 pub struct Incarnation {
-    /// The sequence number of the run. When a node joins the cluster, the node chooses a higher
-    /// counter than in all its earlier runs. The counter is 0 if the node has not joined.
+    /// The sequence number of the incarnation. A joining node chooses a counter above those of its
+    /// known earlier incarnations. The counter is 0 if the node has not joined.
     pub counter: u64,
     /// A random number that distinguishes incarnations with the same counter.
     pub nonce: u64,

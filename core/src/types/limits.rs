@@ -8,8 +8,8 @@ pub const CLUSTER_BYTES_MAX: usize = 64;
 pub const NAME_BYTES_MAX: usize = 512;
 /// Maximum bytes of a value stored with a name.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
-/// Maximum metadata entries of a registry, including recently deleted ones. Concurrent writes can
-/// exceed this limit, because each member checks only the entries that it has received.
+/// Maximum number of metadata entries in a registry, including recently deleted ones. Concurrent
+/// writes can exceed this limit, because each member checks only the entries that it has received.
 pub const METADATA_ENTRIES_MAX: usize = 1_024;
 /// Maximum bytes of a [`Precedence`](crate::Precedence). A custom conflict rule can compare
 /// precedences to choose the winner.
@@ -18,13 +18,13 @@ pub const PRECEDENCE_BYTES_MAX: usize = 64;
 pub const RULE_BYTES_MAX: usize = 64;
 /// Maximum number of custom placement strategies on a node.
 pub const STRATEGIES_MAX: usize = 64;
-/// Soft limit on the number of ended children that a node remembers. A child with an idempotency
-/// key is remembered for ten minutes, so that a repeated request cannot start it again. If there
-/// are more than `ENDED_CHILDREN_MAX` ended children, the node instead forgets each one as soon as
-/// all members have acknowledged its end. A down member sends no acknowledgements, so it blocks
-/// this cleanup. At twice the limit, the node unblocks the cleanup: it removes the member that has
-/// been down longest from its membership table. The node does the same if its journal is full and
-/// the records of ended children take at least an eighth of the journal's size limit.
+/// Soft limit on the number of ended children that a node remembers. If a child was started with an
+/// idempotency key, the node remembers its end for ten minutes. A repeated request then cannot
+/// start the child again. Above the limit, the node instead forgets each ended child as soon as all
+/// members have acknowledged its end. A down member sends no acknowledgements, so it blocks this
+/// cleanup. At twice the limit, the node therefore forgets the member that has been down longest.
+/// The node also does so if its journal is full and records of ended children take at least an
+/// eighth of the space.
 pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
@@ -58,15 +58,15 @@ pub const ENTRY_OVERHEAD_BYTES: usize = 64;
 pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
 /// Maximum number of process kinds that one node can register in `Config::kinds`.
 pub const KINDS_MAX: usize = 1_024;
-/// The limit on claims for one name. At this limit, a node ignores a new claim if it comes from a
-/// member that already claims the name. The limit guards against faulty members: a correct member
-/// claims a name only if it sees no other claim.
+/// The limit on claims for one name. At the limit, a node accepts a further claim only from a
+/// member that has no claim on the name yet. The limit guards against faulty members: a correct
+/// member claims a name only if it sees no other claim.
 pub const CLAIMANTS_MAX: usize = 64;
-/// The limit on saved process states that members offer for one moving child. At this limit, a node
-/// ignores a new offer if it comes from a member that already offers a state for the child. Without
-/// faulty members, a moving child usually has one saved state.
+/// The limit on the states that members announce for one moving child. The child's next node
+/// fetches these states. At the limit, a node accepts only the first announcement of each member.
+/// Without faulty members, a moving child usually has one such state.
 pub const HANDOVERS_MAX: usize = 64;
-/// Maximum labels of a member.
+/// Maximum number of labels that a member can have.
 pub const LABELS_MAX: usize = 32;
 /// Maximum bytes of a label's key.
 pub const LABEL_KEY_BYTES_MAX: usize = 64;
@@ -81,6 +81,6 @@ pub const LINEAGE_MAX: usize = 16;
 pub const REFUSALS_MAX: usize = 1_024;
 /// Maximum members in a cluster.
 pub const MEMBERS_MAX: usize = 1_024;
-/// Maximum journals that a node stores. Each run of a member has a journal, and the limit includes
-/// the journals of runs that have stopped.
+/// Maximum journals that a node stores. Each incarnation (one run of a node) has a journal. The
+/// limit includes the journals of stopped incarnations.
 pub const INCARNATIONS_MAX: usize = 4 * MEMBERS_MAX;

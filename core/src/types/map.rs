@@ -14,7 +14,7 @@ use core::{fmt, mem, slice};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The maximum number of entries in a chunk.
+/// The maximum number of entries in a chunk, one of the map's short vectors.
 const CHUNK_MAX: usize = 64;
 
 /// The maximum number of entries that a lookup searches linearly.
@@ -97,7 +97,7 @@ impl<K, V> Map<K, V> {
     #[inline(never)]
     fn insert_at(&mut self, (mut chunk, mut index): Position, entry: (K, V)) -> &mut V {
         if self.chunks.is_empty() {
-            // Most maps never need a second chunk.
+            // Allocate room for exactly one chunk, because most maps never need a second.
             self.chunks = alloc::vec![Vec::new()];
         }
         if self.chunks[chunk].len() == CHUNK_MAX {
@@ -175,8 +175,8 @@ impl<K: Ord, V> Map<K, V> {
         Err((chunk, index))
     }
 
-    /// Returns the index of the chunk in which `key` belongs. Not inlined, because most maps have
-    /// only one chunk.
+    /// Returns the index of the chunk in which `key` belongs. This method is not inlined, because
+    /// most maps have only one chunk and never call it.
     #[inline(never)]
     fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> usize
     where
@@ -404,7 +404,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Each step changes many neighbouring keys, so that chunks split and merge.
+        /// Each step changes many neighbouring keys, so that the map splits and merges its chunks.
         #[test]
         fn map_behaves_like_a_b_tree(
             steps in vec((0..7_u8, 0..1_500_u32, 1..400_u32, 1..5_usize), 0..40),

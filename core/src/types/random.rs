@@ -57,8 +57,8 @@ impl Random {
     }
 }
 
-/// The longest duration to which jitter is added, in microseconds. Even with a quarter added, this
-/// duration fits into 64 bits.
+/// The longest duration to which jitter is added, in microseconds. Jitter adds at most 25 %, so the
+/// result still fits into 64 bits.
 const US_MAX: u64 = u64::MAX / 2;
 
 /// Performs one step of SplitMix64. Different states give different results, so consecutive results

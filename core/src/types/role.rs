@@ -24,9 +24,9 @@ pub enum Role {
     Worker,
     /// The member runs no children, but counts towards majorities.
     Keeper,
-    /// The member runs no children and does not count in majorities, so it can join and leave at
-    /// any time. A client never starts a new cluster. It also never takes over the child
-    /// specifications and metadata that a stopped member wrote.
+    /// A client runs no children and does not count in majorities, so it can join and leave at any
+    /// time. A client never starts a new cluster. It also never copies a stopped member's child
+    /// specifications and metadata into its own journal.
     Client,
 }
 
@@ -36,8 +36,8 @@ impl Role {
         matches!(self, Self::Worker)
     }
 
-    /// Returns whether the member is counted when a majority is computed, and whether
-    /// [`Replicas::All`](crate::Replicas::All) includes the member.
+    /// Returns whether a member with this role counts towards majorities and towards
+    /// [`Replicas::All`](crate::Replicas::All).
     pub const fn counts(self) -> bool {
         matches!(self, Self::Worker | Self::Keeper)
     }

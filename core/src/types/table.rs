@@ -19,10 +19,10 @@ use crate::types::random::Random;
 pub(crate) struct TableSecret(u64, u64);
 
 impl TableSecret {
-    /// No secret, for tables with trusted keys.
+    /// An all-zero secret, for hash tables that contain only keys from trusted sources.
     pub(crate) const NONE: Self = Self(0, 0);
 
-    /// Returns the secret of a node with this `seed`.
+    /// Derives the secret of a node from the node's random `seed`.
     pub(crate) fn of_node(seed: u64) -> Self {
         let mut random = Random::new(hash64_seeded(&seed.to_le_bytes(), 1));
         Self(random.draw(), random.draw())
@@ -52,7 +52,7 @@ impl BuildHasher for TableSecret {
 pub(crate) struct Table<K, V>(HashMap<K, V, TableSecret>);
 
 impl<K, V> Table<K, V> {
-    /// Creates an empty map. `secret` protects against keys that were chosen to have the same hash.
+    /// Creates an empty map. `secret` seeds the hash function, to prevent hash collision attacks.
     pub(crate) const fn new(secret: TableSecret) -> Self {
         Self(HashMap::with_hasher(secret))
     }

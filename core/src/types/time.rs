@@ -18,7 +18,7 @@ impl Time {
     /// The origin of the clock.
     pub const ZERO: Self = Self(0);
 
-    /// Returns the point `us` microseconds after the origin.
+    /// Returns the time that is `us` microseconds after the origin of the clock.
     pub const fn from_micros(us: u64) -> Self {
         Self(us)
     }
@@ -32,7 +32,7 @@ impl Time {
         Self(ms.checked_mul(1_000).expect("the microseconds fit into 64 bits"))
     }
 
-    /// Returns the microseconds since the origin.
+    /// Returns the microseconds since the origin of the clock.
     pub const fn as_micros(self) -> u64 {
         self.0
     }
@@ -42,7 +42,7 @@ impl Time {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 
-    /// Returns the point that is `duration` earlier, but not before the origin.
+    /// Returns the time that is `duration` earlier. The result saturates at `Time::ZERO`.
     pub fn saturating_sub(self, duration: Duration) -> Self {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         Self(self.0.saturating_sub(us))
@@ -88,7 +88,8 @@ impl WallTime {
     /// year 10889.
     pub const MAX: Self = Self((1 << 48) - 1);
 
-    /// Returns the reading `ms` milliseconds after 1970, but at most [`WallTime::MAX`].
+    /// Returns the time that is `ms` milliseconds after the Unix epoch. Saturates at
+    /// [`WallTime::MAX`].
     pub const fn from_millis(ms: u64) -> Self {
         if ms > Self::MAX.0 { Self::MAX } else { Self(ms) }
     }

@@ -11,12 +11,12 @@ use crate::types::{Blob, ChildId, MemberKey, Scope, Stamp, WallTime};
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct CopyVersion {
     /// The fencing token of the process that saved the state. A process without a lease uses the
-    /// highest token known for its child, or `None` if there is no such token.
+    /// highest token known for its child. `None` if no token is known.
     pub ballot: Option<u64>,
     /// The epoch of the process that saved the state. The epoch is a counter that increases with
     /// each new run of the child.
     pub epoch: u64,
-    /// The incarnation of the node on which the state was saved.
+    /// The incarnation of the node that saved the child's state.
     pub writer: MemberKey,
     /// The sequence number of the save. `writer` uses one counter for all its children.
     pub sequence: u64,
@@ -28,14 +28,14 @@ pub struct CopyHeader {
     /// The version of the copy.
     pub version: CopyVersion,
     /// The time at which the cluster accepted the request to create the child. A later child can
-    /// have the same id. Nodes compare `origin` to recognize and ignore the copies of the earlier
-    /// child.
+    /// have the same id. Nodes use `origin` to tell the two children apart, and ignore copies of
+    /// the earlier child's state.
     pub origin: Stamp,
     /// The time at which the process saved the state.
     pub saved_at: WallTime,
-    /// The id by which the receiver requests this copy's chunks.
+    /// The id under which the receiver requests the chunks of this copy.
     pub number: u64,
-    /// The length of the state.
+    /// The size of the child's saved state.
     pub bytes: u64,
 }
 
@@ -63,8 +63,8 @@ pub struct CopyOffer {
     pub state: Option<Blob>,
 }
 
-/// Asks the receiver which copies of the listed children's saved states it keeps. The sender is
-/// about to start these children.
+/// Asks the receiver which saved states it keeps for the listed children. The sender is about to
+/// start these children.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct CopyQuery {
     /// The number of the query. Later queries of the sender have higher numbers.

@@ -1,11 +1,11 @@
 //! The keys and entries of journals. A journal is the replicated map that one incarnation writes.
 //!
-//! An *owned* entry, such as a registered name, belongs to one incarnation. The entry is deleted
-//! when the process that it describes ends. A *shared* entry, such as the specification of a child,
-//! outlives its writer, because other members copy the entry into their journals. The first byte of
-//! a key is its class, which identifies the kind of entry. The first byte of an encoded entry (the
-//! value under a key) is its format version. A node also stores and relays entries that it cannot
-//! decode.
+//! An *owned* entry, such as a registered name, belongs to one incarnation. An owned entry
+//! describes a process, and is deleted when that process ends. A *shared* entry, such as a child's
+//! specification, outlives its writer. Other members copy the entry into their journals. The first
+//! byte of a key is its class, which identifies the kind of entry. The first byte of an encoded
+//! entry (the value under a key) is its format version. A node also stores and relays entries that
+//! it cannot decode.
 //!
 //! The classes 17 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
 //! A node with an older software version can thus tell from the class whether an unknown entry must
@@ -29,7 +29,7 @@ use crate::types::{
 };
 use crate::wire::copies::CopyVersion;
 
-/// The format of the entries that this version writes.
+/// The format version of the journal entries that this build writes.
 const FORMAT: u8 = 1;
 
 /// The key of a journal entry.
@@ -37,10 +37,9 @@ const FORMAT: u8 = 1;
 pub(crate) enum Key {
     /// The [`MemberEntry`] of the node.
     Member,
-    /// A name of one of the node's processes. The process holds the name, or waits for the lease on
-    /// the name.
+    /// A name that a process on the node holds, or for which it awaits a lease.
     Name(Scope, Name),
-    /// A claim, which announces that the node starts, runs or stops this child.
+    /// A claim, which announces that the node is starting, running or stopping this child.
     Claim(Scope, ChildId),
     Spec(Scope, ChildId),
     /// A child that has ended for good.
@@ -48,14 +47,15 @@ pub(crate) enum Key {
     /// Records that a process of this node has won a conflict and merged the loser's state. The
     /// fields are the incarnation and the local id of the losing process.
     Merged(MemberKey, u64),
-    /// A process in a group, identified by its local id. The entry contains the metadata of the
-    /// process in that group.
+    /// The membership of a process in a group. The `u64` is the local id of the process. The entry
+    /// contains the metadata of the process in that group.
     Group(Scope, Name, u64),
     /// One write to a key that any member may write. The [`Dot`] identifies the write.
     SharedEntry(SharedKey, Dot),
-    /// Records that the journal's owner has chosen a member to run this child.
+    /// Records that the journal's writer has chosen a member to run this child.
     Assigned(Scope, ChildId),
-    /// The state of a moving child, with the local id of the process that produced the state.
+    /// Announces the state of a moving child. The number is the local id of the process that
+    /// produced the state.
     Handover(Scope, ChildId, u64),
 }
 
@@ -75,8 +75,8 @@ pub(crate) enum SharedKey {
     MovesPaused(Scope),
     /// An operator's ban on placing children on a node ([`Cordon`](crate::placement::Cordon)).
     Cordon(NodeId),
-    /// The rollout of new code for one kind of child: the percentage of these children that must
-    /// run the new code.
+    /// The rollout of new code for one kind of child. The entry holds the percentage of these
+    /// children that must run the new code.
     Rollout(Name),
     /// A random id for the current run of the cluster. The run ends when all members have stopped.
     /// Only nodes with a persistent store write the id.
@@ -127,7 +127,8 @@ impl Key {
         }
     }
 
-    /// Decodes a key. Returns `None` if the key is malformed or has an unknown class.
+    /// Decodes a key. Returns `None` if the key is malformed or has an unknown class (the first
+    /// byte).
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = KeyReader(bytes);
         let [class] = rest.take()?;
@@ -178,15 +179,14 @@ impl Key {
         matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14..=16))
     }
 
-    /// Returns whether `key` and `value` are a shared entry (one that outlives its writer) of a
-    /// newer kind or format, which this version of Ordu cannot decode.
+    /// Returns whether `key` and `value` form a shared (cluster-wide) entry that is too new for
+    /// this version of Ordu to decode. A shared entry outlives its writer.
     pub(crate) fn is_unknown_shared(key: &[u8], value: &[u8]) -> bool {
         matches!(key.first(), Some(128..=254))
             || Self::is_shared_key(key) && value.first().is_some_and(|format| FORMAT < *format)
     }
 
-    /// Returns whether `bytes` are the key of an [`EndedEntry`]. Reads only the first byte, which
-    /// identifies the `Key` variant.
+    /// Returns whether `bytes` are the key of an [`EndedEntry`]. Reads only the class byte.
     pub(crate) fn is_end_key(bytes: &[u8]) -> bool {
         bytes.first() == Some(&4)
     }
@@ -201,7 +201,7 @@ fn concat(class: u8, parts: &[&[u8]]) -> Blob {
     Blob::from(bytes)
 }
 
-/// Decodes a key part by part. A name or a node id takes all remaining bytes.
+/// Decodes a key part by part. Reading a name or a node id consumes all remaining bytes.
 struct KeyReader<'a>(&'a [u8]);
 
 impl KeyReader<'_> {
@@ -237,11 +237,12 @@ impl KeyReader<'_> {
     }
 }
 
-/// Maximum length of `ClaimEntry::includes` and `HandoverEntry::includes`. Each list has at most
-/// one item for each state that members keep for a moving child.
+/// Maximum length of `ClaimEntry::includes` and `HandoverEntry::includes`. These lists identify the
+/// states that a child's earlier processes have handed over. A list has at most one item for each
+/// state that members still keep for the child.
 const INCLUDES_MAX: usize = 4 * HANDOVERS_MAX;
 
-/// Deserializes a list, and keeps its first `MAX` items. Only a faulty member writes more.
+/// Deserializes a list, and keeps its first `MAX` items. Only a faulty member writes longer lists.
 fn truncated<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -272,13 +273,13 @@ pub(crate) trait Entry: Serialize + DeserializeOwned {
 
 impl<T: Serialize + DeserializeOwned> Entry for T {}
 
-/// A name that a process has registered, or for which the process requests a lease. The name of a
-/// child is stored in the child's [`ClaimEntry`] instead.
+/// The journal entry for a name that a process has registered, or is requesting a lease on. The
+/// name of a child is stored in the child's [`ClaimEntry`] instead.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
-    /// The rank of the process, which decides conflicts over the name. Ranks are compared by
-    /// `origin` first. If the name needs a lease, all competing processes get the same `origin`, so
-    /// that the process with the highest lease ballot wins.
+    /// The rank of the process, which decides conflicts over the name. If the name needs a lease,
+    /// the process with the highest lease ballot must win. All competitors for such a name get the
+    /// same `RankInputs::origin`, because that field would otherwise override the ballot.
     pub(crate) rank_inputs: RankInputs,
     /// Whether the lease on the name was granted; `None` if the name needs no lease.
     pub(crate) granted: Option<bool>,
@@ -290,9 +291,9 @@ pub(crate) struct NameEntry {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClaimEntry {
     pub(crate) rank_inputs: RankInputs,
-    /// A counter of the child's runs. A new claim takes the highest epoch that the node knows for
-    /// the child, plus one. The epoch also increases at a restart, and when the process merges the
-    /// state of a duplicate process.
+    /// The epoch counts the child's runs. A new claim gets the child's highest known epoch plus
+    /// one. The epoch also increases at a restart, and when the process merges the state of a
+    /// duplicate process.
     pub(crate) epoch: u64,
     /// Whether the process is running. `false` while it starts, or waits for a lease or a restart.
     pub(crate) running: bool,
@@ -320,15 +321,15 @@ impl ClaimEntry {
     }
 }
 
-/// The [`Rank`] of a process, as stored in a journal entry. The entry omits the node incarnation on
-/// which the process runs, because that incarnation is always the writer of the journal.
+/// The [`Rank`] of a process, as stored in a journal entry. The entry does not say where the
+/// process runs, because the process always runs on the journal's writer.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RankInputs {
     /// The local id of the process.
     pub(crate) number: u64,
     pub(crate) stamp: Stamp,
-    /// The id of the child that the process runs, and the time when that child was accepted. If
-    /// `None`, `rank` uses the id and `stamp` of the process instead.
+    /// The id and the creation time of the child that the process runs. If this field is `None`,
+    /// the method `rank` uses the id and `stamp` of the process instead.
     pub(crate) origin: Option<Origin>,
     pub(crate) takeovers: u32,
     pub(crate) ballot: Option<u64>,
@@ -384,13 +385,13 @@ pub(crate) struct EndedEntry {
     pub(crate) is_repeatable: bool,
 }
 
-/// The record that the winner of a conflict has merged the state of the loser. The winner's node
-/// writes the record, and the loser's node reads it as an acknowledgement.
+/// A record of a merge: the process that won a conflict has merged the state of the losing process.
+/// The winner's node writes the record, and the loser's node reads it as an acknowledgement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MergedEntry {
     pub(crate) winner: u64,
-    /// The sequence number of the conflict on the loser's node. The number is needed because a
-    /// losing process can resume, and then lose another conflict.
+    /// The sequence number of the conflict, assigned by the node of the losing process. The number
+    /// is needed because a losing process can resume, and then lose another conflict.
     pub(crate) round: u64,
 }
 
@@ -410,20 +411,20 @@ pub(crate) struct HandoverEntry {
     pub(crate) bytes: u64,
     /// The version of the state, if the child replicates its state to other members.
     pub(crate) version: Option<CopyVersion>,
-    /// The earlier handovers from which the child's stopped process had received state. This
-    /// handover supersedes them.
+    /// The ids of earlier handovers (transfers of the child's state) that the stopped process had
+    /// received. This handover supersedes them.
     #[serde(deserialize_with = "truncated::<_, _, INCLUDES_MAX>")]
     pub(crate) includes: Vec<HandoverId>,
 }
 
 /// A journal entry that names the member that must run a child. A node writes this entry when the
-/// child's placement strategy chooses a member other than that node. The destination node of a
-/// moving child also writes this entry if it cannot fetch the child's state. The entry then passes
-/// the child to another member.
+/// child's placement strategy chooses a member other than that node. The target node of a move also
+/// writes this entry if it cannot fetch the child's state. The entry then assigns the child to
+/// another member.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AssignedEntry {
-    /// The time at which the member was chosen. If a child has several such entries, the latest one
-    /// wins.
+    /// The time at which the member `to` was chosen to run the child. If a child has more than one
+    /// `AssignedEntry`, the latest one wins.
     pub(crate) stamp: Stamp,
     pub(crate) to: NodeId,
 }
@@ -432,7 +433,7 @@ pub(crate) struct AssignedEntry {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GivenUpEntry {
     pub(crate) failures: u32,
-    /// The error of the last failure.
+    /// The error message of the child's last failure.
     pub(crate) reason: String,
 }
 
@@ -442,7 +443,7 @@ pub(crate) struct EvictionEntry {
     /// The latest evicted incarnation. All earlier incarnations of the node are evicted too.
     pub(crate) incarnation: Incarnation,
     /// If `true`, the other members immediately treat the node as stopped. If `false`, they wait
-    /// until the node has left.
+    /// until the node has left the cluster or is down.
     pub(crate) at_once: bool,
 }
 
@@ -452,8 +453,8 @@ pub(crate) struct EvictionEntry {
 #[non_exhaustive]
 pub enum DeletionReason {
     /// The process or child of the entry has ended or restarted, or the entry is no longer needed.
-    /// This variant also stands for an unknown reason, if the entry's tombstone was dropped before
-    /// it reached this node.
+    /// This variant also stands for an unknown reason: the entry's tombstone was dropped before it
+    /// reached this node.
     Ended,
     /// A request removed the name or the group membership.
     Unregistered,
@@ -465,16 +466,15 @@ pub enum DeletionReason {
     Left,
     /// The child exceeded its restart budget on this node.
     GivenUp,
-    /// The node withdrew its claim on the child or name before a process started. The usual causes
-    /// are that no majority of the voters granted the lease, or that the state of a moving child
-    /// did not arrive.
+    /// The node withdrew its claim on the child or name before a process started. Usually, either
+    /// too few voters granted the lease, or the state of a moving child did not arrive.
     Ungranted,
     /// The lease of the process expired.
     LeaseExpired,
     /// The node lacks the quorum to run the child or to hold the name.
     NoQuorum,
-    /// The node that wrote the entry is down, has stopped, or runs as a new incarnation. The entry
-    /// is invalid although that node never deleted it.
+    /// The node that wrote the entry is down, has stopped, or runs as a new incarnation. That node
+    /// never deleted the entry, but the entry is no longer valid.
     NodeLost,
 }
 

@@ -105,8 +105,8 @@ pub(crate) fn decode_frame_with<T>(
 /// The part of a node that handles a frame.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Plane {
-    /// The state machine of the node ([`Node`](crate::Node)) handles the frame after
-    /// [`decode_frame`].
+    /// The frame is for the state machine of the node ([`Node`](crate::Node)). Decode it with
+    /// [`decode_frame`] first.
     Control,
     /// The frame carries a message to a process, or its reply.
     /// [`Peer::handle_frame`](crate::messages::Peer::handle_frame) handles the frame.
@@ -146,8 +146,8 @@ fn decode_body<T: DeserializeOwned>(
     Ok(Envelope { incarnation, heartbeat, to, message: message(body) })
 }
 
-/// Encodes a greeting. The body must never change, because nodes read it before they have agreed on
-/// a version.
+/// Encodes a `Hello` message. The format of the body must never change, because nodes read the body
+/// before they have agreed on a protocol version.
 fn encode_hello(header: EnvelopeHeader, hello: &Hello) -> Vec<u8> {
     let Hello { sent, wall, rule, echo, ring, shared_settings, superseded, protocols } = hello;
     let body = (sent, wall, rule, echo, ring, shared_settings, superseded);

@@ -19,7 +19,8 @@ pub const PROTOCOL_MAX: u16 = 2;
 /// The protocol versions that a node supports. A session uses the newest version that both of its
 /// nodes support.
 ///
-/// A frame can carry a range of up to four versions between 1 and 32.
+/// The wire format limits a range to four consecutive versions. All versions must be between 1 and
+/// 32.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ProtocolRange {
     /// The oldest version.
@@ -46,8 +47,9 @@ impl ProtocolRange {
 
 /// The first message that each side of a session sends, once the connection is encrypted.
 ///
-/// The greeting lets a transport refuse an incompatible peer before a session starts. A transport
-/// need not pass the agreed version to its node, because nodes also exchange their versions in
+/// The greeting lets a transport refuse an incompatible peer before a session starts. The two sides
+/// also use the greetings to agree on a protocol version. A transport need not pass that version to
+/// its node, because nodes exchange their supported versions again in
 /// [`Hello`](crate::message::Hello).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Greeting {
@@ -107,7 +109,7 @@ pub enum GreetingError {
     /// unique.
     #[error("the peer and this node are both named {node}; give every node a name of its own")]
     DuplicateNodeName {
-        /// The name of both nodes.
+        /// The name that both nodes use.
         node: NodeId,
     },
     /// The nodes have no protocol version in common. Upgrade the older node.

@@ -58,7 +58,8 @@ pub enum Message {
     Ack(Ack),
     /// Notifies a process that it has lost a conflict.
     ConflictNotice(ConflictNotice),
-    /// Carries the state of a process that lost a conflict to the node of the winning process.
+    /// After a conflict, carries the state of the losing process to the node of the winning
+    /// process.
     LoserState(LoserState),
     /// Asks the receiver to change one of its own processes or children, for example to register a
     /// name.
@@ -89,9 +90,10 @@ pub enum Message {
     CopyOffer(CopyOffer),
     /// Reports that the sender keeps a copy of a child's state. Answers [`Message::CopyOffer`].
     CopyHeld(CopyId),
-    /// Allows the receiver to delete a copy of a state, because other members keep the state.
+    /// Allows the receiver to delete its copy of a child's state, because other members have
+    /// copies.
     CopyRelease(CopyId),
-    /// Asks which copies of the listed children's saved states the receiver keeps.
+    /// Asks which copies of saved states the receiver keeps for the listed children.
     CopyQuery(CopyQuery),
     /// Answers [`Message::CopyQuery`].
     CopyList(CopyList),
@@ -100,14 +102,15 @@ pub enum Message {
 /// A greeting: the sender's clocks, and the settings that must be the same on all nodes.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The time at which this message was sent, on the sender's monotonic clock. The peer returns
-    /// this time in `echo`.
+    /// The time at which this message was sent, on the sender's monotonic clock. The receiver
+    /// copies this time into the field `echo` of its reply.
     pub sent: Time,
     /// The sender's wall clock.
     pub wall: WallTime,
     /// The name and version of the sender's conflict rule, such as `oldest/1`.
     pub rule: String,
-    /// If this message answers a `Hello` of the receiver: the value of `sent` in that `Hello`.
+    /// The `sent` time of the `Hello` that this message answers. `None` if this message is not an
+    /// answer.
     pub echo: Option<Time>,
     /// The version of the hash ring that the sender uses to place children
     /// ([`Ring::VERSION`](crate::placement::Ring::VERSION)).
@@ -115,8 +118,9 @@ pub struct Hello {
     /// The settings that must match for leases to be safe, such as the voters and the lease
     /// duration.
     pub shared_settings: SharedSettings,
-    /// Set if two nodes with the receiver's name were up at the same time. The pair contains the
-    /// incarnations of these two nodes, the earlier one first. The earlier incarnation must stop.
+    /// `Some` if two nodes with the receiver's node id were up at the same time. The pair contains
+    /// the incarnations of these two nodes, the earlier one first. The earlier incarnation must
+    /// stop.
     pub superseded: Option<(Incarnation, Incarnation)>,
     /// The protocol versions that the sender supports. This field is encoded in the flags byte of
     /// the frame header, not in the body.
@@ -148,8 +152,8 @@ pub struct LeaseReply {
     pub part: u32,
     /// How many parts the answer has: 1 to 64.
     pub parts: u32,
-    /// A version of the requester's journal. The voter grants a lease for each claim in the journal
-    /// up to this version, except the claims in `refused`.
+    /// A version of the requester's journal. The voter grants all leases that the journal requests
+    /// up to this version, except those in `refused`.
     pub have: Version,
     /// The claims for which the voter grants no lease.
     pub refused: Vec<UngrantedClaim>,
@@ -166,26 +170,29 @@ pub struct UngrantedClaim {
     /// name.
     pub child: ChildId,
     /// How long the voter still reserves the lease for another incarnation, in milliseconds. The
-    /// value is 0 if the voter refuses the lease for another reason: the claim's ballot is too low,
-    /// or the voter cannot decode the claim.
+    /// value is 0 if the voter refuses because the claim's ballot (fencing token) is too low, or
+    /// because it cannot decode the claim.
     pub remaining_ms: u64,
-    /// The highest ballot for which the voter has granted a lease on this child or name.
+    /// The highest ballot (fencing token) for which the voter has granted a lease on this child or
+    /// name.
     pub ballot: u64,
 }
 
 /// The answer to a join request. The joining node needs the answer to choose its incarnation.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// The highest incarnation counter that the sender knows for the receiver's node name, or 0. A
-    /// receiver that has already joined with a lower counter must take a new incarnation.
+    /// The receiver's highest incarnation counter, as far as the sender knows. The value is 0 if
+    /// the sender knows no incarnation of the receiver. If the sender refuses all incarnations up
+    /// to counter `n`, the value is `n + 1`. A receiver that has already joined must take a new
+    /// incarnation if its counter is below the value.
     pub counter: u64,
     /// The sender's hybrid logical clock.
     pub stamp: Stamp,
     /// The addresses of the members. If an earlier incarnation of the receiver is a member, the
     /// list includes its address.
     pub members: Vec<(NodeId, Address)>,
-    /// Whether another running node has the same name as the joining node. If so, the joining node
-    /// replaces the running node.
+    /// Whether the sender still sees an earlier incarnation of the joining node as up. If so, the
+    /// joining node replaces that incarnation.
     pub replaces: bool,
 }
 
@@ -213,19 +220,19 @@ pub struct Heartbeat {
 pub struct HeartbeatRow {
     /// The short id of the incarnation.
     pub member_id: MemberKey,
-    /// The highest heartbeat counter of the incarnation that the sender has received, directly or
-    /// from other members.
+    /// The highest heartbeat counter that the sender has received for the incarnation, directly or
+    /// through other members.
     pub counter: u64,
     /// The time since the sender last heard from this row's incarnation, directly or through other
     /// members, in milliseconds.
     pub age_ms: u64,
-    /// The version up to which the sender has copied the incarnation's journal.
+    /// The version up to which the sender has copied the journal of this row's incarnation.
     pub head: Version,
-    /// The state of the session between the sender and the node of the incarnation.
+    /// The state of the session between the heartbeat's sender and the node that this row
+    /// describes.
     pub link: Link,
-    /// The time since the sender last received a frame directly from the node of the incarnation,
-    /// in milliseconds. If no frame has arrived, this is the time since the sender learned of the
-    /// node.
+    /// The milliseconds since the sender last received a frame directly from the node that this row
+    /// describes. If no frame has arrived, this is the time since the sender learned of the node.
     pub silent_ms: u64,
 }
 
@@ -241,7 +248,8 @@ pub enum Link {
     Refused,
 }
 
-/// A summary of the sender's journals, which reveals missing entries.
+/// A summary of the journals that the sender holds. The receiver compares the summary with its own
+/// copies to detect missing entries.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Digest {
     /// One row for each journal that the sender holds.
@@ -255,7 +263,7 @@ pub struct Digest {
 pub struct DigestRow {
     /// The incarnation that writes the journal.
     pub member_id: MemberId,
-    /// The copy includes all changes to the journal up to this version.
+    /// The version up to which the sender's copy of the journal includes all changes.
     pub head: Version,
     /// A hash of the keys, versions and values of all entries that are not deleted. In protocol
     /// version 1, the hash does not cover the values.
@@ -284,16 +292,17 @@ pub struct Ack {
     pub heads: Vec<(MemberKey, Version)>,
 }
 
-/// A child or a name. Two processes conflict if both run that child or hold that name.
+/// A child or a name. Two processes conflict if they run the same child or hold the same name.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub enum ClaimKey {
     /// A child of a supervisor.
     Child(Scope, ChildId),
-    /// A name of a registry.
+    /// A name in a registry.
     Name(Scope, Name),
 }
 
-/// A notice from the winner of a conflict to the loser, which must stop.
+/// A notice from the winner of a conflict to the loser. The notice tells the losing process to
+/// stop.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ConflictNotice {
     /// The child or name that both processes claim.
@@ -313,7 +322,8 @@ pub struct LoserState {
     pub claim_key: ClaimKey,
     /// The local id of the winning process, which runs on the receiver.
     pub winner: u64,
-    /// The local id of the losing process, which was stopped on the sender.
+    /// The local id of the process that lost the conflict. The sending node has stopped this
+    /// process.
     pub loser: u64,
     /// The sequence number of the conflict on the sender. A losing process can resume, and then
     /// lose another conflict. The number tells these conflicts apart.
@@ -330,8 +340,8 @@ pub struct ChunkId {
     pub scope: Scope,
     /// The moving child.
     pub child: ChildId,
-    /// The local id of the process that produced the child's state. If `COPY_NUMBER_BIT` is set,
-    /// the number identifies a saved copy of the state instead.
+    /// The local id of the process that produced the child's state. If the highest bit is set, the
+    /// number identifies a saved copy of the state instead of a process.
     pub number: u64,
     /// The position of the chunk in the state, counted from 0.
     pub index: u64,
@@ -342,7 +352,8 @@ pub struct ChunkId {
 pub struct StateChunk {
     /// The id of this chunk, as given in the request for it.
     pub id: ChunkId,
-    /// Each chunk except the last has [`CHUNK_BYTES_MAX`](crate::limits::CHUNK_BYTES_MAX) bytes.
+    /// The content of the chunk. Each chunk except the last has
+    /// [`CHUNK_BYTES_MAX`](crate::limits::CHUNK_BYTES_MAX) bytes.
     pub bytes: Blob,
 }
 
@@ -370,7 +381,7 @@ pub enum Operation {
         /// Bytes stored with the name.
         value: Blob,
     },
-    /// Removes a name from a process of the receiver.
+    /// Unregisters a name that a process on the receiving node holds.
     Unregister {
         /// The registry of the name.
         scope: Scope,
@@ -383,7 +394,7 @@ pub enum Operation {
     Update {
         /// The registry of the name.
         scope: Scope,
-        /// The name for which the stored value is replaced.
+        /// The name to update.
         name: Name,
         /// The local id of the process.
         number: u64,
@@ -428,14 +439,15 @@ pub enum Operation {
 pub struct Forwarded {
     /// The id of the request.
     pub id: u64,
-    /// The version at which the sender's journal records the change, or why the change was refused.
+    /// The result of the forwarded operation. `Ok` contains the version of the sender's journal
+    /// that includes the operation. `Err` says why the sender refused the operation.
     pub result: Result<Version, Refusal>,
 }
 
-/// Why a node refused a change to a name or group that another node forwarded to it.
+/// Why a node refused another node's forwarded request to change a process or child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The process does not run on the node.
+    /// The process does not run on the refusing node, or no other variant fits.
     NoProcess,
     /// Another process or child has the name.
     NameTaken {
@@ -465,8 +477,8 @@ pub enum CallFailure {
     #[error("stopped or was disconnected before it replied")]
     Ended,
     /// The process cannot decode the message, because the process expects another message type. The
-    /// message was not handled. Run the same code on both nodes, or register the changed code as a
-    /// new process kind.
+    /// message was not handled. To avoid this error, run the same code on both nodes, or register
+    /// the changed code as a new process kind.
     #[error("cannot decode the message: its code expects another type")]
     Malformed,
     /// The process has a different kind than the sender expects. The message was not delivered.
@@ -493,7 +505,8 @@ pub enum CallFailure {
     NotCopied,
 }
 
-/// A request for the [`Condition`] of the receiver.
+/// Asks the receiver for its [`Condition`]: a hash of its state and the number of its operations in
+/// progress.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Probe {
     /// The id of the probe, chosen by the sender.
@@ -508,8 +521,8 @@ pub struct Condition {
     /// A hash of the latest version and checksum of each journal, except those of down members.
     /// Nodes with the same state have equal hashes.
     pub view: u64,
-    /// The number of operations in progress on the node, such as starts, stops, conflicts, and the
-    /// copying of stopped members' entries.
+    /// The number of operations in progress on the node, such as starting or stopping a child, or
+    /// resolving a conflict.
     pub pending: u64,
 }
 
@@ -525,7 +538,7 @@ pub enum Lane {
 /// A request to a voter to vote on a change of the voter set.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The epoch of the voter set to change.
+    /// The epoch (version number) of the voter set that the proposal would replace.
     pub epoch: u64,
     /// The ballot of the proposal.
     pub ballot: Ballot,
@@ -538,7 +551,7 @@ pub struct Proposal {
 /// The answer of a voter to a [`Proposal`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Vote {
-    /// The epoch of the proposal.
+    /// The epoch (version number) of the voter set that the proposal would replace.
     pub epoch: u64,
     /// The ballot of the proposal.
     pub ballot: Ballot,
@@ -563,7 +576,7 @@ pub enum VoteAnswer {
     },
     /// The voter does not vote yet, because leases of the previous voter set may still be valid.
     TooEarly {
-        /// The time until the leases of the previous voter set have expired, in milliseconds.
+        /// How many milliseconds remain until all leases of the previous voter set have expired.
         remaining_ms: u64,
     },
     /// The voter cannot vote, because it has no persistent store.

@@ -25,7 +25,7 @@ pub enum StartChildError {
         holder: NameHolder,
     },
     /// The specification has no name, so the node cannot look up an existing child. Nothing was
-    /// started. Set a name, or start a new child.
+    /// started. Set a name, or use `Command::Start` to start a new child.
     #[error("the specification has no name to find a child by; set one, or start a new child")]
     Unnamed,
     /// A child with this name exists, but its kind differs from the requested kind. Nothing was
@@ -45,7 +45,7 @@ pub enum StartChildError {
         /// The error.
         reason: String,
     },
-    /// The start function declined to start a process. The child has ended.
+    /// The child's start function returned no process to run. The child has ended.
     #[error("the start function of the child returned nothing to run")]
     Ignored,
     /// The child ended before this node learned that the child was running.
@@ -71,16 +71,17 @@ pub enum StartChildError {
         kind: String,
     },
     /// No member can run the child. The child stays pending, and starts once a member can run it.
-    /// Start a node that lists the child's kind in `Config::kinds`, reduce the child's
-    /// requirements, free some capacity, or terminate the child.
+    /// To resolve the error, reduce the child's requirements, free some capacity, or terminate the
+    /// child. If no member supports the child's kind, start a node that lists the kind in
+    /// `Config::kinds`.
     ///
-    /// The node normally returns this error when the request times out. It replies at once only if
-    /// the child already existed and no member supports the child's kind.
+    /// The node normally returns this error when the request times out. The error comes at once
+    /// only if the child existed before the request and no member supports its kind.
     #[error("child {child} is kept, but no member can run it: {}", listed(members))]
     NoEligibleMember {
         /// The child.
         child: ChildId,
-        /// The members that are up, each with the reason why it cannot run the child.
+        /// For each member that is up, the reason why that member cannot run the child.
         members: Vec<(NodeId, Exclusion)>,
     },
     /// The child failed repeatedly on several nodes, and no node starts it any more. Fix the cause
@@ -130,8 +131,8 @@ pub enum StartChildError {
         child: Option<ChildId>,
     },
     /// Children cannot hold names in this registry, because the registry's [`Mode`](crate::Mode)
-    /// can take a name away from a running process. Nothing was started. Use a name of another
-    /// registry.
+    /// can take a name away from a running process. Nothing was started. Choose a registry with
+    /// the default mode.
     #[error("children cannot hold names of registry {registry:?}, because of its mode")]
     NameNotAllowed {
         /// The registry.
@@ -168,8 +169,8 @@ pub enum ChildError {
         /// The child.
         child: ChildId,
     },
-    /// The deadline passed. After a request to terminate, the child may still be stopping, but does
-    /// not start again. After a request to restart, the child may still start later.
+    /// The deadline passed. If the request was to terminate, the child may still be stopping, but
+    /// does not start again. If it was to restart, the child may still start later.
     #[error("child {child} did not stop or restart in time")]
     TimedOut {
         /// The child.
@@ -206,11 +207,11 @@ pub enum CopyError {
     /// state.
     #[error("the process runs no child with copies; request them in the specification")]
     NoCopies,
-    /// The process has ended, or its lease has expired. The state may have been saved.
+    /// The process has ended, or its lease has expired. It is unknown whether the state was saved.
     #[error("the process has ended, or has lost its lease")]
     Ended,
-    /// A member or a disk has not confirmed in time that it stores the copy. The node keeps trying
-    /// to save the state.
+    /// At the deadline, some copy of the child's state (on a member or on disk) was still
+    /// unconfirmed. The node keeps trying to save the state.
     #[error("the deadline passed before all copies were stored")]
     TimedOut,
     /// The request failed with an error that is common to most requests.

@@ -24,10 +24,10 @@ pub enum LeaveError {
     TimedOut {
         /// Number of children that had not stopped, or had not handed over their state.
         remaining: usize,
-        /// The connected members that had not acknowledged this node's departure.
+        /// The connected members that had not acknowledged this node's departure by the deadline.
         unaware: Vec<NodeId>,
-        /// Nodes that stopped before this node, and may now have lost writes. This node stored
-        /// their writes, and no remaining member had acknowledged all of these writes.
+        /// Nodes that stopped before this node did. Some of their writes may now be lost. This node
+        /// had a copy of those writes, but no remaining member had acknowledged all of them.
         unshared: Vec<NodeId>,
     },
     /// The node has left, but the remaining members did not receive the states of some children.
@@ -64,8 +64,8 @@ pub enum ChangeVotersError {
     #[error("the last voter cannot be removed; add another one first")]
     Last,
     /// A majority of the voters must have a durable store, both before and after the change. The
-    /// request failed because too few voters have a store. The voter set is unchanged. Start the
-    /// voters in `nodes` with a store.
+    /// request failed because too few voters have a store. The voter set is unchanged. Restart each
+    /// voter in `nodes` with a durable store.
     #[error("too many voters have no store; start these with one: {}", listed(nodes))]
     NoStore {
         /// The voters that have no durable store.
@@ -77,9 +77,8 @@ pub enum ChangeVotersError {
     TimedOut {
         /// The voters that did not answer.
         silent: Vec<NodeId>,
-        /// The remaining time until the voters can accept a change. Before a voter accepts a
-        /// change, it waits for old leases to expire. A lease is old if it was granted before the
-        /// voter started, or before the voter set last changed.
+        /// The remaining time until the voters can accept a change. After its own start, and after
+        /// each change of the voter set, a voter waits for all earlier leases to expire.
         leases_expire_in: Option<Duration>,
     },
     /// The request failed with an error that is common to most requests.
@@ -122,13 +121,13 @@ pub enum EvictError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// At the deadline, this node had not yet received all writes that the given causal token
-    /// refers to. Retry, or ask another node.
+    /// At the deadline, this node still lacked some of the writes that the request's `CausalToken`
+    /// covers. Retry, or ask another node.
     #[error("this node has journal {journal} up to version {here}, not {demanded}")]
     NotCaughtUp {
         /// The member that made the missing writes.
         journal: MemberId,
-        /// The version of the last write that this node has received from the member `journal`.
+        /// The version up to which this node has received the member's journal.
         here: Version,
         /// The version of the member's journal that the causal token requires.
         demanded: Version,
@@ -144,8 +143,8 @@ pub enum WaitError {
     NoMajority {
         /// Number of fully joined members that were up at the deadline, as seen by this node.
         up: usize,
-        /// Number of nodes on the list of allowed members. Without such a list, the number of all
-        /// members, up or down, [except clients](crate::Role::counts).
+        /// Number of nodes on the list of allowed members. Without such a list, this field counts
+        /// all members [except clients](crate::Role::counts). Members that are down count too.
         of: usize,
     },
     /// The request failed with an error that is common to most requests.

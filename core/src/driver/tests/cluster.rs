@@ -27,7 +27,7 @@ use crate::wire::entry::{Entry as _, Key, MemberEntry, Presence};
 use crate::wire::message::{Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message};
 use crate::wire::{Plane, decode_frame, encode_frame, plane_of};
 
-/// The value of `journal_bytes_max` on the honest nodes `a` and `b`.
+/// The value of `journal_bytes_max` on the correct nodes `a` and `b`.
 pub(super) const LIMIT: usize = 1 << 20;
 
 const NODES: [&str; 2] = ["a", "b"];
@@ -54,18 +54,17 @@ enum Work {
     Frame(NodeId, Blob),
 }
 
-/// What has happened since the last [`Cluster::mark`]. Most fields describe only the victim, which
-/// is the attacked node `a`.
+/// What has happened since the last [`Cluster::mark`]. Most fields describe only the victim `a`.
 #[derive(Default)]
 pub(super) struct Seen {
     /// The reason of each `Event::Refused`.
     pub(super) refusals: Vec<String>,
-    /// The reason for each time that the attacked node `a` ended a session with the attacker `x`.
+    /// Why the victim `a` closed its sessions with the attacker `x`, with one entry per session.
     pub(super) closes: Vec<String>,
     /// The errors of requests and calls, on any node.
     pub(super) errors: Vec<String>,
-    /// The control messages and the data frames that the simulated attacker `x` has received from
-    /// the attacked node `a`.
+    /// The control messages and the data frames that the attacker `x` has received from the victim
+    /// `a`.
     pub(super) messages: Vec<Message>,
     pub(super) frames: Vec<Blob>,
     pub(super) events: Vec<Event>,
@@ -73,7 +72,7 @@ pub(super) struct Seen {
     pub(super) exit: Option<ExitReason>,
     pub(super) deliveries: usize,
     pub(super) ticks: usize,
-    /// The processes that were started, and the calls that were answered, on any node.
+    /// The numbers of started processes and of answered calls, summed over all nodes.
     pub(super) starts: usize,
     pub(super) answers: usize,
 }
@@ -82,7 +81,8 @@ pub(super) struct Seen {
 /// Frames arrive without delay.
 ///
 /// The attacker answers `Hello` messages, sends heartbeats, and connects again when a session ends.
-/// A process replies to each call, unless the message is empty. A child of the kind `crash` fails.
+/// Each process answers every call that has a non-empty payload. A child of kind `crash` fails at
+/// once.
 pub(super) struct Cluster {
     now: Time,
     drivers: BTreeMap<NodeId, Driver<u64>>,
@@ -91,22 +91,22 @@ pub(super) struct Cluster {
     replies: BTreeMap<u64, Reply>,
     /// A counter that generates both request ids and sequence numbers of frames.
     serial: u64,
-    /// The reason to record in `seen.closes` when the attacked node `a` next ends a session with
-    /// the attacker.
+    /// The reason to record in `seen.closes` if the victim `a` closes its session with the
+    /// attacker.
     reason: Option<String>,
     marked: Vec<u8>,
     heartbeat: u64,
     next_heartbeat: Time,
     is_silent: bool,
-    /// The version up to which the simulated attacker `x` has sent `journal`.
+    /// The last version of `journal` that the attacker `x` has sent.
     pushed: u64,
     pub(super) journal: Journal,
     pub(super) a: MemberId,
     pub(super) b: MemberId,
     pub(super) x: MemberId,
-    /// The attacker's answer to the last `Hello` from `a`, the attacked node.
+    /// The attacker's answer to the last `Hello` from the victim `a`.
     pub(super) hello: Option<Hello>,
-    /// A process that runs on the attacked node and holds the name `cart`.
+    /// A process that runs on the victim `a` and holds the name `cart`.
     pub(super) cart: ProcessId,
     pub(super) seen: Seen,
 }
@@ -166,7 +166,7 @@ impl Cluster {
         self.drivers[&id(node)].node()
     }
 
-    /// Returns the status of `node` as seen by node `a`, the target of the attacks.
+    /// Returns the status of `node` as seen by the victim `a`.
     pub(super) fn status(&self, node: &str) -> Option<MemberStatus> {
         let mut members = self.node("a").members();
         members.find(|(other, _)| other.as_str() == node).map(|(_, view)| view.status)
@@ -178,19 +178,20 @@ impl Cluster {
         names.find(|(_, other, _)| **other == name(text)).map(|(.., holder)| holder.process)
     }
 
-    /// Returns the copy of a journal on the attacked node `a`.
+    /// Returns node `a`'s copy of the journal of the member `of`. Node `a` is the node that the
+    /// tests attack.
     pub(super) fn copy(&self, of: &MemberId) -> &Journal {
         self.node("a").journal(of).expect("the victim has the journal")
     }
 
-    /// Counts the control messages that the attacking node has received and that match the filter
+    /// Counts the control messages that the attacker has received and that match the filter
     /// `counts`.
     pub(super) fn received(&self, counts: impl Fn(&Message) -> bool) -> usize {
         self.seen.messages.iter().filter(|message| counts(message)).count()
     }
 
-    /// Ends the preparation of an attack: records the state of the attacked node `a`, and clears
-    /// `seen`.
+    /// Records the state of node `a`, and clears `seen`. A test calls this method before it attacks
+    /// `a`.
     pub(super) fn mark(&mut self) {
         (self.marked, self.seen) = (self.state(), Seen::default());
     }
@@ -199,8 +200,7 @@ impl Cluster {
         self.marked == self.state()
     }
 
-    /// Encodes the journals, members, names, voters and saved child states of the attacked node
-    /// `a`.
+    /// Encodes the journals, members, names, voters and saved child states of the victim `a`.
     fn state(&self) -> Vec<u8> {
         let node = self.node("a");
         let mut state = encode(&node.voter_set());
@@ -213,8 +213,8 @@ impl Cluster {
         state
     }
 
-    /// Disconnects the attacker. Checks that the honest nodes then replicate a write, answer a call
-    /// and converge.
+    /// Disconnects the attacker. Checks that the correct nodes then replicate a write, answer a
+    /// call and converge.
     pub(super) fn assert_recovery(&mut self) {
         assert_eq!(self.seen.exit, None);
         self.disconnect();
@@ -231,7 +231,7 @@ impl Cluster {
         assert_eq!((self.seen.answers, &self.seen.errors), (1, &Vec::new()));
     }
 
-    /// Opens new sessions between the attacker `x` and each of the two well-behaved nodes.
+    /// Opens new sessions between the attacker `x` and each of the two correct nodes.
     pub(super) fn connect(&mut self) {
         self.disconnect();
         self.is_silent = false;
@@ -245,24 +245,24 @@ impl Cluster {
         self.settle();
     }
 
-    /// Makes the simulated malicious node stop sending heartbeats and `Hello` messages.
+    /// Makes the attacker `x` stop sending heartbeats and `Hello` messages.
     pub(super) fn fall_silent(&mut self) {
         self.is_silent = true;
     }
 
-    /// Gives the attacking node `x` a higher incarnation, with an empty journal.
+    /// Gives the attacker `x` a higher incarnation, with an empty journal.
     pub(super) fn reincarnate(&mut self) {
         self.x = member("x", self.x.incarnation().counter + 1);
         (self.journal, self.pushed) = (Journal::new(), 0);
         self.write_member("x", Presence::Active);
     }
 
-    /// Wraps `message` in an envelope from the attacking node `x`.
+    /// Wraps `message` in an envelope from the attacker `x`.
     pub(super) fn envelope(&self, message: Message) -> Envelope {
         Envelope { incarnation: self.x.incarnation(), heartbeat: self.heartbeat, to: None, message }
     }
 
-    /// Sends `message` from the scripted attacker (node `x`) to its victim (node `a`).
+    /// Sends `message` from the attacker `x` to the victim `a`.
     pub(super) fn send(&mut self, message: Message) {
         self.send_frame(encode_frame(&self.envelope(message)));
     }
@@ -277,7 +277,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Sends a frame of the data plane from the attacker `x` to the node under attack, `a`.
+    /// Sends a frame of the data plane from the attacker `x` to the victim `a`.
     pub(super) fn send_data(&mut self, kind: u8, fields: &impl Serialize, payload: &[u8]) {
         self.serial += 1;
         let mut frame = encode(&(kind, 0_u8, self.serial, fields));

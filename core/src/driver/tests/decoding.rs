@@ -1,4 +1,4 @@
-//! Frames that do not decode, and values at the ends of their ranges.
+//! Tests of undecodable frames and of extreme values.
 
 use super::*;
 use crate::messages::{AnswerWhen, CallKey};

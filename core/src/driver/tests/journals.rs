@@ -90,14 +90,14 @@ const FORGERIES: &[Row] = &[
     }),
 ];
 
-/// Returns the total size of the journals on `node`, except the journals of the honest nodes `a`
+/// Returns the total size of the journals on `node`, except the journals of the correct nodes `a`
 /// and `b`.
 fn foreign_bytes(c: &Cluster, node: &str) -> usize {
     let foreign = c.node(node).journals().filter(|(of, _)| **of != c.a && **of != c.b);
     foreign.map(|(_, journal)| journal.size()).sum()
 }
 
-/// Adds `3 * LIMIT` bytes to the journal of the attacking node `x`.
+/// Adds `3 * LIMIT` bytes to the journal of the attacker `x`.
 fn write_much(c: &mut Cluster) {
     for number in 0..24 {
         c.journal.put(opaque_key(number), bytes(LIMIT / 8));
@@ -216,8 +216,8 @@ const SIZES: &[Row] = &[
     }),
 ];
 
-/// Asserts that each kind of request that adds to the journal of the attacked node `a` fails. Some
-/// requests are made on `a`, and the others on `b`.
+/// Tries each kind of request that adds to the journal of the victim `a`, and asserts that all
+/// fail. Some requests are made on `a`, and the others on `b`.
 fn assert_all_additions_fail(c: &mut Cluster) {
     let (scope, process, value) = (scope(), c.cart.clone(), bytes(1));
     let (key, replicas, expected) = (name("cart"), Replicas::One, bytes(0));

@@ -16,7 +16,7 @@ const FORGET: u8 = 70;
 /// How many calls and monitors a peer can have open.
 const OPEN_MAX: u64 = 1 << 16;
 
-/// Calls a process on the node under attack, with the longest possible timeout.
+/// Calls a process on the victim `a`, with the longest possible timeout.
 fn call(c: &mut Cluster, (to, number): (MemberKey, u64), key: u64, payload: &[u8]) {
     let (path, trace) = (Vec::<(MemberKey, u64)>::new(), None::<TraceContext>);
     let fields = (to, CallKey(key), number, u64::MAX, AnswerWhen::Handled, path, trace);
@@ -27,7 +27,8 @@ fn cart(c: &Cluster) -> (MemberKey, u64) {
     (c.a.key(), c.cart.number)
 }
 
-/// Decodes the key and the next field of each frame that the attacker has received.
+/// Decodes the frames that the attacker has received. Returns each frame's `CallKey` and the field
+/// after that key.
 fn answers<T: serde::de::DeserializeOwned>(c: &Cluster) -> Vec<(CallKey, T)> {
     let decode = |frame: &Blob| decode_first::<(u64, _)>(&frame[2..]).expect("it is valid").0.1;
     c.seen.frames.iter().map(decode).collect()

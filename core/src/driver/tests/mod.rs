@@ -1,9 +1,9 @@
-//! Tables of bad inputs. Each row attacks one node (the victim) of a new [`Cluster`], and states
-//! how that node must react.
+//! Table-driven tests with bad inputs. Each table row gives a bad input to one node (the victim) of
+//! a new [`Cluster`]. The row also states how that node must react.
 //!
-//! The letter in the id of a row names its subject: decoding (D), frames (W), journals (C),
-//! membership (M), supervisors and leases (Q), messages to processes (G), resources (R), and
-//! configuration (A). Rows with the same id are variants of one input.
+//! Each row has an id. The letter in the id names the row's subject: decoding (D), frames (W),
+//! journals (C), membership (M), supervisors and leases (Q), messages to processes (G), resources
+//! (R), and configuration (A). Rows with the same id are variants of one input.
 
 mod cluster;
 mod decoding;
@@ -36,23 +36,24 @@ const SECOND: Duration = Duration::from_secs(1);
 /// that performs the attack.
 type Row = (&'static str, &'static str, Expect, fn(&mut Cluster));
 
-/// How the attacked node (the victim) must react to an input. The victim's replicated state may
-/// change only with `Bounded` and `Harms`.
+/// How the attacked node (the victim) must react to an input. Only the variants `Bounded` and
+/// `Harms` allow the victim's replicated state to change.
 #[derive(Clone, Copy, Debug)]
 enum Expect {
-    /// The attacked node ignores the input, and keeps its session with the attacker.
+    /// The victim ignores the input, and keeps its session with the attacker.
     Ignored,
-    /// The attacked node keeps the session open, and reports that it refused the input. The report
+    /// The victim keeps the session open, and reports that it refused the input. The report
     /// contains this text.
     Reported(&'static str),
-    /// The attacked node ends the session, with a reason that contains this text.
+    /// The victim ends the session, with a reason that contains this text.
     Closes(&'static str),
-    /// The request fails with an error that contains this text, the name of an error variant.
+    /// The request fails with an error that contains this text. The text is the name of an error
+    /// variant.
     Fails(&'static str),
-    /// The attacked node accepts the input. The test case asserts that the effect of the input
-    /// stays within a limit.
+    /// The victim accepts the input. The test case asserts that the effect of the input stays
+    /// within a limit.
     Bounded,
-    /// The input does harm that the user guide documents. The test case asserts that this harm
+    /// The input causes harm, as described in the user guide. The test case asserts that this harm
     /// occurs.
     Harms,
 }
@@ -105,7 +106,7 @@ fn opaque_key(number: u64) -> Blob {
     Blob::from(format!("~{number}").as_str())
 }
 
-/// Returns a delta with `until` equal to `to`, so that the receiver waits for no further delta.
+/// Returns a delta that the receiver can apply without waiting for further deltas.
 fn delta(of: &MemberId, from: u64, to: u64, entries: Vec<DeltaEntry>) -> Delta {
     Delta { member_id: of.clone(), from, to, until: to, floor: 0, silence_ms: 0, entries }
 }
@@ -136,26 +137,26 @@ fn child(key: &str) -> ChildId {
 }
 
 impl Cluster {
-    /// Writes the specification of the child `key` to the attacker's journal.
+    /// Writes the specification of the child `key` to the journal of the attacker `x`.
     fn write_spec(&mut self, key: &str, spec: ChildSpec) {
         let entry = SpecEntry { stamp: Stamp::default(), spec: spec.into(), is_repeatable: true };
         self.write(&Key::Spec(scope(), child(key)), entry.encode());
     }
 
-    /// Stores `write` for `key` in the journal of the attacking node `x`.
+    /// Stores `write` for `key` in the journal of the attacker `x`.
     fn write_shared(&mut self, key: SharedKey, stamp: u64, write: &Write) {
         let dot = Dot { stamp: Stamp::from_u64(stamp), writer: self.x.key() };
         self.write(&Key::SharedEntry(key, dot), write.encode());
     }
 
-    /// Asks the attacked node to register a name for its own process `self.cart`.
+    /// Asks the victim `a` to register a name for `self.cart`, a process on that node.
     fn forward_name(&mut self, id: u64, value: Blob) {
         let (name, number) = (name(&format!("forwarded/{id}")), self.cart.number);
         let operation = Operation::Register { scope: scope(), name, number, value };
         self.send(Message::Forward(Forward { id, operation }));
     }
 
-    /// Returns the command that registers a name for the process `cart` on the attacked node.
+    /// Returns the command that registers a name for the process `cart` on the victim `a`.
     fn register(&self, text: &str, value: Blob) -> Command {
         let (process, replicas) = (self.cart.clone(), Replicas::One);
         Command::Register { scope: scope(), name: name(text), process, value, replicas }

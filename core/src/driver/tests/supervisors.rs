@@ -85,7 +85,7 @@ const CHILDREN: &[Row] = &[
     }),
 ];
 
-/// Starts a cluster in which `voter` alone grants the leases on names of the registry `locks`.
+/// Starts a cluster with `voter` as its only voter. Names in the registry `locks` require a lease.
 fn with_voter(voter: &str) -> Cluster {
     Cluster::new(|config| {
         config.voters = Some(Voters { epoch: 2, ..Voters::new([id(voter)]) });
@@ -119,7 +119,8 @@ fn is_granted(c: &mut Cluster, change: fn(&mut LeaseReply)) -> bool {
 
 const LEASES: &[Row] = &[
     ("Q-6", "a grant from a member that is not a voter", Bounded, |c| {
-        // The real voter `b` grants nothing in its first five seconds.
+        // The only voter, `b`, grants no lease in its first five seconds. A lease could therefore
+        // come only from the attacker's forged reply.
         *c = with_voter("b");
         assert!(!is_granted(c, |_| ()));
     }),

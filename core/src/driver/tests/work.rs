@@ -1,5 +1,5 @@
-//! Tests that many journal entries about one name, child or key neither take quadratic time nor
-//! leak memory.
+//! Tests with many journal entries about one name, child or key. A node must handle these entries
+//! without taking quadratic time or leaking memory.
 
 use alloc::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {
     c.push();
 }
 
-/// Returns a child's claim that asks for the name `text`. The claim loses the name to a process on
-/// the attacked node.
+/// Returns a claim on both a child and the name `text`. The claim loses the conflict over that name
+/// to a process on the victim `a`.
 fn losing_claim(number: u64, text: &str) -> (Key, Blob) {
     let rank_inputs = name_entry(number, u64::MAX >> 1, bytes(0)).rank_inputs;
     let (name, value, includes) = (Some((scope(), name(text))), bytes(0), vec![]);
@@ -29,7 +29,7 @@ fn losing_claim(number: u64, text: &str) -> (Key, Blob) {
     (Key::Claim(scope(), child(&format!("{number}"))), claim.encode())
 }
 
-/// Returns a write of `key` by the invented member `writer`.
+/// Returns a journal entry in which the fake member `writer` sets `key` to `value`.
 fn shared(key: SharedKey, writer: u64, value: Blob) -> (Key, Blob) {
     let dot = Dot { stamp: Stamp::from_u64(writer), writer: MemberKey(writer) };
     (Key::SharedEntry(key, dot), Write { value: Some(value), seen: vec![] }.encode())
@@ -173,8 +173,8 @@ fn long_lists_in_entries_are_truncated() {
     let decoded = MemberEntry::decode(&with(10_000, 10_000).encode());
     assert_eq!(decoded, Some(with(KINDS_MAX, STRATEGIES_MAX)));
 
-    // `Config::check` rejects more than `KINDS_MAX` process kinds, so peers never truncate the list
-    // of a correct node.
+    // `Config::check` rejects more than `KINDS_MAX` process kinds. A correct node therefore never
+    // sends a list of kinds that its peers would truncate.
     let mut config = Config::new(id("c"), Address::new("c").unwrap());
     config.kinds = (0..=KINDS_MAX).map(|number| format!("{number}")).collect();
     assert!(format!("{:?}", config.check()).contains("TooLarge"));

@@ -14,17 +14,19 @@ use crate::wire::message::{Proposal, Vote, VoteAnswer};
 /// has accepted the change. After this time, the voter completes the change itself.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The voter set that a node uses, and the node's votes on the next voter set.
+/// A node's current voter set, and its votes on the next voter set.
 ///
-/// A node persists each promise and acceptance before it sends them.
+/// A node persists each Paxos promise and each acceptance of a proposal before it replies to the
+/// proposer.
 ///
 /// Invariants: `record.promised` is not lower than the ballot of `record.accepted`. Both fields
-/// belong to the vote on the successor of the current voter set.
+/// refer to proposals for the next voter set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Acceptor {
     record: VoterRecord,
-    /// The start of the `COMPLETION_TIMEOUT`. The timeout starts when this node accepts a proposal,
-    /// and restarts each time `unfinished` returns that proposal.
+    /// The time at which this node accepted a proposal. `COMPLETION_TIMEOUT` counts from this time.
+    /// The method `unfinished` restarts the timeout each time it reports that the proposal is
+    /// overdue.
     accepted_at: Time,
     has_store: bool,
     /// How long a voter reserves a lease for its holder after granting or renewing the lease.
@@ -33,16 +35,15 @@ pub(crate) struct Acceptor {
     old_leases_expire_at: Time,
     /// The sequence number of the last request to persist the field `record`.
     stored: u64,
-    /// The vote to send once `self.record` is persisted. The tuple holds the sequence number of the
-    /// request to persist it, the recipient of the vote, and the vote. A new vote replaces a vote
-    /// that is still waiting here. Losing a vote is harmless, because a proposer repeats unanswered
-    /// proposals.
+    /// The vote to send once `self.record` is persisted. The tuple holds the sequence number of
+    /// that disk write, the recipient, and the vote. A new vote replaces a waiting one. Losing a
+    /// vote is harmless, because a proposer repeats unanswered proposals.
     waiting: Option<(u64, NodeId, Vote)>,
 }
 
 impl Acceptor {
-    /// Creates the acceptor of a node that has just started. Uses the voter set from `store`,
-    /// unless that set is missing or older than `voters`.
+    /// Creates the acceptor of a node that has just started. The acceptor uses the voter set from
+    /// `store` if that set is at least as new as `voters`. Otherwise, it uses `voters`.
     pub(crate) fn new(voters: VoterSet, store: &VoterStore, promise: Duration, now: Time) -> Self {
         let stored = store.record().filter(|record| voters.epoch <= record.voter_set.epoch);
         let stored = stored.cloned();
@@ -62,8 +63,8 @@ impl Acceptor {
         &self.record.voter_set
     }
 
-    /// Switches to `voter_set`, which must be the current voter set or a later one. Returns the
-    /// request to persist the voter set, if the node has a persistent store.
+    /// Switches to `voter_set`, which must be the current voter set or a later one. If the node has
+    /// a persistent store, returns a request to persist the voter set.
     pub(crate) fn handle_voter_set(&mut self, now: Time, voter_set: VoterSet) -> Option<Output> {
         assert!(self.record.voter_set.epoch <= voter_set.epoch, "epochs never decrease");
         if self.record.voter_set.epoch < voter_set.epoch {
@@ -77,12 +78,12 @@ impl Acceptor {
 
     /// Handles a proposal to change the current voter set.
     ///
-    /// Returns the request to persist the vote, or `None` if the same vote is already being
-    /// persisted. After the write, [`Self::handle_stored`] returns the vote to send.
+    /// Returns an output that persists this node's vote, or `None` if the same vote is already
+    /// being persisted. Once the vote is stored, [`Self::handle_stored`] returns it for sending.
     ///
     /// # Errors
     ///
-    /// Returns a refusing vote if this node refuses the proposal. The node can send a refusal
+    /// Returns a vote against the proposal if this node refuses it. The node can send that vote
     /// without persisting it.
     pub(crate) fn handle_proposal(
         &mut self,
@@ -114,8 +115,8 @@ impl Acceptor {
             }
         };
         let message = vote(answer);
-        // Do not persist the record again for a repeated proposal. Otherwise, the repetitions could
-        // queue writes faster than a slow disk completes them.
+        // Do not persist `self.record` again for a repeated proposal. Otherwise, the repetitions
+        // could queue writes faster than a slow disk completes them.
         if self.waiting.as_ref().is_some_and(|(_, to, waits)| (to, waits) == (from, &message)) {
             return Ok(None);
         }
@@ -135,9 +136,8 @@ impl Acceptor {
         Some(accepted.nodes.clone())
     }
 
-    /// Handles the result of persisting record `number`. If a vote was waiting for this write,
-    /// returns the recipient and the vote. If `is_stored` is false, the vote is
-    /// [`VoteAnswer::NotStored`].
+    /// Handles the result of the disk write `number`. If a vote was waiting for this write, returns
+    /// the vote and its recipient. If `is_stored` is false, the vote is [`VoteAnswer::NotStored`].
     pub(crate) fn handle_stored(&mut self, number: u64, is_stored: bool) -> Option<(NodeId, Vote)> {
         let (_, to, mut vote) = self.waiting.take_if(|(waits, ..)| *waits == number)?;
         if !is_stored {

@@ -16,16 +16,16 @@
 //! the two sets never grant conflicting leases. A voter that has switched to the new set grants no
 //! leases under the old one.
 //!
-//! Voter sets that differ by more than one change can have disjoint majorities. Two disjoint
+//! Voter sets that are two or more changes apart can have disjoint majorities. Two disjoint
 //! majorities must not grant leases at the same time. After each change, a voter therefore rejects
 //! further changes until all leases of the previous set have expired.
 //!
-//! Voters persist the voter set and their votes. A node must restart with this data, even if it is
-//! no longer a voter. If the data is lost, the operator must rename the node, or configure the
-//! current voter set with its epoch (version number).
+//! Voters persist the voter set and their votes. A node must keep this data across restarts, even
+//! after it has stopped being a voter. If the data is lost, the operator must rename the node, or
+//! put the current voter set and its epoch (version number) into the node's configuration.
 //!
-//! At most one change is decided for each voter set. If a proposer fails after voters have accepted
-//! its change, the next proposer completes that change. If there is no next proposer, one of the
+//! Each voter set has at most one successor. If a proposer fails after voters have accepted its
+//! change, the next proposer completes that change. If there is no next proposer, one of the
 //! accepting voters completes the change.
 //!
 //! Source: each change is decided by Paxos, as in Lamport, "Paxos Made Simple", 2001. The
@@ -47,7 +47,7 @@ use crate::types::limits::VOTERS_MAX;
 
 impl VoterChange {
     /// Applies this change to a voter set, and returns the resulting voters. Adding a node that is
-    /// already a voter has no effect. Neither has removing a node that is not a voter.
+    /// already a voter, or removing a node that is not a voter, has no effect.
     ///
     /// # Errors
     ///

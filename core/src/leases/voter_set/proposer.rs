@@ -47,8 +47,8 @@ pub(crate) struct Proposer {
     rejections: u32,
     /// The voters that cannot persist their votes because they have no store.
     without_store: BTreeSet<NodeId>,
-    /// The new voter set of a change that another node proposed but did not finish. This node has
-    /// accepted the change, and must complete it.
+    /// A proposed voter set that this node has accepted, but that is still undecided. This node
+    /// must propose the set again to get it decided.
     unfinished: Option<BTreeSet<NodeId>>,
     /// The time by which all leases of the previous voter set have expired, as reported by voters.
     lease_expiry: Option<Time>,
@@ -100,10 +100,10 @@ impl Proposer {
         }
     }
 
-    /// Schedules the completion of a change of the voter set. This node has accepted the change,
-    /// but the original proposer has not finished it. `nodes` contains the proposed voters. Does
-    /// nothing if another change is queued or running on this node. The first Paxos phase of that
-    /// other change discovers the unfinished one.
+    /// Schedules an attempt to finish a change of the voter set. This node has accepted the change,
+    /// but its proposer has not finished it. `nodes` contains the proposed voters. Does nothing if
+    /// this node has a proposal queued or running. Paxos phase 1 of that proposal discovers the
+    /// unfinished change anyway.
     pub(crate) fn finish(&mut self, now: Time, nodes: BTreeSet<NodeId>) {
         if self.attempt.is_none() && self.requests.is_empty() {
             self.unfinished = Some(nodes);
@@ -114,7 +114,7 @@ impl Proposer {
     }
 
     /// Drops a request at its deadline, and returns an error that explains the timeout. The
-    /// requested change may still be made.
+    /// requested change of the voter set may still take effect later.
     pub(crate) fn cancel(
         &mut self,
         now: Time,
@@ -176,8 +176,8 @@ impl Proposer {
         }
     }
 
-    /// Starts a Paxos round for the first queued change of the voter set. If no change is queued,
-    /// proposes the change that another node left unfinished, if any.
+    /// Starts an attempt for the first queued change of the voter set. If the queue is empty and
+    /// another node has left a change unfinished, proposes that change.
     fn begin(&mut self, now: Time, me: MemberKey, before: &VoterSet) {
         let mut wanted = self.unfinished.take();
         while let Some((request_id, change)) = self.requests.front() {
@@ -243,9 +243,9 @@ impl Proposer {
     /// Completes the current Paxos phase if a majority of the old voters and a majority of the new
     /// voters have agreed.
     ///
-    /// Even the first phase needs a majority of the new voters, as proof that they are reachable.
-    /// An accepted proposal cannot be withdrawn. If its new voters were unreachable, the proposal
-    /// could never be decided, and would block all other changes of the voter set.
+    /// Even the first phase (prepare) needs a majority of the new voters, as proof that they are
+    /// reachable. An accepted proposal cannot be withdrawn. If its new voters were unreachable, the
+    /// proposal could never be decided, and would block all other changes of the voter set.
     fn advance(&mut self, now: Time) {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.is_answered()) else {
             return;
@@ -268,9 +268,9 @@ impl Proposer {
         self.next = Some(now);
     }
 
-    /// Refuses the first queued request to change the voters if too few voters have a store to
-    /// persist their votes. A change needs stores on a majority of the old voters and on a majority
-    /// of the new voters.
+    /// Refuses the first queued change of the voter set if too few voters have persistent storage.
+    /// A majority of the old voters and a majority of the new voters must be able to persist their
+    /// votes.
     fn give_up_without_stores(&mut self, now: Time) {
         let Some(attempt) = &self.attempt else { return };
         let is_impossible = [&attempt.before.nodes, &attempt.nodes].iter().any(|nodes| {

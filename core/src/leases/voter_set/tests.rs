@@ -1,5 +1,5 @@
-//! Tests changes of the voter set while messages are lost and reordered, and while nodes crash and
-//! restart with their persisted records.
+//! Tests for changing the voter set. Messages are lost and reordered, and nodes crash and restart
+//! from their persisted records.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -200,10 +200,10 @@ impl Model {
         }
     }
 
-    /// Checks that any two voter sets that can grant leases now have overlapping majorities. A
-    /// voter can grant leases under its current voter set. After a restart, the voter could also
-    /// use an older set from its disk, or any set with an epoch between the stored set and the
-    /// current set.
+    /// Finds the voter sets that can currently grant leases, and checks that any two of them have
+    /// overlapping majorities. A voter can grant leases under its current voter set. After a
+    /// restart, the voter could also use the older set on its disk, or any set with an epoch
+    /// between those two.
     fn check_grants(&self) {
         let live = |voter_set: &&VoterSet| {
             let goes_by = |member: &&Member| {
@@ -247,8 +247,9 @@ impl Model {
     }
 }
 
-/// Requests random changes while nodes crash and messages are lost. Each epoch must have only one
-/// voter set, and sets that can grant leases at the same time must have overlapping majorities.
+/// Adds and removes random voters while nodes crash and messages are lost. Each epoch must have
+/// only one voter set. If two sets can grant leases at the same time, their majorities must
+/// overlap.
 #[test]
 fn one_voter_set_is_decided_per_epoch() {
     let mut changes = 0;
@@ -309,7 +310,8 @@ fn accepted_change_is_completed_by_next_proposer() {
         match verdict {
             ProposerOutput::Send(to, proposal) => {
                 let at = (0..4).position(|number| id(number) == to).unwrap();
-                // Node 0 does not answer. Node 3, which is to become a voter, accepts.
+                // Node 0 does not answer. Node 3 is a new voter in the proposal, and accepts the
+                // proposal.
                 let Some(voter) = voters.get_mut(at).filter(|_| at > 0) else {
                     if at == 3 {
                         let (epoch, ballot) = (proposal.epoch, proposal.ballot);
@@ -406,8 +408,8 @@ fn change_fails_without_a_majority_of_stores() {
     assert_eq!(proposer.next, None);
 }
 
-/// A voter set recognises the sets that it evolved from, even a configured set that has no recorded
-/// history.
+/// A voter set recognises its own earlier versions. This includes a version from the configuration,
+/// which lists no predecessors in `lineage`.
 #[test]
 fn voter_set_recognises_its_ancestors() {
     let one = first(3);
@@ -434,7 +436,7 @@ fn voter_set_recognises_its_ancestors() {
     assert!(next.is_sound());
 }
 
-/// A change to an invalid voter set is refused before any voter is asked.
+/// A change that would produce an invalid voter set is refused before any voter is asked.
 #[test]
 fn invalid_voter_changes_are_refused() {
     let one = first(1);

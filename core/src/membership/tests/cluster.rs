@@ -43,8 +43,8 @@ fn number_of_node(node: &NodeId) -> usize {
     node.as_str()[1..].parse().unwrap()
 }
 
-/// Returns a greeting with the conflict rule `rule`. `echo` is the send time of the greeting that
-/// it answers, if any.
+/// Returns a `Hello` message with the conflict rule `rule`. If the message answers an earlier
+/// `Hello`, `echo` is the send time of that earlier message.
 pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     let wall = WallTime::from_millis(1_790_000_000_000);
     let (ring, shared_settings) = (Ring::VERSION, Config::new(id(1), address(1)).shared_settings());
@@ -52,8 +52,8 @@ pub(super) fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     Hello { sent, wall, rule, echo, ring, shared_settings, superseded: None, protocols }
 }
 
-/// Connects `membership` with `peer`. Then passes `membership` a `Hello` from the peer, as the
-/// answer to its own `Hello`. The peer uses the conflict rule `rule`.
+/// Connects `membership` with `peer`. Then delivers the peer's answer to the `Hello` that
+/// `membership` sent. The peer uses the conflict rule `rule`.
 pub(super) fn answer_greeting(membership: &mut Membership, now: Time, peer: usize, rule: &str) {
     membership.at(now).handle_connected(&id(peer));
     membership.at(now).handle_hello(&id(peer), &greeting(rule, Some(now)));
@@ -124,7 +124,7 @@ pub(super) struct TestCluster {
     pub(super) loss_percent: u64,
     /// Whether the simulated journal replication between nodes is paused. Heartbeats continue.
     pub(super) hold_rows: bool,
-    /// The outputs that tests inspect. Each comes with its time and the index of the node that
+    /// The outputs that tests inspect. Each comes with its time and the number of the node that
     /// produced it.
     pub(super) log: Vec<(Time, usize, MembershipOutput)>,
 }
@@ -264,7 +264,7 @@ impl TestCluster {
         self.publish_entry_as(number, presence, crate::types::Role::Worker);
     }
 
-    /// Writes the node's `MemberEntry`.
+    /// Writes the `MemberEntry` of the node `number`, with the given presence and role.
     pub(super) fn publish_entry_as(
         &mut self,
         number: usize,
@@ -312,7 +312,7 @@ impl TestCluster {
                 self.now = end;
                 return;
             };
-            // The timers of a resumed node can be in the past.
+            // A node that was paused can have overdue timers. Do not move the clock back for them.
             self.now = self.now.max(at);
             if flight == Some(at) {
                 let (_, (to, delivery)) = self.in_flight.pop_first().unwrap();

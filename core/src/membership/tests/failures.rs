@@ -109,7 +109,8 @@ fn killed_node_goes_down_quickly() {
         assert_eq!(downs.len(), count - 1, "of {count}, seed {seed}: {downs:?}");
         let took = |(down_at, _): &(Time, usize)| down_at.since(at);
         assert!(downs.iter().all(|down| took(down) >= ms(50)), "not before 50 ms; seed {seed}");
-        // A refused connection proves the failure, so takeovers are not delayed.
+        // A refused connection proves that the killed node has failed, so node 1 may take over its
+        // children at once.
         assert!(cluster.of(1).may_take_over(cluster.now), "seed {seed}");
     }
 }
@@ -174,7 +175,8 @@ fn resumed_node_takes_no_member_down() {
     }
 }
 
-/// The test advances the time of only one node, and delivers no messages to that node.
+/// A node does not count its own pause as silence of other members. The test advances the clock of
+/// only one node, and delivers no messages to that node.
 #[test]
 fn own_pause_does_not_count_as_silence() {
     for (silent_ms, stopped_ms) in [(300, 10_000), (2_300, 10_000), (2_300, 700)] {
@@ -197,7 +199,8 @@ fn own_pause_does_not_count_as_silence() {
         now = now + ms(500) + ms(stopped_ms);
         assert_eq!(step(now, now + ms(499)), 0, "{silent_ms} ms, then {stopped_ms} ms");
         // One heartbeat interval after its pause, the node can mark silent members as down again.
-        // Their silence includes the time before and after the pause, but not the pause itself.
+        // The measured silence of a member includes the time before and after the pause, but not
+        // the pause itself.
         let downs = if silent_ms < 1_000 { 0 } else { 2 };
         let later = step(now + ms(500), now + ms(1_400));
         assert_eq!(later, downs, "{silent_ms} ms, then {stopped_ms} ms");
@@ -212,8 +215,8 @@ fn resumed_node_waits_before_it_trusts_a_refusal() {
         cluster.run_for(ms(40));
         assert_eq!(cluster.all_downs(), [], "seed {seed}");
 
-        // n3 is dead, so n1's connections to it have been refused. n1 is now paused before it can
-        // check for silent members.
+        // n3 is dead, so n1's connections to it have been refused. The test now pauses n1, before
+        // n1 can mark n3 as down.
         let membership = &mut cluster.machines.get_mut(&1).unwrap().membership;
         let resume = cluster.now + ms(10_000);
         let mut at = resume;
@@ -389,7 +392,8 @@ fn slow_node_extends_its_own_timeouts() {
     cluster.run_for(ms(20_000));
     assert_eq!(cluster.all_downs(), [], "late heartbeats count");
 
-    // n3 detects a failure later than the other nodes, but at most after three times the timeout.
+    // The slow node n3 detects a failure later than the other nodes, but within three times the
+    // timeout.
     let stopped = cluster.member_id(2);
     let at = cluster.now;
     cluster.unplug(2);
@@ -473,8 +477,7 @@ fn only_a_higher_counter_ends_the_silence() {
     let now = cluster.now + ms(10);
     let membership = &mut cluster.machines.get_mut(&1).unwrap().membership;
 
-    // Only a heartbeat counter above the last known one resets the time for which the peer has been
-    // silent.
+    // The measured silence of the peer drops to zero only when its heartbeat counter rises.
     let _ = membership.at(now).handle_sender(&peer, incarnation, heartbeat);
     let member_id = membership.current(&peer).unwrap().clone();
     assert_eq!(membership.silence(&member_id, now).unwrap(), before + ms(10));

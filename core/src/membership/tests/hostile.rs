@@ -18,8 +18,8 @@ fn forged_heartbeat(member_id: MemberKey, counter: u64) -> Message {
     Message::Heartbeat(Heartbeat { heartbeat_rows })
 }
 
-/// Tests invariant S15 of the simulator. A faulty peer reports `u64::MAX` as the heartbeat counter
-/// of a node. The other members must still accept the real heartbeats of that node.
+/// A faulty peer reports `u64::MAX` as the heartbeat counter of a node. The other members must
+/// still accept the real heartbeats of that node. See also invariant S15 of the simulator.
 #[test]
 fn impossible_counter_does_not_silence_a_node() {
     for seed in 0..20 {
@@ -31,8 +31,9 @@ fn impossible_counter_does_not_silence_a_node() {
             cluster.replay(3, 1, one.incarnation(), count, forged_heartbeat(three.key(), u64::MAX));
         }
         assert!(cluster.of(2).counter(&three) < 1_000, "seed {seed}");
-        // The forged messages also made n2 and n3 store too high a counter for n1. n1 learns that
-        // value from their heartbeats, and raises its own counter to match.
+        // The forged messages name n1 as their sender, so n2 and n3 now overestimate the heartbeat
+        // counter of n1. Node n1 learns the inflated value from their heartbeats, and raises its
+        // own counter to match.
         cluster.run_for(ms(10_000));
         assert_eq!(cluster.all_downs(), [], "seed {seed}");
         assert!(cluster.of(3).heartbeat < 1_000, "seed {seed}");
@@ -48,8 +49,8 @@ fn node_exceeds_its_forged_counter() {
         let heartbeat = cluster.of(1).heartbeat;
         cluster.replay(2, 1, one.incarnation(), heartbeat, forged_heartbeat(three.key(), forged));
 
-        // n3 learns the false counter from n2's next heartbeat, and raises its own counter above
-        // the false one.
+        // The next heartbeat from n2 carries the forged counter to n3. Node n3 then raises its own
+        // counter above the forged one.
         cluster.run_for(ms(1_100));
         assert!(forged < cluster.of(3).heartbeat, "seed {seed}");
         cluster.run_for(ms(10_000));
@@ -211,8 +212,9 @@ fn each_peer_can_force_one_new_incarnation() {
     assert_eq!(cluster.live(3).len(), 3);
 }
 
-/// A node refuses a peer's report of a member with `Incarnation::NONE`. Otherwise, a faulty peer
-/// could exhaust the limit on journals with invented nodes, which would never be marked as down.
+/// If a peer reports a member with `Incarnation::NONE`, the node refuses the report. Such a member
+/// would never be marked as down. A faulty peer could otherwise invent members until the node has
+/// no room for more journals.
 #[test]
 fn incarnation_that_never_joined_is_refused() {
     let mut cluster = TestCluster::converged(1, 2);

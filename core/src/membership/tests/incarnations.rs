@@ -1,5 +1,5 @@
-//! Incarnations of one node: restarts, rivals (other processes with the same node id), and how long
-//! other members remember an incarnation.
+//! Tests the incarnations of one node: restarts, rivals (other processes with the same node id),
+//! and how long other members remember an incarnation.
 
 use core::time::Duration;
 use std::vec::Vec;
@@ -51,8 +51,8 @@ fn restart_retires_the_old_incarnation_at_once() {
 }
 
 /// A node restarts while its peers still consider the old process up. The new process listens at
-/// the same address, so the old process must have ended. The node can therefore place children
-/// without waiting for the old process to stop its children.
+/// the same address, so the old process must have ended. The node can therefore place children at
+/// once, because the old process runs none.
 #[test]
 fn restarted_node_may_place_children_at_once() {
     for seed in 0..20 {
@@ -145,8 +145,8 @@ fn node_exceeds_a_higher_incarnation_that_has_stopped() {
     );
 }
 
-/// A faulty peer keeps reporting false, higher incarnations of n2. n2 must take a new incarnation
-/// only a few times.
+/// A faulty peer keeps inventing higher incarnations of n2. In response, n2 may change its
+/// incarnation only a few times.
 #[test]
 fn invented_incarnations_rarely_replace_a_node() {
     let mut cluster = TestCluster::converged(1, 2);
@@ -173,8 +173,8 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
     cluster.drain(3);
     cluster.run_for(ms(1_000));
 
-    // The incarnation `higher` is a rival of n3: it has the same node id. n3 ignores the rival's
-    // first heartbeat, because that heartbeat was sent before n3 learned of the rival.
+    // `higher` is a higher incarnation with the same node id as n3. The first heartbeat of `higher`
+    // was sent before n3 learned of that incarnation, so n3 ignores the heartbeat.
     let incarnation = cluster.of(1).incarnation();
     let row = |counter, age_ms| {
         let (member_id, link) = (higher.key(), Link::Open);
@@ -196,7 +196,8 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
     cluster.replay(3, 1, incarnation, 51, row(8, 40));
     assert!(cluster.of(3).is_joined());
 
-    // The higher incarnation of n3 keeps sending heartbeats, so n3 considers it alive and stops.
+    // The higher incarnation of n3 keeps sending heartbeats. The lower incarnation concludes that
+    // the higher one is alive, and stops.
     for heartbeat in 1..6 {
         cluster.run_for(ms(500));
         assert!(cluster.of(3).is_joined(), "heartbeat {heartbeat}");
@@ -229,21 +230,20 @@ fn late_report_does_not_prove_a_rival_alive() {
     cluster.drain(3);
     let incarnation = cluster.of(1).incarnation();
 
-    // n1 also knows the rival (`higher`, another incarnation of n3), but has received no heartbeat
-    // from it.
+    // n1 also knows of `higher`, a rival incarnation of n3, but has received no heartbeat from it.
     cluster.run_for(ms(2_040));
     cluster.replay(3, 1, incarnation, 50, row(0, 2_039));
-    // n1 then reports the last heartbeat of the rival, another incarnation with the node id of n3.
-    // The rival sent that heartbeat before n3 knew of the rival. The heartbeat seems more recent
-    // than it is, because `age_ms` does not include the time that the report spent in transit.
+    // n1 then reports the last heartbeat of the rival. That heartbeat was sent before n3 knew of
+    // the rival. The heartbeat seems more recent than it is, because `age_ms` does not include the
+    // time that the report spent in transit.
     cluster.run_for(ms(900));
     cluster.replay(3, 1, incarnation, 51, row(8, 2_930));
     cluster.run_for(ms(100));
     cluster.replay(3, 1, incarnation, 52, row(9, 3_030));
     assert!(cluster.of(3).is_joined(), "one delayed report proves nothing");
 
-    // n1 reports one more heartbeat of the rival, a higher incarnation of n3. A single delayed
-    // report does not prove that the rival is alive, even if the heartbeat counter has jumped.
+    // n1 reports one more heartbeat of the rival. A single delayed report does not prove that the
+    // rival is alive, even if the heartbeat counter has jumped.
     cluster.replay(3, 1, incarnation, 53, row(30, 200));
     assert!(cluster.of(3).is_joined());
     cluster.run_for(ms(3_500));
@@ -310,8 +310,8 @@ fn forgotten_member_is_not_learned_again() {
     let stopped = cluster.member_id(3);
     cluster.unplug(3);
     cluster.run_for(ms(4_500));
-    // A member is forgotten after a day of silence. After that, a node learns the member again from
-    // a peer only if the peer reports that the member has been silent for less than half a day.
+    // A member is forgotten after a day of silence. A peer can reintroduce the member only by
+    // reporting a silence of less than half a day.
     let day = Duration::from_secs(24 * 60 * 60);
     for number in [1, 2] {
         let machine = cluster.machines.get_mut(&number).unwrap();

@@ -18,13 +18,13 @@ fn node_without_seeds_starts_a_cluster_at_once() {
     assert_eq!(cluster.live(1), [id(1)]);
     assert_eq!(cluster.of(1).incarnation().counter, 1);
 
-    // No member is missing, so the node may take over children.
+    // No member has gone silent, so this node may take over children without delay.
     cluster.run_for(ms(10_000));
     assert!(cluster.of(1).may_take_over(cluster.now));
 }
 
-/// A node that is not on the member list must leave the cluster. The node joins first, because it
-/// needs an incarnation to announce the leave.
+/// A node that is not on the member list must leave the cluster. The node still joins before it
+/// leaves, because it needs an incarnation to announce its departure.
 #[test]
 fn node_that_is_not_listed_joins_before_it_leaves() {
     let (config, now) = (Config::new(id(1), address(1)), Time::from_millis(5));
@@ -39,7 +39,7 @@ fn node_that_is_not_listed_joins_before_it_leaves() {
     assert!(joined.is_some() && joined < left, "{outputs:?}");
 }
 
-/// The node waits, because its seeds may start at the same time and not listen yet.
+/// A node waits before it starts its own cluster, because its seed nodes may still be starting.
 #[test]
 fn node_with_seeds_waits_before_starting_a_cluster() {
     for (seed, is_silent) in (0..50).flat_map(|seed| [(seed, true), (seed, false)]) {
@@ -65,9 +65,9 @@ fn node_with_seeds_waits_before_starting_a_cluster() {
     }
 }
 
-/// Only a node's `MemberEntry` tells whether it has finished joining. The node must not count
-/// towards a quorum before the entry arrives. Otherwise, the quorum could be lost again if the
-/// entry shows that the node is still joining.
+/// Peers learn whether a node has finished joining only from the `MemberEntry` in its journal. A
+/// peer must not count the node towards a quorum before that entry arrives. If the entry then said
+/// "still joining", the peer could lose a quorum that it had just reached.
 #[test]
 fn joining_node_is_not_ready_before_its_entry_arrives() {
     for seed in 0..20 {
@@ -189,7 +189,8 @@ fn different_conflict_rule_is_refused() {
     assert_eq!(cluster.events(refused), 1);
     assert_eq!(cluster.of(1).peers().count(), 0);
 
-    // The peer's next greetings contain the right rule, so n1 accepts the peer after a while.
+    // Later `Hello` messages from n2 carry the same conflict rule as n1's, so n1 eventually accepts
+    // n2.
     cluster.run_for(ms(5_000));
     assert_eq!(cluster.live(1), [id(1), id(2)]);
 }

@@ -26,7 +26,7 @@ fn outputs(membership: &mut Membership) -> Vec<MembershipOutput> {
     core::iter::from_fn(|| membership.poll_output()).collect()
 }
 
-/// Returns why the start of `membership` failed, if it did.
+/// Returns the reason for the refusal, if `membership` has exited with `ExitReason::Refused`.
 fn failure(membership: &mut Membership) -> Option<String> {
     outputs(membership).into_iter().find_map(|output| {
         let MembershipOutput::Exit(ExitReason::Refused { reason }) = output else {
@@ -98,8 +98,8 @@ fn next_greeting(peer: &mut Membership, now: Time) -> Hello {
 }
 
 /// n2 joins through n1 and stops at once. The next incarnation of n2 joins through another member,
-/// which does not know of the stopped incarnation. The incarnation counter therefore does not
-/// increase, and is the same in both incarnations.
+/// which does not know of the stopped incarnation. Both incarnations therefore get the same
+/// incarnation counter.
 #[test]
 fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
     let mut cluster = TestCluster::converged(1, 1);
@@ -139,9 +139,9 @@ fn older_of_two_nodes_with_one_id_stops() {
     );
 }
 
-/// A node that replaces an older node with the same id waits for the older node to stop its
-/// children. The new node does not wait if both have the same address: only one process can listen
-/// there, so the older node has already stopped.
+/// When a new node replaces an older node with the same id, it waits so that the older node has
+/// time to stop its children. The new node does not wait if both have the same address: only one
+/// process can listen there, so the older node has already stopped.
 #[test]
 fn node_waits_for_older_one_at_another_address() {
     for (older, waits) in [(1, false), (9, true)] {

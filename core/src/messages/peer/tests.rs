@@ -21,7 +21,7 @@ fn key(at: usize) -> MemberKey {
     process(at).member_id.key()
 }
 
-/// Returns two peers with a session.
+/// Returns two connected peers.
 fn connected() -> [Peer<u32>; 2] {
     let mut peers = [Peer::new(), Peer::new()];
     assert!(peers.iter_mut().all(|peer| peer.handle_connected().is_empty()));
@@ -45,7 +45,7 @@ fn accept(peer: &mut Peer<u32>, at: usize, frame: &Blob) -> RemoteCall {
     call
 }
 
-/// Passes `frame` to node 1, which must refuse it, and passes the refusal to node 0.
+/// Passes `frame` to `b`, which must refuse it. Then passes the refusal to `a`.
 fn refused([a, b]: &mut [Peer<u32>; 2], me: MemberKey, frame: &Blob) -> Arrival<u32> {
     let Arrival::Refuse(frame) = b.handle_frame(me, frame).unwrap() else {
         panic!("the frame was not refused");
@@ -111,7 +111,8 @@ fn hostile_frames_change_nothing() {
     let monitor = Header::Monitor { to: key(1), key: call.key, number: 1 };
     let frame = a.encode(&monitor, &[]);
     assert_eq!(b.handle_frame(key(1), &frame), Err(WireError::Malformed));
-    // After the highest possible sequence number, the receiver drops all frames without an error.
+    // Once the receiver has seen the highest possible sequence number, it silently drops all
+    // frames.
     let last = frame::encode(u64::MAX, &Header::Forget { key: CallKey(9) }, &[]);
     assert_eq!(b.handle_frame(key(1), &last), Ok(Arrival::Nothing));
     assert_eq!(b.handle_frame(key(1), &last), Ok(Arrival::Nothing));
@@ -196,14 +197,15 @@ fn long_reasons_are_cut() {
 
 type Index = prop::sample::Index;
 
-/// An action of one of the two nodes. An `Index` selects the tag, call or frame to act on.
+/// An action that one of two simulated nodes takes. An `Index` selects the call, monitor or frame
+/// to act on.
 #[derive(Clone, Debug)]
 enum Step {
     Call,
     Send,
     Monitor,
     Cancel(Index),
-    /// Answers a call of the other node.
+    /// Answers a call from the other node.
     Answer(Index),
     /// Notifies one of the other node's monitors that the monitored process has ended.
     End(Index),
@@ -238,15 +240,14 @@ fn steps() -> impl Strategy<Value = (usize, Step)> {
 #[derive(Default)]
 struct Side {
     peer: Peer<u32>,
-    /// The frames from this node that have not arrived.
+    /// The frames that this node has sent, and that the other node has not received yet.
     in_flight: Vec<Blob>,
-    /// The tags of the open calls and monitors.
+    /// The calls and monitors that this node has started and that have not ended yet, by tag.
     open: BTreeMap<u32, CallKey>,
-    /// The calls from the other node that this node has not answered, each with its message.
-    /// Includes calls from ended sessions.
+    /// The unanswered incoming calls, each with its message. Includes calls from ended sessions.
     calls: Vec<(RemoteCall, u32)>,
-    /// The monitors that the other node has set on this node's process, including those from ended
-    /// sessions.
+    /// The other node's monitors of this node's process. Includes monitors from sessions that have
+    /// ended.
     monitors: BTreeSet<RemoteCall>,
     /// The last message that the process received.
     received: u32,

@@ -44,13 +44,13 @@ fn ended(reason: EndReason) -> RouterInput<u32> {
     RouterInput::Ended { number: NUMBER, reason }
 }
 
-/// Two members with a session. Frames arrive at once.
+/// Two members with a session. Frames arrive without delay.
 struct Net {
     routers: [Router<u32>; 2],
     now: Time,
 }
 
-/// The outputs of both nodes, except for frames.
+/// The outputs of the two routers in a `Net`, except for frames.
 type Outputs = Vec<(usize, RouterOutput<u32>)>;
 
 impl Net {
@@ -116,7 +116,7 @@ impl Net {
     }
 }
 
-/// Checks that the only output delivers a call on node `at`, and returns the id of the call.
+/// Asserts that `outputs` is exactly one call delivery on node `at`. Returns the id of the call.
 fn delivered(outputs: &[(usize, RouterOutput<u32>)], at: usize) -> CallId {
     let [(to, RouterOutput::Deliver { number: NUMBER, payload, call: Some(call) })] = outputs
     else {

@@ -128,8 +128,8 @@ fn many_names_are_granted_in_one_input() {
     assert!(request_ids.iter().all(|request_id| cluster.is_granted(*request_id)));
 }
 
-/// A lease expires while the node is paused. After the pause, a request arrives before the timer of
-/// the lease has fired.
+/// A lease expires while the node is paused. After the pause, the node gets a request to unregister
+/// the leased name. The expiry timer has not fired yet.
 #[test]
 fn name_with_expired_lease_cannot_be_unregistered() {
     let mut cluster = SingleNode::new();
@@ -149,8 +149,8 @@ fn name_with_expired_lease_cannot_be_unregistered() {
     assert_eq!(cluster.stops, [(number, StopReason::NameLeaseExpired)]);
 }
 
-/// A process with a leased name loses a conflict over another name. The loser stops, and waits for
-/// the winner to merge the loser's state. The merge does not happen, because the winner's node is
+/// A process holds a lease on one name, and loses a conflict over another name. The process stops.
+/// Its state then waits to be merged into the winning process, but the winner's node is
 /// unreachable.
 #[test]
 fn conflict_loser_gets_and_keeps_no_leased_names() {
@@ -185,9 +185,9 @@ fn conflict_loser_gets_and_keeps_no_leased_names() {
     assert!(held(&cluster).is_none());
 }
 
-/// The process that has lost a name conflict normally waits until the winner has merged its state.
-/// Here, the loser unregisters the name, which makes the merge impossible. The loser must therefore
-/// stop waiting.
+/// The loser of a name conflict normally waits until the winner has merged the loser's state. Here,
+/// the loser unregisters the name, which makes the merge impossible. The loser must therefore stop
+/// waiting.
 #[test]
 fn conflict_loser_can_unregister_the_contested_name() {
     let mut cluster = SingleNode::new();

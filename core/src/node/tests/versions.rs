@@ -1,8 +1,9 @@
-//! Clusters with nodes of other protocol versions, and with a relay that changes values.
+//! Tests of clusters in which nodes have different protocol versions, or in which a node corrupts
+//! the journal values that it relays.
 //!
 //! To simulate a node of another version, a test changes the version range in the node's `Hello`
-//! messages. The comments of some tests name a kind of bad input with an id such as `C-3`. `C`
-//! stands for a faulty copy of a journal, and `D` for a decoding problem.
+//! messages. In test comments, an id such as `C-3` identifies a kind of bad input. `C` stands for a
+//! faulty copy of a journal, and `D` for a decoding problem.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -43,7 +44,7 @@ struct Cluster {
     sessions: BTreeSet<[usize; 2]>,
     /// Two nodes that cannot connect.
     cut: Option<[usize; 2]>,
-    /// A node that replaces the bytes `right` by `wrong` in all its frames.
+    /// A node that forges its outgoing frames: it replaces the text `"right"` with `"wrong"`.
     forger: Option<usize>,
     inputs: VecDeque<(usize, Input)>,
     sent: Vec<(usize, usize, Envelope)>,
@@ -52,7 +53,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts one node for each range of protocol versions. `n1` is the seed of the others.
+    /// Starts one node for each range of protocol versions. The other nodes join through `n1`.
     fn new(ranges: &[ProtocolRange], cut: Option<[usize; 2]>) -> Self {
         let mut cluster = Self { ranges: ranges.to_vec(), cut, ..Self::default() };
         let address = |node| Address::new(id(node).as_str()).unwrap();
@@ -296,7 +297,7 @@ fn future_entries() -> [Vec<(Blob, Blob)>; 2] {
     [owned.iter().map(entry).collect(), shared.iter().map(entry).collect()]
 }
 
-/// Bad input D-10: a journal entry has an unknown format.
+/// Tests a journal entry in an unknown format. This is case D-10 in `driver/tests/decoding.rs`.
 #[test]
 fn unknown_entries_are_relayed_and_shared_ones_outlive_their_writer() {
     let [owned, shared] = future_entries();
@@ -324,7 +325,8 @@ fn unknown_entries_that_arrive_after_the_end_of_their_writer_are_adopted() {
     shared.iter().cloned().for_each(|(key, value)| drop(journal.put(key, value)));
     let delta = journal.delta(&writer, head, Default::default()).unwrap();
 
-    // n1 learns that the writer has stopped. Then n2 delivers the last entries of the writer.
+    // n1 learns that `writer` (n0) has stopped. Then n2 delivers the last entries of `writer`'s
+    // journal to n1.
     cluster.nodes.remove(&0);
     (1..3).for_each(|peer| cluster.disconnect(0, peer));
     cluster.run_for(10);
@@ -379,8 +381,8 @@ fn unknown_entries_count_once_in_each_incarnation() {
     cluster.run_for(10);
     assert_eq!(adopted(&cluster), 60);
 
-    // When the node hears of a later incarnation of itself, it starts a new incarnation with a new
-    // journal.
+    // Tell the node that a later incarnation with its node id exists. The node then starts a new
+    // incarnation with a new journal.
     let before = cluster.member_id(1);
     let later = Incarnation { counter: before.incarnation().counter + 1, nonce: 1 };
     let node = cluster.nodes.get_mut(&1).unwrap();
@@ -390,7 +392,8 @@ fn unknown_entries_count_once_in_each_incarnation() {
     assert_eq!(adopted(&cluster), 60);
 }
 
-/// Bad input C-3: two copies of a journal have different values at the same version.
+/// Two copies of a journal have different values at the same version (case C-3, see the module
+/// documentation).
 #[test]
 fn value_that_a_relay_has_changed_is_fetched_again() {
     let mut cluster = Cluster::new(&[OURS; 3], Some([0, 2]));
@@ -400,9 +403,9 @@ fn value_that_a_relay_has_changed_is_fetched_again() {
     cluster.assert_owner_repairs_the_copy();
 }
 
-/// Threat C-19: a value in a journal changes without a new version. A node relays another member's
-/// journal, forges a value in it, and reports that old tombstones were dropped. The receiver could
-/// have missed deletions, so it replaces its whole correct copy with the forged one.
+/// An attacker relays another member's journal, and forges a value in it without changing the
+/// version. The attacker also reports that old tombstones were dropped. To avoid missing deletions,
+/// the receiver then replaces its correct copy with the forged journal.
 #[test]
 fn value_that_a_relay_has_replaced_is_fetched_again() {
     let mut cluster = Cluster::new(&[OURS; 3], Some([0, 2]));
@@ -410,8 +413,8 @@ fn value_that_a_relay_has_replaced_is_fetched_again() {
     cluster.run_for(3);
     assert_eq!(cluster.metadata(2), Blob::from("right"));
 
-    // The relay will report that tombstones were removed up to some version. The journal's owner
-    // writes and deletes an entry, so that this version really exists.
+    // Node 0 writes and deletes an entry, which leaves a tombstone. Node 1 then relays the journal
+    // of node 0, and reports that the tombstone was dropped.
     let (owner, key) = (cluster.member_id(0), Blob::from([127]));
     let replication = &mut cluster.nodes.get_mut(&0).unwrap().replication;
     replication.put(key.clone(), Blob::default());

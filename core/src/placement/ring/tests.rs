@@ -20,8 +20,8 @@ fn key(number: u64) -> [u8; 8] {
     number.to_le_bytes()
 }
 
-/// Generates a few members of low weight, so that points are sparse and the search for a key's
-/// point often wraps around the ring.
+/// Generates a few members of low weight, so that the hash ring has few points (virtual nodes). The
+/// lookup of a key then often wraps around the end of the ring.
 fn members() -> impl Strategy<Value = BTreeMap<u16, u16>> {
     prop::collection::btree_map(0..40u16, 1..20u16, 1..8)
 }
@@ -62,8 +62,9 @@ fn repeated_member_has_its_last_weight() {
     assert_eq!(ring.points.len(), 14);
 }
 
-/// The ring's maximum load is at most 3 % above that of a random assignment of keys. In the tested
-/// cases, random assignment gives the busiest member 1.006, 1.019 and 1.10 times its fair share.
+/// The ring gives the busiest member at most 3 % more keys than a random assignment would. In the
+/// tested cases, random assignment gives the busiest member 1.006, 1.019 and 1.10 times its fair
+/// share.
 #[test]
 fn members_share_keys_evenly() {
     for (members, most) in [(3, 1.036), (16, 1.049), (128, 1.133)] {
@@ -107,7 +108,7 @@ fn members_with_similar_names_share_keys_evenly() {
     }
 }
 
-/// B131 in `BEHAVIOURS.md`: different placement keys spread over the members.
+/// B131 in `BEHAVIOURS.md`: the hash ring spreads different keys over the members.
 #[test]
 fn fifty_keys_use_all_three_members() {
     let ring = ring_of(0..3);
@@ -141,8 +142,8 @@ fn key_at_a_point_belongs_to_it() {
     assert_eq!(ring.next_at(u64::MAX), 0, "the top wraps to the bottom");
 }
 
-/// Reference implementation of [`Ring::candidates`]: compares every ring point of every member with
-/// each of the 16 ring positions to which `key` hashes.
+/// Reference implementation of [`Ring::candidates`]: hashes `key` to 16 positions on the ring, and
+/// compares them with all points of all members.
 fn candidates_by_scan(ring: &Ring, key: &[u8]) -> Vec<NodeId> {
     let hash = hash128(key);
     let (first, step) = (hash as u64, (hash >> 64) as u64 | 1);

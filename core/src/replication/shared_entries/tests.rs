@@ -33,7 +33,7 @@ struct Simulation {
     random: Random,
     sites: Vec<Site>,
     clock: u64,
-    /// The value of every write, and the writes that it superseded, directly or indirectly.
+    /// For each write: its value, and all writes that it has directly or indirectly superseded.
     written: BTreeMap<WriteId, (Option<Blob>, BTreeSet<WriteId>)>,
 }
 
@@ -201,8 +201,8 @@ impl Simulation {
         values.max().map(|(_, value)| value)
     }
 
-    /// Checks that the node `at` has no visible value for which it has received a superseding
-    /// write. Key 0 is never deleted, so it must have a value once any write of it has arrived.
+    /// Checks that the node `at` shows no value that a received write supersedes. Key 0 is never
+    /// deleted, so it must have a value once any write to that key has arrived.
     fn check(&self, at: usize, seed: u64) {
         let site = &self.sites[at];
         for (key, value) in site.entries.values() {
@@ -222,8 +222,9 @@ impl Simulation {
     }
 }
 
-/// Despite late delivery and early cleanup, all nodes converge to the latest value that no write
-/// superseded. The nodes remove all other writes.
+/// All nodes converge to the same value for each key: the latest value that no write superseded.
+/// The nodes remove all other writes. The test delays delivery, so a node may start this cleanup
+/// while some writes are still in transit.
 #[test]
 fn nodes_converge_to_latest_unsuperseded_value() {
     let mut resolved = [0, 0];

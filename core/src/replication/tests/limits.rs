@@ -24,7 +24,7 @@ fn repeated_digest_requests_are_rate_limited() {
     }
     assert_eq!(world.in_flight.len(), 8, "the maximum burst");
 
-    // After one second, the node answers eight requests again, but no more.
+    // After one second, the node answers exactly eight further requests.
     world.now = world.now + Duration::from_secs(1);
     for _ in 0..1_000 {
         let digest = Digest { rows: Vec::new(), answer: true };
@@ -52,7 +52,7 @@ fn repeated_journal_requests_are_rate_limited() {
     let deltas = world.in_flight.len();
     assert!(deltas <= 32 * 10, "{deltas} deltas of ten entries");
 
-    // After one second, the node answers a single request in full.
+    // After a pause of one second, the node again answers a request in full.
     world.in_flight.clear();
     world.advance(Duration::from_secs(1));
     world.in_flight.clear();

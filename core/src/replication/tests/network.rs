@@ -1,5 +1,5 @@
-//! Tests replication under random network faults. A copy must show only states that the original
-//! journal has had, and all nodes must converge.
+//! Tests replication under random network faults. Each copy of a journal must show only states that
+//! the original has had. All nodes must converge.
 
 use alloc::vec;
 

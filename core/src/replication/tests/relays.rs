@@ -13,7 +13,8 @@ fn large_cluster(seed: u64) -> World {
     world
 }
 
-/// Delivers the messages in flight and flushes all nodes. Returns the number of delivered deltas.
+/// Delivers the messages in flight, then lets each node send its new messages. Returns the number
+/// of delivered deltas.
 fn hop(world: &mut World) -> usize {
     let is_delta =
         |(_, _, message): &&(usize, usize, Message)| matches!(message, Message::Delta(_));
@@ -87,8 +88,8 @@ fn relays_bridge_missing_session_with_writer() {
         world.disconnect(0, index);
         world.put(0, &blob("cart"), &blob("1"));
         world.run_until_idle();
-        // Each write is relayed along two trees. In both trees, n0 sends to n1 directly, so no
-        // relay forwards the write to n1.
+        // Each write spreads along two trees of relaying nodes. In both trees, n0 is the parent of
+        // n1. So n1 misses the write if it has no session with n0.
         let late: &[usize] = if index == 1 { &[1] } else { &[] };
         assert_eq!(lacking(&world), late);
         world.advance(HEARTBEAT_INTERVAL);
@@ -118,7 +119,8 @@ fn writes_forged_by_relay_are_removed() {
     world.put(0, &blob("a"), &blob("1"));
     world.run_until_idle();
 
-    // Find a node that is not a descendant of n9 in either relay tree of n0.
+    // The writes of n0 are relayed along two trees. Find a node that is not a descendant of n9 in
+    // either tree.
     let first = (1..COUNT).find(|&to| {
         let (from, owner) = (member_id(9), member_id(0));
         to != 9 && !world.nodes[to].is_relay(&from, &owner)
@@ -145,8 +147,8 @@ fn writes_forged_by_relay_are_removed() {
     }
 }
 
-/// The cost of one write. `writer` is the number and the total bytes of the deltas that the writer
-/// sends. `busiest` is the same pair for the relay that sends the most deltas.
+/// The cost of one write. Each pair counts the deltas that one node sends, and their total bytes.
+/// `busiest` is the relay that sends the most deltas.
 #[derive(Debug, Eq, PartialEq)]
 struct Cost {
     writer: (usize, usize),
@@ -158,8 +160,9 @@ struct Cost {
     hops: usize,
 }
 
-/// Returns the cost of one write of 100 bytes by n0 in a cluster of `count` nodes. Writes are
-/// relayed if there are more than `push_to_all_max` nodes. The nodes in `mute` have stopped.
+/// Writes 100 bytes on n0 in a cluster of `count` nodes, and returns the network cost of
+/// replicating the write. With more than `push_to_all_max` nodes, the nodes relay the write. The
+/// test drops all messages from the nodes in `mute`, as if those nodes had stopped.
 fn cost(count: usize, push_to_all_max: usize, mute: &[usize]) -> Cost {
     let mut world = World::relaying(1, count, DeltaLimits::default(), push_to_all_max);
     world.connect_all();
@@ -191,7 +194,7 @@ fn cost(count: usize, push_to_all_max: usize, mute: &[usize]) -> Cost {
     Cost { writer, busiest, deltas, acks, hops: cost_hops.unwrap_or(usize::MAX) }
 }
 
-/// Checks the table in the documentation of `relay`.
+/// Checks the table of message counts in the documentation of the module `relay`.
 #[test]
 fn relaying_bounds_messages_per_node() {
     let all = [(17, 16, 1_920), (32, 31, 3_720), (64, 63, 7_560)];
@@ -209,7 +212,7 @@ fn relaying_bounds_messages_per_node() {
     for (count, writer, busiest, deltas, hops) in relayed {
         let expected = Cost { writer, busiest, deltas, acks: count - 1, hops };
         assert_eq!(cost(count, 16, &[]), expected);
-        // If one node forwards nothing, the write still reaches all nodes in the same number of
+        // If one node fails to relay the write, the write still reaches all nodes without extra
         // hops.
         assert_eq!(cost(count, 16, &[count / 2]).hops, hops);
     }

@@ -86,7 +86,7 @@ fn joiner_never_sees_partial_journal() {
 
 /// A joining node loses its session while it receives a large journal. If the node reconnects to
 /// another peer, that peer sends only the missing entries. If the node reconnects to the journal's
-/// owner, the owner may also resend deltas, at most as many as can be in flight at once.
+/// owner, the owner may also resend up to one send window of deltas.
 #[test]
 fn bootstrap_resumes_after_broken_session() {
     for owner_returns in [false, true] {
@@ -115,9 +115,9 @@ fn bootstrap_resumes_after_broken_session() {
         assert_eq!(world.nodes[2].closed_head(&member_id(0)), 2_000);
         let missing = usize::try_from(2_000 - need).expect("at most 2,000") / SMALL_BUDGET.entries;
         let again = world.deltas_sent - sent;
-        // n2 does not acknowledge the entries of the unfinished transfer. The journal's owner
-        // therefore resends even the entries that n2 already has, until n2 requests the missing
-        // ones.
+        // The joining node, n2, acknowledges no entries until the transfer is complete. After the
+        // session breaks, the journal's owner therefore resends entries that n2 already has, until
+        // n2 requests the missing ones.
         let window = if owner_returns { 256 } else { 0 };
         assert!(again <= missing + window + 10, "{again} deltas for {missing} missing ones");
         world.check();
@@ -160,8 +160,8 @@ fn writes_take_detour_around_broken_link() {
     world.run_until_idle();
     assert_eq!(value_on(&world, 2, 0, "cart"), None);
 
-    // n2 has no session with n0. The heartbeat of n1 shows that entries are missing, and n2
-    // requests them from n1.
+    // n2 has no session with n0. n2 learns from n1's heartbeat that it lacks entries, and requests
+    // them from n1.
     world.advance(HEARTBEAT_INTERVAL);
     world.heartbeat(1);
     world.run_until_idle();
@@ -219,7 +219,7 @@ fn incomplete_transfer_without_source_is_dropped() {
     for number in 0..20 {
         world.put(0, &blob(&format!("key-{number}")), &blob("1"));
     }
-    // n2 has received a part of n0's journal when n0 stops. No other node has the rest.
+    // n0 stops after n2 has received only a part of n0's journal. No other node has the rest.
     world.disconnect(0, 1);
     world.connect(0, 2);
     for _ in 0..6 {
@@ -313,8 +313,8 @@ fn returning_non_member_gets_full_journal() {
     world.assert_converged();
 }
 
-/// Returns a world in which n0 wrote five keys. Node `index` has a copy of n0's journal with the
-/// correct version, but with one wrong key.
+/// Returns a simulated cluster in which n0 wrote five keys. Node `index` has a copy of n0's journal
+/// with the correct version, but with one wrong key.
 fn world_with_corrupt_copy(seed: u64, index: usize) -> World {
     let mut world = World::connected(seed, 3, SMALL_BUDGET);
     for key in ["a", "b", "c", "d", "e"] {
@@ -402,7 +402,7 @@ fn full_journal_transfer_resumes_after_lost_session() {
     let missing = usize::try_from(102 - copy.need(0)).unwrap();
     world.isolate(1);
 
-    // Node 0 does not resend the entries that node 1 has already received.
+    // n0 does not resend the entries that n1 has already received.
     let deltas_sent = world.deltas_sent;
     world.connect(0, 1);
     world.run_for(2 * SECOND);
