@@ -11,10 +11,10 @@
 //! ```
 //!
 //! The loser stops only when it receives a notice from the winner. Seeing the winner's claim is not
-//! enough, because the winner may not be running. The claim of the winner or of the loser can
-//! disappear before the merge, for example when the winner stops. A supervised loser then restarts.
-//! A process that has lost a conflict sends no notices and merges no state, so two processes never
-//! stop each other.
+//! enough, because the winner may not be running. Either claim can disappear before the winner
+//! merges the loser's state, for example if the winner stops. The loser then restarts if it is
+//! supervised. A process that has lost a conflict sends no notices and merges no state, so two
+//! processes never stop each other.
 
 use alloc::collections::VecDeque;
 use core::cell::RefCell;
@@ -38,8 +38,8 @@ pub(crate) struct Conflicts {
     /// The local processes that have lost a conflict and are stopping or stopped, by process
     /// number.
     pub(crate) frozen: Map<u64, FrozenLoser>,
-    /// Messages that tell the loser of a conflict to stop, and that arrived before the winner's
-    /// claim or specification. The keys are the loser's process number and the winner's
+    /// Buffered messages that tell the loser of a conflict to stop. Each waits for the winner's
+    /// claim or specification to arrive. The keys are the loser's process number and the winner's
     /// incarnation.
     notices: Map<u64, Map<MemberId, ConflictNotice>>,
     /// The conflict losers that had their state merged into a winning process on this node. The key
@@ -47,8 +47,8 @@ pub(crate) struct Conflicts {
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
     rounds: u64,
     /// The children and names for which a conflict has changed since this node last notified the
-    /// losing processes. One delta can change many claims on a name. With this set, each losing
-    /// process still gets only one notice.
+    /// losing processes. This set ensures that each losing process gets only one notice, even if a
+    /// delta changes many claims on a name.
     pub(crate) changed: Set<ClaimKey>,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -59,7 +59,7 @@ pub(crate) struct Conflicts {
 pub(crate) struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
-    /// How the loser's child ends; `None` if the child continues.
+    /// The outcome of the child that the losing process ran, or `None` if the child continues.
     ///
     /// The child ends only if the conflict is about the name in the child's specification. If the
     /// conflict is about a name registered at run time, the child restarts without that name. If
@@ -74,8 +74,8 @@ pub(crate) struct FrozenLoser {
 /// Records that a local process has won a conflict and merged the state of the losing process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MergedLoser {
-    /// The sequence number of the conflict that led to this merge. The loser can restart and lose
-    /// another conflict, which then has a higher sequence number.
+    /// The sequence number of the conflict that led to this merge. The losing process can restart
+    /// and lose another conflict, which then has a higher sequence number.
     round: u64,
     pub(crate) winner: u64,
     /// The journal key of the claim of the process that lost the conflict.
@@ -125,8 +125,8 @@ impl Conflicts {
         states.flatten().for_each(visit);
     }
 
-    /// Returns whether a process on this node has lost a conflict. A loss counts once the winner
-    /// reports it, even before the winner's claim arrives.
+    /// Returns whether a process on this node has lost a conflict. A message from the winner is
+    /// enough, even if the winner's claim has not arrived yet.
     pub(crate) fn has_losers(&self) -> bool {
         !self.notices.is_empty() || !self.frozen.is_empty()
     }
@@ -139,8 +139,8 @@ impl Conflicts {
     /// again tells each loser that it has lost. A losing process again sends its state to the
     /// winner.
     pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>) {
-        // Each buffered notice tells a process that it has lost a conflict. Dropping them is safe,
-        // because a running winner's node resends its notices at each heartbeat.
+        // Each buffered notice tells a process that it has lost a conflict. Dropping the notices is
+        // safe, because each heartbeat resends them while the winner runs.
         self.notices.clear();
         for claim_key in &own.claim_index.contested {
             self.notify(own, claim_key);
@@ -177,8 +177,8 @@ impl Conflicts {
         }
     }
 
-    /// Handles a notice that a process on this node has lost a conflict over a name or child, and
-    /// stops that process. `from` is the member that runs the winner.
+    /// Handles a notice that a process on this node has lost a conflict over a name or child. Stops
+    /// that process. `from` is the member that runs the winner.
     pub(crate) fn handle_conflict_notice(
         &mut self,
         own: &LocalState<'_>,
@@ -197,8 +197,8 @@ impl Conflicts {
         let loser = own.claim(&notice.claim_key, own.me, notice.loser);
         let Some(loser) = &loser else { return };
         let Some(winner) = &winner else {
-            // Keep the notice until this node has the winner's claim and, if the winner is a child,
-            // its specification.
+            // This node lacks the winner's claim or child specification. Keep `notice` until the
+            // missing entry arrives.
             self.notices.get_or_default(notice.loser).insert(from.clone(), notice);
             return;
         };
@@ -274,8 +274,8 @@ impl Conflicts {
         self.effects.push_back(Effect::Merged { number });
     }
 
-    /// Handles the news that a conflict's winner on `member_id` has merged the state of the loser,
-    /// the local process `number`. Removes the loser.
+    /// Removes the local process `number`, which lost a conflict. `entry` confirms that the winner
+    /// on `member_id` has merged the loser's state.
     pub(crate) fn handle_merged(&mut self, member_id: &MemberId, number: u64, entry: MergedEntry) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let winner = ProcessId { member_id: member_id.clone(), number: entry.winner };
@@ -295,7 +295,7 @@ impl Conflicts {
     }
 
     /// Removes the records in `merged` for which `is_needed` returns `false`. Each record says that
-    /// a conflict's winner has merged the loser's state.
+    /// the process that won a conflict has merged the loser's state.
     pub(crate) fn collect(&mut self, is_needed: impl Fn(MemberKey, u64, &MergedLoser) -> bool) {
         let effects = &mut self.effects;
         self.merged.retain(|&(member_id, number), merged_loser| {
@@ -332,8 +332,8 @@ impl Conflicts {
     }
 
     /// Sends the state of the process `number`, which has lost a conflict, to the winning process.
-    /// Does so only if the loser has stopped and both processes still claim the contested child or
-    /// name.
+    /// Sends nothing until the loser has stopped. Both processes must still claim the contested
+    /// child or name.
     fn offer(&mut self, own: &LocalState<'_>, number: u64) {
         self.resume_if_over(own, number);
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
@@ -346,9 +346,9 @@ impl Conflicts {
         self.effects.push_back(Effect::SendToIncarnation { to, message });
     }
 
-    /// The process `number` has lost a conflict. Ends that conflict if the winner or the loser no
-    /// longer claims the contested child or name. The winner then does not merge the loser's state.
-    /// The stopped loser restarts if it is supervised.
+    /// Cancels the conflict that process `number` has lost, if the winner or the loser no longer
+    /// claims the contested child or name. The winner then does not merge the loser's state. The
+    /// loser, which has stopped, restarts if it is supervised.
     fn resume_if_over(&mut self, own: &LocalState<'_>, number: u64) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let FrozenLoser { claim_key, winner, state: Some(state), .. } = frozen_loser else {

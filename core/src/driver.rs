@@ -70,7 +70,7 @@ impl<T: Clone + Ord> Driver<T> {
         &self.router
     }
 
-    /// Handles an input of the node. Also tells the router when a session or a process starts or
+    /// Passes `input` to the node. Also tells the router when a session or a process starts or
     /// ends.
     ///
     /// # Panics

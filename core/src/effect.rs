@@ -41,8 +41,8 @@ pub(crate) enum Effect {
     /// A process has stopped. The node releases the process's names, group memberships and pending
     /// requests.
     Removed { number: u64 },
-    /// A process has lost a conflict over a child or name, and must stop. `conflict` is its stop
-    /// reason.
+    /// A process has lost a conflict over a child or name, and must stop. `conflict` is the reason
+    /// for the stop.
     Freeze { number: u64, conflict: NameConflict },
     /// The loser of a conflict has stopped, and hands over `state` to the winner.
     Frozen { number: u64, state: Option<Blob> },
@@ -50,8 +50,8 @@ pub(crate) enum Effect {
     /// process. `outcome` is set if the loser's child also ends permanently.
     Release { number: u64, outcome: Option<Outcome> },
     /// Restart the stopped process `number` from `state`, or end it if it is unsupervised. The
-    /// process lost a conflict over a child or name. Before the winner merged the loser's state,
-    /// the winner or the loser dropped its claim.
+    /// process lost a conflict over a child or name. The winner or the loser then dropped its
+    /// claim, so the winner did not merge `state`.
     Resume { number: u64, state: Option<Blob> },
     /// The process `number` has won a conflict and merged the loser's state. The winner gets a
     /// higher epoch (run number) than all other processes that run the same child.

@@ -58,24 +58,25 @@ pub struct Config {
     /// Labels set by the operator, visible to all members.
     pub labels: Labels,
     /// Initial metadata of registries. After joining, the node writes each key that has no value
-    /// yet. These writes lose to concurrent ones, unless the node knows that the key was deleted.
+    /// yet. Any concurrent write takes precedence. If the node knows that the key was deleted, the
+    /// newer write wins instead.
     pub metadata: BTreeMap<(Scope, Name), Blob>,
     /// The exported state of an earlier cluster. After joining, the node adds the exported
     /// children, metadata and member list to the new cluster. The node skips anything that the new
     /// cluster already has.
     ///
     /// Set this field on one or more members of a new cluster. Do not set it in a running cluster.
-    /// There, the node could restart children that have ended since the export and are already
-    /// forgotten.
+    /// A running cluster eventually forgets ended children, so the node could restart a child that
+    /// ended after the export.
     pub restore: Export,
     /// The nodes that may be members. The list must include this node. Default: all nodes. Set the
     /// same list on all nodes.
     ///
     /// After joining, the node publishes this list as the cluster's member list
-    /// ([`Command::SetMembers`]). The node skips this step if the cluster already has a member
-    /// list, or if an operator removed the member list in the last ten minutes. Concurrent changes
-    /// by operators take precedence over this setting. The list in [`restore`](Self::restore) also
-    /// takes precedence.
+    /// ([`Command::SetMembers`]). The node publishes nothing if the cluster already has a member
+    /// list, or if an operator removed one in the last ten minutes. Concurrent changes by operators
+    /// take precedence over this setting. The list in [`restore`](Self::restore) also takes
+    /// precedence.
     ///
     /// [`Command::SetMembers`]: crate::Command::SetMembers
     pub members: Option<BTreeSet<NodeId>>,
@@ -126,10 +127,10 @@ pub struct Config {
     pub min_members: usize,
     /// How long a newly started node waits for `min_members` members to join. Default: 30 s.
     ///
-    /// After a restart of the whole cluster, a node with a durable store also waits up to this
-    /// long for the other workers (nodes that run children). The node waits because any worker's
-    /// store may hold the newest copy of a child's state. If a worker is still missing after the
-    /// wait, a child may start from an outdated copy.
+    /// The same limit applies after a restart of the whole cluster. A node with a durable store
+    /// then waits for the other workers (nodes that run children). Any worker's store may hold the
+    /// newest copy of a child's state. If a worker is still missing after the wait, a child may
+    /// start from an outdated copy.
     pub min_members_wait: Duration,
     /// Whether a membership change moves running children to the members that their placement
     /// strategy now prefers. Default: [`Rebalance::ACTIVE`].
@@ -138,8 +139,8 @@ pub struct Config {
     /// cluster. Such failures suggest that this node is unhealthy. By default there is no limit. A
     /// limit of 0 is treated as 1.
     ///
-    /// To count, a child must first exceed its restart budget on this node. It must then run on
-    /// another node for [`Budget::within`](crate::Budget::within) without a failure.
+    /// A child counts towards the limit after it exceeds its restart budget on this node and then
+    /// runs on another node for [`Budget::within`](crate::Budget::within) without a failure.
     pub unfit_after: Option<usize>,
     /// The weight of the node. With `Placement::Ring`, `Random` and `Bounded`, the node's share of
     /// the children is proportional to its weight. Default: [`Weight::DEFAULT`].
@@ -366,8 +367,8 @@ impl Config {
     }
 
     /// Returns whether supervised children are forbidden to hold names in the registry `scope`.
-    /// Every mode except `Eventual` forbids this. Those modes take a name away from a running
-    /// process when the quorum is lost or the lease expires.
+    /// Only the mode `Eventual` lets them hold names. The other modes take a name away from a
+    /// running process when the quorum is lost or the lease expires.
     pub(crate) fn excludes_children(&self, scope: Scope) -> bool {
         self.mode(Domain::Registry(scope)) != Mode::default()
     }
@@ -474,7 +475,7 @@ pub enum ConfigError {
     /// again after deserializing a configuration.
     #[error("the code of the {what} {name:?} is missing; supply it")]
     CodeMissing {
-        /// "conflict rule" or "placement strategy".
+        /// What is missing: "conflict rule" or "placement strategy".
         what: &'static str,
         /// The name.
         name: String,

@@ -132,8 +132,8 @@ pub enum WriteError {
         name: Name,
     },
     /// The process runs a supervised child, and this registry accepts only unsupervised processes.
-    /// Every non-default [`Mode`](crate::Mode) has this restriction, because it can take a name
-    /// away from a running process. Register an unsupervised process, or set the mode on the
+    /// Every non-default [`Mode`](crate::Mode) has this restriction, because these modes can take a
+    /// name away from a running process. Register an unsupervised process, or set the mode on the
     /// child's supervisor instead of the registry.
     #[error("process {process} runs a child, which cannot hold names of this registry")]
     RunsChild {

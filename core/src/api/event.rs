@@ -90,15 +90,15 @@ pub enum Event {
     MoveAborted {
         /// The child.
         child: ChildId,
-        /// The node that has the state.
+        /// The node that has the child's state.
         source: NodeId,
         /// The node that now starts the child. It is either `source` or a member that is connected
         /// to `source`. `None` means that the child starts on this node, without its state.
         next: Option<NodeId>,
     },
     /// This node is starting a child, and has asked the members for the newest
-    /// [copy](crate::Copies) of the child's state. A first start or a planned move causes this
-    /// event only if some member did not answer.
+    /// [copy](crate::Copies) of the child's state. If all members answer, the node omits this event
+    /// for a child's first start or planned move.
     StateRecovered {
         /// The child.
         child: ChildId,
@@ -137,8 +137,8 @@ pub enum Event {
         child: ChildId,
         /// The kind of the child.
         kind: String,
-        /// Why the child cannot run on the member that passes the most placement checks. `None` if
-        /// a member could run the child, but the placement strategy chose no member.
+        /// The placement check that failed for the member that came closest to qualifying. `None`
+        /// if a member could run the child, but the placement strategy chose no member.
         /// [`Node::explain`](crate::Node::explain) lists the reasons for all members.
         obstacle: Option<Exclusion>,
     },
@@ -187,8 +187,8 @@ pub enum Event {
     /// This node's lease on a child or a name has expired, because no majority of the voters
     /// renewed the lease.
     LeaseExpired(ClaimKey),
-    /// This node has gained or lost a quorum. The event is about either the majority of the voters,
-    /// or the quorum of a supervisor or registry in [`Stopping`](crate::Mode::Stopping) mode.
+    /// This node has gained or lost a quorum. The quorum is a majority of the voters, or belongs to
+    /// a supervisor or registry in [`Stopping`](crate::Mode::Stopping) mode.
     Quorum {
         /// The supervisor or registry that needs the quorum. The value is `None` if the quorum is a
         /// majority of the voters.
@@ -202,7 +202,7 @@ pub enum Event {
         /// that must be up.
         of: usize,
     },
-    /// A message that expects no reply was not delivered to a process of this node.
+    /// This node could not deliver a one-way message to a local process.
     MessageDropped {
         /// Local id of the process.
         number: u64,
@@ -235,7 +235,7 @@ pub enum StateLoss {
     /// The child ended while it was moving to another node.
     #[error("the child has ended")]
     ChildEnded,
-    /// The child has already started again under a newer lease, and did not receive this state.
+    /// The child has already started again under a newer lease, without the discarded state.
     #[error("the child already runs under a later lease")]
     LaterLease,
     /// The child already runs from another [copy](crate::Copies) of its state.

@@ -53,9 +53,9 @@ pub struct CandidateView {
     /// The number of children that run on the member or are assigned to it. The count excludes the
     /// child that the `Explanation` describes.
     pub children: usize,
-    /// Number of the member's other children with this child's supervisor and
-    /// `ChildSpec::placement_key`. The number is 0 if this child has no such key or uses the `Ring`
-    /// strategy.
+    /// How many other children on the member have the same supervisor and
+    /// `ChildSpec::placement_key` as this child. The number is 0 if this child has no such key or
+    /// uses the `Ring` strategy.
     pub with_same_key: usize,
 }
 
@@ -77,16 +77,16 @@ pub struct ChildMove {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Explanation {
-    /// The name of the placement strategy. Default: `ring/1`.
+    /// The name of the child's placement strategy, such as `ring/1`.
     pub strategy: String,
     /// The key that determines the child's position on the consistent-hash ring.
     pub placement_key: Blob,
     /// One entry for each node that claims to run the child, even if that node is down. There is
     /// normally one entry. There is none while the child moves between nodes.
     pub claims: Vec<ClaimView>,
-    /// The member that is responsible for starting the child. At first, this is the first member in
-    /// `candidates` that can run the child. That member calls the placement strategy, and the
-    /// strategy's choice then becomes the `owner`.
+    /// The member that is responsible for starting the child. The initial owner is the first member
+    /// in `candidates` that can run the child. That member calls the placement strategy, which
+    /// chooses the next owner.
     pub owner: Option<NodeId>,
     /// The member on which the child should run, if the child currently runs on a different member.
     /// [`Rebalance`](crate::placement::Rebalance) determines whether the child moves there.

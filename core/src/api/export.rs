@@ -74,8 +74,8 @@ impl Export {
 
     /// Decodes an export.
     ///
-    /// Never panics. A forged length prefix can make the decoder allocate up to 2 GiB. If `bytes`
-    /// is shorter than 1 MiB, such a prefix can make it allocate up to 16 MiB.
+    /// Never panics. A forged length prefix can make the decoder allocate up to 2 GiB. That limit
+    /// drops to 16 MiB if `bytes` is shorter than 1 MiB.
     ///
     /// # Errors
     ///

@@ -232,8 +232,8 @@ pub enum Command {
     /// Leave the cluster. Other members take over the children of this node, with their states.
     Leave,
     /// Wait until more than half of the members are up and have finished joining. If `SetMembers`
-    /// has set a member list, only the listed nodes count. Otherwise, the total includes all
-    /// members, up or down, [except clients](crate::Role::counts).
+    /// has set a member list, only the listed nodes count. Otherwise, all members count, up or
+    /// down, [except clients](crate::Role::counts).
     AwaitMajority,
     /// Wait until all live members have the same state, and no work is in progress.
     Converged,
@@ -280,13 +280,13 @@ pub enum Command {
         cordon: Option<Cordon>,
     },
     /// Upgrade `percent` percent of the children of `kind` to [newer
-    /// code](crate::Config::replaced_kinds). The other children run the old code. If no member can
-    /// run a child's assigned version, the child may run the other version.
+    /// code](crate::Config::replaced_kinds). The other children run the old code. A child may use
+    /// the other version if no member with the intended version can run it.
     SetRollout {
         /// The process kind to upgrade.
         kind: Name,
-        /// The percentage of children to upgrade, at most 100. With `None`, each child may run the
-        /// old or the newer code.
+        /// The percentage of children to upgrade, at most 100. `None` lets every child run either
+        /// the old or the newer code.
         percent: Option<u8>,
     },
 }

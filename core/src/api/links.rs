@@ -33,8 +33,8 @@ pub struct LinkView {
     /// Whether the link looks broken. `true` if the heartbeats of `subject` have reached `observer`
     /// only through other members for half of the failure timeout.
     ///
-    /// If one direction of a link fails, the receiver ends the session, so the opposite direction
-    /// falls silent too. If it falls silent within half of the failure timeout, both directions are
+    /// If one direction of a link fails, the receiver ends the session, which cuts the opposite
+    /// direction too. If that happens within half of the failure timeout, both directions are
     /// reported as broken. Otherwise, only the direction that failed first is reported. A working
     /// link can look broken for a short time if frames are lost by chance, or if `subject` has just
     /// failed.

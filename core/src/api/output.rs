@@ -61,8 +61,8 @@ pub enum Output {
         /// Time that the process may take to stop.
         grace: Duration,
     },
-    /// Extend the leases of all processes on this node, except the processes listed in `except`.
-    /// Also extend the leases on names. A lease that has already expired is not extended.
+    /// Extend the child leases and name leases of all processes on this node, except the processes
+    /// listed in `except`. A lease that has already expired is not extended.
     Renew {
         /// New expiry time of the leases, on the monotonic clock of this node.
         until: Time,
@@ -161,8 +161,8 @@ pub enum StopReason {
 }
 
 impl StopReason {
-    /// Returns whether the stopping process receives no further messages. This is the case if
-    /// another process may have taken over its child or one of its names.
+    /// Returns whether the stopping process receives no further messages. This is the case if the
+    /// process may have lost its child or one of its names to another process.
     pub const fn rejects_messages(&self) -> bool {
         matches!(self, Self::Conflict(_) | Self::NameLeaseExpired | Self::NoQuorum)
     }
@@ -227,13 +227,15 @@ pub enum Reply {
 ///
 /// Sending does not guarantee delivery. A group member misses the message if the session with the
 /// member's node breaks, or if the member's mailbox is full. A group member also misses the message
-/// if it has just stopped or left the group. The same happens if the sender expects another kind of
-/// process. A node that drops the message reports [`Event::MessageDropped`]. A new group member can
-/// miss the message if the sending node does not know that member yet.
+/// if it has just stopped or left the group. A group member rejects the message if the sender
+/// expects another kind of process. A node that drops the message reports
+/// [`Event::MessageDropped`]. A new group member can miss the message if the sending node does not
+/// know that member yet.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Published {
-    /// Number of nodes that the message was sent to, including this node if it runs group members.
+    /// Number of nodes that the message was sent to, including this node if it runs a process in
+    /// the group.
     pub nodes: usize,
     /// Number of known group members on the nodes that the message was sent to.
     pub members: usize,
@@ -278,8 +280,7 @@ pub enum ViewChange {
         name: Name,
         /// The new holder; `None` if the name is free.
         holder: Option<Holder>,
-        /// How the previous holder lost the name; `None` if the name was free, or if the holder is
-        /// the same.
+        /// How the previous holder lost the name; `None` if no process has lost it.
         loss: Option<DeletionReason>,
     },
     /// A process has joined a group, changed its metadata there, or left the group.
@@ -390,7 +391,7 @@ pub enum MemberStatus {
     Joining,
 }
 
-/// The process that holds a name, and the value of the name.
+/// The process that holds a name, and the value stored with the name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Holder {
@@ -497,7 +498,7 @@ pub enum ExitReason {
          to at least {bytes} on all nodes"
     )]
     RestoreTooLarge {
-        /// The size, in bytes, that the journal would have right after the restore.
+        /// The size, in bytes, that the journal would have with all children and metadata restored.
         bytes: usize,
         /// The value of [`Config::journal_bytes_max`](crate::Config::journal_bytes_max).
         max: usize,

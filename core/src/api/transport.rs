@@ -146,8 +146,8 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Drops the frame and returns an error if there is no session, if the queue of the lane is
-    /// full, or if the frame is longer than [`crate::types::limits::FRAME_BYTES_MAX`].
+    /// Fails if there is no session, the lane's queue is full, or the frame exceeds
+    /// [`crate::types::limits::FRAME_BYTES_MAX`]. The transport then drops the frame.
     fn send(&self, peer: &NodeId, lane: Lane, frame: Blob) -> Result<(), SendError>;
 
     /// Waits for the next event. Returns `None` when the transport is closed. Must not be called

@@ -110,7 +110,7 @@ pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usiz
 }
 
 /// Like [`decode_first`], but the memory limit is 2 GiB for every input. The compiler generates a
-/// separate decoder of `T` for each limit. `decode_first` has two limits, so this function needs
+/// separate decoder of `T` for each limit. This function has one limit instead of two, so it needs
 /// less machine code.
 pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
     if FILE_BYTES_MAX < bytes.len() {
@@ -137,8 +137,8 @@ pub fn decode_first_text(bytes: &[u8]) -> Result<(&str, usize), WireError> {
 ///
 /// # Errors
 ///
-/// Fails if `bytes` do not start with a `T`, or if the value exceeds `CLAIMED_BYTES_MAX` bytes. For
-/// this limit, the size of an integer is its size in memory, not its encoded size.
+/// Fails if `bytes` do not start with a `T`, or if the value exceeds `CLAIMED_BYTES_MAX` bytes.
+/// Each integer counts with its size in memory, not its encoded size.
 pub(crate) fn decode_with_limit<T: DeserializeOwned, const CLAIMED_BYTES_MAX: usize>(
     bytes: &[u8],
 ) -> Result<(T, usize), WireError> {

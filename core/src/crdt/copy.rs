@@ -12,13 +12,13 @@ use crate::types::{Blob, Map, Set};
 
 /// A copy of a journal that another node writes.
 ///
-/// A journal is sent in parts, called deltas. A delta omits an overwritten entry, but the new value
-/// may arrive only in a later delta. Between the two deltas, a copy can therefore be in a state
-/// that the original journal never had. To hide this state, a copy first *stages* received entries
-/// in a buffer that readers do not see. Each delta contains its sender's *head*: the latest version
-/// of the journal that the sender has. The copy waits until it has all entries up to the highest
-/// head received so far. Then the copy *closes*: it shows the staged entries to readers. The node
-/// neither acknowledges nor relays staged entries.
+/// A journal is sent in parts, called deltas. If an entry was overwritten, a delta omits the old
+/// value. The new value may be in a later delta. Between the two deltas, a copy can therefore be in
+/// a state that the original journal never had. To hide this state, a copy first *stages* received
+/// entries in a buffer that readers do not see. Each delta contains its sender's *head*: the latest
+/// version of the journal that the sender has. The copy waits until it has all entries up to the
+/// highest head received so far. Then the copy *closes*: it shows the staged entries to readers.
+/// The node neither acknowledges nor relays staged entries.
 ///
 /// A sender may have dropped tombstones before the copy received them. The sender then sends the
 /// whole journal as a *replacement*. The replacement is staged too, and replaces the earlier
@@ -34,8 +34,8 @@ use crate::types::{Blob, Map, Set};
 pub struct JournalCopy {
     closed: Journal,
     staged: Option<Staged>,
-    /// The minimum version that a pending refetch must reach. A refetch replaces a possibly
-    /// incorrect copy by fetching the whole journal again.
+    /// Set while the whole journal must be fetched again, because this copy may be incorrect. The
+    /// new copy must reach at least this version.
     refetch: Option<Version>,
 }
 
@@ -136,8 +136,8 @@ impl JournalCopy {
 
     /// Like [`apply`](Self::apply), but the entries that are visible to readers may take at most
     /// `size_max` bytes. Entries that are buffered and not yet visible may take another `size_max`
-    /// bytes. This extra room lets a full copy receive deletions, or a replacement of the whole
-    /// journal.
+    /// bytes. A copy at its size limit can thus still receive deletions, or a replacement of the
+    /// whole journal.
     pub(crate) fn apply_within(
         &mut self,
         delta: Delta,
@@ -159,7 +159,7 @@ impl JournalCopy {
             // The delta starts a replacement of the whole journal. The sender may have an older
             // version than this copy. Readers must not go back to an older version, so the
             // replacement stays hidden until it reaches the copy's current version. If this copy
-            // may be incorrect, `refetch` holds the version to reach instead.
+            // may be incorrect, the replacement must reach the version in `refetch` instead.
             self.staged = Some(Staged::new(true, self.refetch.unwrap_or(self.head())));
             self.extend(delta, size_max)?
         } else {
@@ -171,7 +171,8 @@ impl JournalCopy {
         Ok(applied)
     }
 
-    /// Removes the tombstones up to version `floor`. Called when another member has dropped them.
+    /// Removes the tombstones up to version `floor`. Call this method when another member has
+    /// dropped them.
     pub fn collect_tombstones(&mut self, floor: Version) {
         self.closed.collect_tombstones(floor);
     }
@@ -199,8 +200,8 @@ impl JournalCopy {
     /// version, the copy could miss a deletion and keep the deleted entry. The copy accepts such a
     /// `floor` only during a replacement of the whole journal. Each delta of the replacement
     /// reports its sender's latest journal version. The lowest of these versions, `until_min`, is
-    /// then the limit for `floor`. Entries deleted up to `until_min` need no tombstones, because
-    /// every sender had removed them before sending its part of the replacement.
+    /// then the limit for `floor`. Deletions up to `until_min` need no tombstones, because every
+    /// sender had applied them before it sent its delta.
     fn reach(&self) -> (Version, Version) {
         match &self.staged {
             Some(staged) if staged.replaces => (staged.to, staged.to.max(staged.until_min)),
@@ -210,9 +211,9 @@ impl JournalCopy {
         }
     }
 
-    /// Buffers the entries of `delta` that the copy lacks. Readers see them once the copy is
-    /// complete up to the highest `Delta::until` (the sender's latest version) of all buffered
-    /// deltas.
+    /// Buffers the entries of `delta` that the copy lacks. Each delta carries its sender's latest
+    /// version, `Delta::until`. Readers see the entries once the copy reaches the highest of these
+    /// versions.
     fn extend(&mut self, delta: Delta, size_max: usize) -> Result<Applied, DeltaError> {
         let (reach, _) = self.reach();
         assert!(delta.from <= reach, "there is no gap before the delta");
@@ -233,8 +234,8 @@ impl JournalCopy {
         staged.floor = staged.floor.max(floor);
         let is_complete = staged.until <= to;
         if size_max < staged.size || is_complete && !self.has_room_for(&staged, size_max) {
-            // Returning drops the buffer `staged`. A full buffer would block later deltas, even
-            // those that shrink the journal.
+            // Discard the entries in `staged`. Keeping them would block later deltas, even those
+            // that shrink the journal.
             return Err(DeltaError::JournalFull);
         }
         if !is_complete {
@@ -276,8 +277,8 @@ impl JournalCopy {
             (self.refetch, head_before) = (None, 0);
         }
         for (version, key, written) in staged.entries {
-            // `seen` records only values that readers have seen. Readers never saw a value that
-            // came from an earlier write in `staged.entries`.
+            // Record the overwritten value only if readers could see it. A value with a version
+            // above `head_before` was written by this loop, and was never visible.
             if let Some((before, Some(value))) = self.closed.write(version, key.clone(), written)
                 && before <= head_before
             {

@@ -88,8 +88,8 @@ impl Delta {
         }
         let mut before = from;
         for entry in &self.entries {
-            // A node that forwards the entry may need a longer frame header. The size limit of an
-            // entry leaves room for that header.
+            // The size limit leaves spare room in the frame, because the header may grow when
+            // another node forwards the entry.
             if PAYLOAD_BYTES_MAX < DeltaEntry::cost(&entry.key, entry.written.value()) {
                 return Err(DeltaError::TooLarge);
             }
@@ -139,7 +139,7 @@ impl Default for DeltaLimits {
     }
 }
 
-/// A change of the value that readers see for a key of a journal.
+/// A change to the visible value of one journal key.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     /// The version of the write. A key can also vanish without a write, when a copy of the journal
@@ -149,21 +149,22 @@ pub struct Change {
     pub key: Blob,
     /// The previous value, or `None` if the key did not exist.
     pub before: Option<Blob>,
-    /// The new value or tombstone. If the key vanishes without a tombstone, the field is
+    /// The new value or tombstone. A key that vanishes without a tombstone is reported as
     /// `Written::Deleted(0)`.
     pub after: Written,
 }
 
 impl Change {
-    /// Returns a change that reports `key` as deleted. Removing or replacing a copy of a journal
-    /// causes such changes.
+    /// Returns a change that reports `key` as deleted. A key can vanish in this way when a node
+    /// removes or replaces its copy of a journal.
     pub(crate) fn vanished(version: Version, key: &Blob, value: &Blob) -> Self {
         let (key, before) = (key.clone(), Some(value.clone()));
         Self { version, key, before, after: Written::Deleted(0) }
     }
 }
 
-/// Why a delta could not be applied to a copy of a journal. Readers of the copy see no change.
+/// Why a delta could not be applied to a copy of a journal. The visible entries of the copy stay
+/// unchanged.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeltaError {

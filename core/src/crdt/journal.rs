@@ -79,8 +79,8 @@ impl Journal {
     }
 
     /// Returns the checksum that protocol version 1 uses. The checksum is the sum of
-    /// `hash64_seeded(key, version)` over the entries that are not deleted, modulo 2⁶⁴. It does not
-    /// cover their values. Takes O(1) time.
+    /// `hash64_seeded(key, version)` over the entries that are not deleted, modulo 2⁶⁴. The
+    /// checksum ignores values. Takes O(1) time.
     pub const fn key_fingerprint(&self) -> u64 {
         self.key_fingerprint
     }
@@ -199,9 +199,9 @@ impl Journal {
     /// there is no version above `from`.
     ///
     /// The journal has dropped its tombstones up to version [`Journal::floor`], so no delta
-    /// contains them. A copy older than `floor` could miss deletions, and must be fetched again
-    /// from version 0. This method takes O(log n + e) time for n entries in the journal and e
-    /// entries in the delta.
+    /// contains them. A peer with a copy older than `floor` could miss deletions, so it must fetch
+    /// the journal from version 0. This method takes O(log n + e) time for n entries in the journal
+    /// and e entries in the delta.
     pub fn delta(&self, member_id: &MemberId, from: Version, budget: DeltaLimits) -> Option<Delta> {
         if self.head <= from {
             return None;

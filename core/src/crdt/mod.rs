@@ -22,11 +22,11 @@
 //! # Ok::<(), ordu_core::IdError>(())
 //! ```
 //!
-//! Source: the delta-intervals of Almeida, Shoker, Baquero, "Delta State Replicated Data Types",
-//! JPDC 2018. A version number replaces the causal context, because each map has a single writer.
-//! [`JournalCopy`] shows received entries to readers only once it has caught up with the sender.
-//! The paper instead requires a replica to have all earlier deltas before it merges a delta (the
-//! causal delta-merging condition).
+//! The design follows the delta-intervals in Almeida, Shoker, Baquero, "Delta State Replicated Data
+//! Types", JPDC 2018. A version number replaces the causal context, because each map has a single
+//! writer. [`JournalCopy`] shows received entries to readers only once it has caught up with the
+//! sender. The paper instead requires a replica to have all earlier deltas before it merges a delta
+//! (the causal delta-merging condition).
 
 mod copy;
 mod delta;

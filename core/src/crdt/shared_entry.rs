@@ -53,7 +53,7 @@ pub struct HeldWrite {
 ///
 /// Cleanup has two steps. First, a superseded write can be removed once every member has the
 /// superseding write. The second step waits until the superseded writes are gone from all journals.
-/// If the superseding write is a delete, this step removes it entirely. Otherwise, this step
+/// If the superseding write is a delete, this step removes the delete itself. Otherwise, this step
 /// removes only the write's version vector ([`Write::seen`]), which identifies the superseded
 /// writes.
 ///
@@ -115,8 +115,8 @@ impl SharedEntry {
         self.writes().filter(move |held| !superseded.contains(held.dot))
     }
 
-    /// Returns the current value of the entry. Ignores superseded writes and deletes, and takes the
-    /// newest remaining write.
+    /// Returns the current value of the entry. The value comes from the newest write that is
+    /// neither superseded nor a deletion.
     pub fn value(&self) -> Option<&Blob> {
         let values = self.latest().filter_map(|held| Some((held.dot, held.write.value.as_ref()?)));
         values.max_by_key(|(dot, _)| *dot).map(|(_, value)| value)
@@ -148,8 +148,8 @@ impl SharedEntry {
     /// be removed at once in two cases:
     ///
     /// * The superseding write is in the same journal.
-    /// * The superseding write is a delete. In addition, the superseded write has a value, and
-    ///   replaces no writes of other writers (its [`Write::seen`] is empty).
+    /// * A delete supersedes a write that has a value and an empty [`Write::seen`] (it replaces no
+    ///   writes of other writers).
     ///
     /// In all other cases, the removal waits until every member has the superseding write
     /// (`is_everywhere`). An earlier removal would briefly leave some members with no value or an
@@ -168,8 +168,8 @@ impl SharedEntry {
         self.of(me).filter(is_outdated).map(|held| held.dot)
     }
 
-    /// Iterates over the writes in the journal of `me`. Skips each write that supersedes an older
-    /// write still present in any journal.
+    /// Iterates over the writes in the journal of `me`. Skips a write if any journal still holds an
+    /// older write that it supersedes.
     pub fn outlived<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
         let mut oldest: Map<MemberKey, Stamp> = Map::new();
         for &HeldWrite { dot, .. } in self.writes() {

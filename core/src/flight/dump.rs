@@ -39,9 +39,9 @@ pub struct Dump {
     pub count: u64,
     /// The hash of the state after the last input; `None` if the node panicked.
     ///
-    /// A dump omits pending outputs, so the hash can differ from
-    /// [`Node::state_hash`](crate::Node::state_hash) of the live node. By default, a dump also
-    /// contains placeholders instead of the application states that processes hand over.
+    /// The hash can differ from [`Node::state_hash`](crate::Node::state_hash) of the live node for
+    /// two reasons. A dump omits pending outputs. By default, it also replaces the application
+    /// states that processes hand over with placeholders.
     pub state_hash: Option<u64>,
 }
 
@@ -72,8 +72,8 @@ impl fmt::Display for DumpReason {
 }
 
 impl Dump {
-    /// The file header of a dump. `format` is the version of the file layout. It does not identify
-    /// the encoding of the recorded node states and inputs.
+    /// The file header of a dump. `format` is the version of the file layout only. The encoding of
+    /// the contents depends on `VERSION`.
     const FILE_HEADER: FileHeader =
         FileHeader { magic: *b"ordu\0fly", format: 1, kind: "dump of a flight recorder" };
 
@@ -81,9 +81,9 @@ impl Dump {
     /// this version.
     const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-    /// Iterates over the inputs in order, each with its time. Decodes the inputs one by one. The
-    /// dump may hold only the hash of a process's state. The input then contains a placeholder as
-    /// long as the state.
+    /// Iterates over the inputs in order, each with its time. Decodes the inputs one by one. If the
+    /// dump stores a process's state only as a hash, the input contains a placeholder with the
+    /// state's length.
     pub fn inputs(&self) -> impl Iterator<Item = (Time, Input)> {
         let mut rest = self.inputs.as_bytes();
         iter::from_fn(move || {
@@ -110,8 +110,8 @@ impl Dump {
     /// Decodes a dump.
     ///
     /// This function never panics. It allocates at most 2 GiB, even if a length prefix is forged.
-    /// If `bytes` is shorter than 1 MiB, the limit is 16 MiB. The decoder does not verify the node
-    /// state in the dump, so a later replay of a forged dump may panic.
+    /// If `bytes` is shorter than 1 MiB, it allocates at most 16 MiB. The decoder does not verify
+    /// the node state in the dump, so a later replay of a forged dump may panic.
     ///
     /// # Errors
     ///

@@ -30,8 +30,8 @@
 //!
 //! * Each input is encoded into the ring buffer. Encoding takes 30 to 150 ns, plus the time to hash
 //!   the payload.
-//! * The recorder records the node's state again once the inputs since the last state reach three
-//!   to four times its size. Encoding a state takes about 3 ms per MiB.
+//! * The recorder records the node's state again once the new inputs are three to four times as
+//!   large as the last recorded state. Encoding a state takes about 3 ms per MiB.
 //! * In total, recording adds 7 to 40 % to the time that the state machine takes for an input. The
 //!   overhead is higher if the input has a payload of many KiB.
 //! * Messages to processes are not recorded, and cost nothing.

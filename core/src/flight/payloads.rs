@@ -29,16 +29,16 @@ pub(super) struct Token {
 impl Token {
     /// Maximum length of the placeholder that replaces a payload when recorded inputs are replayed.
     /// A placeholder has the length of its payload, up to this maximum. The maximum exceeds all
-    /// payload limits of a node. The replayed node therefore rejects a truncated placeholder, just
-    /// as the original node rejected the payload.
+    /// payload limits of a node. An oversized payload therefore has an oversized placeholder, which
+    /// the replayed node rejects too.
     const STAND_IN_MAX: u64 = STATE_BYTES_MAX as u64 + 1;
 
     pub(super) fn of(payload: &[u8]) -> Self {
         Self { bytes: payload.len() as u64, hash: hash64(payload) }
     }
 
-    /// Returns the bytes that replace the payload in a replay. This placeholder consists of
-    /// repetitions of the hash. The placeholder has the length of the payload, up to a limit.
+    /// Returns the bytes that replace the payload in a replay. These bytes repeat the payload's
+    /// hash. They have the length of the payload, up to `STAND_IN_MAX`.
     pub(super) fn stand_in(self) -> Blob {
         let length = self.bytes.min(Self::STAND_IN_MAX) as usize;
         let mut bytes = self.hash.to_le_bytes().repeat(length.div_ceil(8));

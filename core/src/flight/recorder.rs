@@ -16,10 +16,10 @@ use crate::types::{Blob, Time, hash64};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RecorderSettings {
     /// Maximum total size of the recorded inputs and the recorded snapshots of the node's state, in
-    /// bytes. Default: 8 MiB. Maximum: 96 MiB. Actual memory use may exceed this limit by up to 64
+    /// bytes. Default: 8 MiB. Maximum: 96 MiB. Actual memory use may exceed `bytes_max` by up to 64
     /// KiB per snapshot.
     ///
-    /// One snapshot may take up to an eighth of this limit. A larger snapshot is not recorded. If
+    /// One snapshot may take up to an eighth of `bytes_max`. A larger snapshot is not recorded. If
     /// the node's state stays too large, the last recorded snapshot is eventually dropped to make
     /// room for new inputs. The recorder then drops all inputs, because a replay must start from a
     /// snapshot. Encoding a snapshot blocks the node for about 3 ms per MiB, so the limit also
@@ -44,9 +44,9 @@ impl Default for RecorderSettings {
 /// and all later inputs.
 ///
 /// [`RecorderSettings::bytes_max`] limits the memory. At the limit, the recorder drops the oldest
-/// recorded state and the inputs up to the next recorded state. If no later state was recorded, the
-/// recorder becomes empty. This happens when the node's state has become too large to record. An
-/// input that is larger than the memory limit also empties the recorder.
+/// recorded state and the inputs up to the next recorded state. If the node's state has grown too
+/// large to record, no next state exists, and the recorder becomes empty. An input that is larger
+/// than the memory limit also empties the recorder.
 ///
 /// # Example
 ///
@@ -136,12 +136,12 @@ impl Recorder {
     /// limit.
     const BYTES_MAX: usize = 96 << 20;
 
-    /// The usual minimum number of input bytes between two snapshots of the node's state. A low
-    /// memory limit makes the recorder take snapshots more often.
+    /// The minimum number of input bytes between two snapshots of the node's state. A low memory
+    /// limit overrides this minimum.
     const INTERVAL_MIN: usize = 256 << 10;
 
-    /// The next snapshot of the node's state is due when the recorded input is this many times as
-    /// large as the last snapshot. A tight memory limit makes it due earlier.
+    /// The ratio of recorded input to snapshot size that triggers the next snapshot of the node's
+    /// state. A tight memory limit triggers the snapshot earlier.
     const INPUTS_PER_STATE: usize = 4;
 
     /// A snapshot of the node's state may use at most `1 / STATE_DIVISOR` of the recorder's memory
@@ -152,8 +152,8 @@ impl Recorder {
     /// snapshot intervals before it tries again.
     const RETRY_INTERVALS: usize = 8;
 
-    /// The size that an unrecorded input counts as, when timing the next snapshot. Inputs go
-    /// unrecorded after a state or an input has exceeded the recorder's limits.
+    /// Each unrecorded input counts as this many bytes towards the next snapshot. Recording pauses
+    /// after a snapshot or an input has exceeded the recorder's limits.
     const UNRECORDED_INPUT_BYTES: usize = 64;
 
     /// Creates the recorder for the node that `Node::new(config, seed, created_at)` creates.
@@ -244,8 +244,8 @@ impl Recorder {
         self.bytes
     }
 
-    /// Removes the pending outputs from an encoded `Node`. Replaces its process states by
-    /// placeholders if [`Payloads::Hashed`] is set.
+    /// Removes the pending outputs from an encoded `Node`. With [`Payloads::Hashed`], also replaces
+    /// the states of processes by placeholders.
     fn redacted(&self, state: &[u8]) -> Vec<u8> {
         let decoded = codec::decode_large::<Node>(state);
         let (mut node, _) = decoded.expect("this recorder has encoded the state");
@@ -279,8 +279,8 @@ impl Recorder {
 
     /// Returns how many bytes of input to record before the next snapshot of the node's state.
     /// `state` is the size of the last snapshot, in bytes. Fewer snapshots cost less encoding time.
-    /// But the memory limit must hold two snapshots and the inputs after each, so that dropping the
-    /// older snapshot leaves one.
+    /// But two snapshots and their inputs must fit into the memory limit. Then one snapshot remains
+    /// when the recorder drops the older one.
     fn interval(&self, state: usize) -> usize {
         let cheap = (Self::INPUTS_PER_STATE * state).max(Self::INTERVAL_MIN);
         let room = (self.settings.bytes_max / 2).saturating_sub(state);

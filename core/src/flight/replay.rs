@@ -83,8 +83,8 @@ impl Dump {
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, or if `state` is malformed or from another
-    /// configuration.
+    /// Fails if the configuration is invalid. Also fails if `state` is malformed or was saved with
+    /// another configuration.
     pub fn restore_node(&self, state: &[u8]) -> Result<Node, ReplayError> {
         self.config.check().map_err(|source| ReplayError::Config { source })?;
         let decoded = decode_large::<Node>(state);

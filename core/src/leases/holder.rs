@@ -12,8 +12,8 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{ChildKey, Map, NodeId, Time};
 use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message, UngrantedClaim};
 
-/// Minimum time between two lease requests. As an exception, this node can request leases for new
-/// claims as soon as a majority of the voters has answered the previous request.
+/// Minimum time between two lease requests. A request for new claims can follow sooner, once a
+/// majority of the voters has answered the previous request.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 
 /// Maximum number of recent lease requests that this node remembers. It ignores answers to older
@@ -84,7 +84,7 @@ struct HolderClaim {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 enum ClaimState {
-    /// No majority of the voters has granted the claim yet.
+    /// The claim still awaits grants from a majority of the voters.
     Pending { give_up_at: Time },
     /// The lease is granted. `until` is its expiry time. `by` is the id of the last request that
     /// obtained or renewed the lease.
@@ -120,7 +120,7 @@ impl VoterReply {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum LeaseOutput {
     /// A majority granted a lease. `until` is the expiry time. If `key` is a child, the process
-    /// `number` may now run. If `key` is a name, the process now holds that name.
+    /// with local id `number` may now run. If `key` is a name, the process now holds that name.
     Granted { key: ClaimKey, number: u64, until: Time },
     /// All leases of this node were renewed, apart from the leases of the processes listed in
     /// `except`. `until` is the new expiry time.
@@ -131,8 +131,8 @@ pub(crate) enum LeaseOutput {
     /// lease.
     ///
     /// `ballot` is the highest ballot that voters have reported. The next claim on `key` needs a
-    /// higher ballot. If `is_outbid` is true, the claim was refused only because its ballot was too
-    /// low, and a higher ballot can succeed at once.
+    /// higher ballot. `is_outbid` means that voters refused the claim only because its ballot was
+    /// too low. A higher ballot can then succeed at once.
     Ungranted { key: ClaimKey, number: u64, ballot: u64, is_outbid: bool },
     /// Send a lease request to a voter.
     SendRequest { to: NodeId, message: Message },
@@ -218,8 +218,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Returns whether this node should request leases from the voters at `now`, because it has
-    /// made new claims.
+    /// Returns whether this node has new claims and should request their leases from the voters at
+    /// `now`.
     pub(crate) fn wants_flush(&self, now: Time) -> bool {
         let is_due = || {
             self.attempts.last_value().is_none_or(|last| {
@@ -318,12 +318,12 @@ impl LeaseHolder {
     }
 
     /// Postpones the deadline (`give_up_at`) of each pending claim that the voter `from` cannot
-    /// grant yet. The delay is at most about one lease duration. A voter cannot grant a lease yet
-    /// if it has just started, or has promised the lease to another node. `reply` says how long to
-    /// wait.
+    /// grant yet. A deadline moves by at most about one lease duration. A voter cannot grant a
+    /// lease yet if it has just started, or has promised the lease to another node. `reply` says
+    /// how long to wait.
     ///
-    /// A later reply that extends the wait means that the other node has renewed the lease. Waiting
-    /// is then useless, so the claim gets its original deadline back.
+    /// If a later reply extends the wait, the other node has renewed the lease. Waiting is then
+    /// useless, so the claim gets its original deadline back.
     fn postpone_deadlines(&mut self, now: Time, from: &NodeId, reply: &LeaseReply) {
         let period = self.voters.period();
         let most = self.voters.promise().saturating_add(period.saturating_mul(2));
@@ -358,9 +358,8 @@ impl LeaseHolder {
     }
 
     /// Counts the replies to the lease request `number`, once a majority of the voters has
-    /// answered. Acquires or renews each lease that a majority has granted. Voters refuse a pending
-    /// claim if its ballot number is too low. Abandons the claim if these refusals make a majority
-    /// impossible.
+    /// answered. Acquires or renews each lease that a majority has granted. Abandons a pending
+    /// claim if so many voters reject its ballot as too low that no majority can grant the lease.
     fn count(&mut self, number: u64) {
         let majority = self.voters.majority();
         let most_lost = self.voters.nodes.len() - majority;

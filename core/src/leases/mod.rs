@@ -24,9 +24,10 @@
 //!
 //! Two leases on one key never overlap in time. Consider two successive leases on one key. A
 //! majority of the voters granted each lease, and two majorities share at least one voter. The
-//! first lease started before its holder sent the lease request. The shared voter made its promise
-//! after receiving that request. The promise therefore started later than the first lease. The same
-//! voter promised the key to the second holder only after one of these events:
+//! first holder measures its lease from a time just before it sent the lease request. The shared
+//! voter made its promise after receiving that request. The promise therefore started later than
+//! the first lease. The same voter promised the key to the second holder only after one of these
+//! events:
 //!
 //! * The first promise expired. A promise lasts longer than a lease, even if the clocks of the two
 //!   nodes run at different rates ([`Voters::rate_error_ppm`](crate::Voters::rate_error_ppm)).

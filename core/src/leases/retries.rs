@@ -1,5 +1,5 @@
-//! Retries refused lease requests after a back-off. Also tracks pending registrations of names that
-//! need a lease.
+//! Repeats a lease request after a back-off if the voters refused it. Also tracks pending
+//! registrations of names that need a lease.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -10,8 +10,7 @@ use crate::api::Replicas;
 use crate::spec::Voters;
 use crate::types::{Blob, Map, Name, Random, Scope, Set, Stamp, Time};
 
-/// The first back-off, before jitter, if voters refused a claim only because its ballot was too
-/// low.
+/// The first back-off (without jitter) for a claim that voters refused only for its low ballot.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 
 /// The back-offs of lease requests, and the time of the next request for each lease.
@@ -38,7 +37,7 @@ struct Retry {
     refusals: u32,
     /// The highest ballot that voters have reported for this lease.
     ballot: u64,
-    /// The end of the last back-off.
+    /// The time at which the latest back-off ends.
     not_before: Time,
     timer: Option<Time>,
 }
@@ -91,8 +90,8 @@ impl<K: Clone + Ord> LeaseRetries<K> {
         self.keys.get(key).map_or(Time::ZERO, |retry| retry.not_before)
     }
 
-    /// Returns the time at which this node began to wait for its turn to request the lease on
-    /// `key`. If this node is not waiting yet, the wait begins at `now`.
+    /// Returns the start time of this node's wait for its turn to request the lease on `key`. If
+    /// this node is not waiting yet, the wait begins at `now`.
     pub(crate) fn waits_since(&mut self, key: K, now: Time) -> Time {
         *self.keys.get_or_default(key).waits_since.get_or_insert(now)
     }

@@ -24,13 +24,13 @@ const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// * The promise has expired. Every lease request from the lease holder renews the promise.
 /// * The holder has deleted its claim on the key from its journal.
 ///
-/// Invariant: a key is in [`IncarnationClaims::open`] if and only if the incarnation claims the key
-/// and has no promise for that claim.
+/// Invariant: [`IncarnationClaims::open`] contains exactly the keys of an incarnation's claims that
+/// have no promise.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Voter {
     promise: Duration,
-    /// The earliest time at which the voter grants leases. By this time, all promises that the
-    /// voter made before it restarted have expired.
+    /// The earliest time at which the voter grants leases. By this time, all leases that the voter
+    /// granted before it restarted have expired.
     abstains_until: Time,
     incarnations: Map<MemberId, IncarnationClaims>,
     key_states: Map<ClaimKey, KeyState>,
@@ -39,22 +39,22 @@ pub(crate) struct Voter {
     idle: Map<ClaimKey, Time>,
 }
 
-/// The claims of an incarnation, and the expiry time of this voter's promises to that incarnation.
+/// The claims of an incarnation, and the time until which this voter reserves leases for that
+/// incarnation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct IncarnationClaims {
     until: Time,
     open: Set<ClaimKey>,
-    /// Whether the incarnation has stopped, or this node has forgotten the incarnation. If so, this
-    /// voter promises no new leases to the incarnation. Earlier promises stay valid until they
-    /// expire.
+    /// Whether the incarnation has stopped, or this node no longer tracks it. If so, this voter
+    /// promises no new leases to the incarnation. Earlier promises stay valid until they expire.
     has_stopped: bool,
 }
 
 /// The claims on one child or name, and the incarnation to which this voter has promised the lease.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct KeyState {
-    /// The highest ballot with which this voter has promised the lease on a child or name.
-    /// `promised` is the incarnation that received that promise.
+    /// The highest ballot of any claim to which this voter has promised the lease. `promised` is
+    /// the incarnation that made that claim.
     ballot: u64,
     promised: Option<MemberId>,
     /// The incarnation to which this voter has promised the lease on the key. The promise expires
@@ -102,9 +102,9 @@ impl Voter {
         }
     }
 
-    /// Records that the incarnation `session` has deleted its claim on `key`. This ends the promise
-    /// of `key` to `session`. Does nothing if `session` is marked as stopped: the promise then
-    /// lasts until it expires.
+    /// Records that the incarnation `session` has deleted its claim on `key`. The voter then no
+    /// longer reserves that lease for `session`. If `session` is marked as stopped, the lease stays
+    /// reserved until the promise expires.
     pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ClaimKey) {
         let own = self.incarnations.get_mut(session).filter(|own| !own.has_stopped);
         let (Some(own), Some(key_state)) = (own, self.key_states.get_mut(key)) else { return };
@@ -114,7 +114,7 @@ impl Voter {
             key_state.holder = None;
         }
         if key_state.claims.is_empty() && key_state.promised.is_none() {
-            // The voter has never promised the key, so it has no ballot to remember.
+            // The voter has never granted a lease on `key`, so it has no ballot to remember.
             self.key_states.remove(key);
             self.idle.remove(key);
         } else if key_state.claims.is_empty() {
@@ -123,9 +123,9 @@ impl Voter {
     }
 
     /// Records that the incarnation `session` has stopped, or that this node no longer tracks it.
-    /// `keys` lists the children and names that the incarnation claims. Promises to the incarnation
-    /// stay valid until they expire, because the incarnation may still run on the other side of a
-    /// partition.
+    /// `keys` lists the children and names that the incarnation claims. Leases promised to the
+    /// incarnation stay reserved until the promises expire. An incarnation that seems stopped may
+    /// still run behind a partition.
     pub(crate) fn handle_incarnation_stopped(
         &mut self,
         now: Time,
@@ -178,8 +178,8 @@ impl Voter {
             open.filter_map(|key| self.promise(now, session, key)).collect();
         let parts = refused.len().div_ceil(REFUSALS_MAX).max(1);
         let Some(parts) = u32::try_from(parts).ok().filter(|parts| *parts <= u64::BITS) else {
-            // Grant nothing, because the list of refused claims exceeds the limit of 64 messages
-            // per reply.
+            // Grant nothing: a reply has at most 64 messages, and the refused claims do not fit
+            // into them.
             return Vec::from([nothing]);
         };
         let mut rows = refused.chunks(REFUSALS_MAX).map(<[UngrantedClaim]>::to_vec);
@@ -211,9 +211,9 @@ impl Voter {
         };
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
-        // A competing claim may have a higher ballot. Still accept the claim of `session` if its
-        // process is running, because that process already holds the lease. Leases never overlap,
-        // so a majority of the voters cannot have granted the competing claim.
+        // If the process of `session` is running, it already holds the lease. Accept its claim even
+        // if a competing claim has a higher ballot. Leases never overlap, so a majority of the
+        // voters cannot have granted the competing claim.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }
@@ -236,9 +236,9 @@ impl Voter {
     /// Forgets stopped incarnations and ended children once this voter's promises for them have
     /// expired. The node calls this once per heartbeat interval.
     ///
-    /// A claim key identifies a child or a name. `has_ended` returns whether the child has ended,
-    /// or `None` for a name or an unknown child. With `None`, the voter forgets the key after
-    /// `UNCLAIMED_KEY_RETENTION` without a claim.
+    /// `has_ended` returns whether a child has ended. It returns `None` for a name or an unknown
+    /// child. The voter forgets such a name or child once it has been unclaimed for
+    /// `UNCLAIMED_KEY_RETENTION`.
     pub(crate) fn clean_up(&mut self, now: Time, has_ended: impl Fn(&ClaimKey) -> Option<bool>) {
         self.incarnations.retain(|_, own| now < own.until || !own.has_stopped);
         self.idle.retain(|key, since| {
@@ -258,7 +258,7 @@ impl Voter {
         self.abstains_until.since(now)
     }
 
-    /// Checks that the claims are consistent with the leases that this voter has promised.
+    /// Checks that this voter's records of claims and of promised leases are consistent.
     pub(crate) fn audit(&self) -> Result<(), &'static str> {
         for (session, own) in &self.incarnations {
             let is_claimed = |key: &ClaimKey| {

@@ -33,11 +33,10 @@ impl Bootstrap {
         Self { progressed: now, missing: Map::new() }
     }
 
-    /// Handles a digest of `member`. `ahead` yields the journals for which the digest lists a
-    /// higher version than this node has, each with the listed version. `names` tests whether the
-    /// digest lists a given journal.
+    /// Handles a digest from `member`. `ahead` yields the digest's journal versions that this node
+    /// has not reached yet. `names` tests whether the digest lists a given journal.
     ///
-    /// The first digest of a member determines the journal versions that this node must receive to
+    /// A member's first digest determines the journal versions that this node must receive to
     /// complete its bootstrap. A later digest has only one effect: if it no longer lists a journal,
     /// this node stops waiting for that journal.
     pub(crate) fn handle_digest(

@@ -21,8 +21,8 @@ const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 const LATENESS_MAX: u32 = 8;
 
-/// The `Membership::lateness` score at which this node doubles its timeouts for other members. They
-/// triple at `LATENESS_MAX`. The score rises when this node sends its own heartbeats late.
+/// The `Membership::lateness` score at which this node doubles its timeouts for other members. The
+/// timeouts triple at `LATENESS_MAX`. The score rises when this node sends its own heartbeats late.
 const LATENESS_STEP: u32 = 4;
 
 impl Membership {
@@ -40,7 +40,7 @@ impl Membership {
         self.extended(self.settings.failure_timeout / 2)
     }
 
-    /// Returns how long an incarnation must be silent to be marked as down.
+    /// Returns how long this node waits before it marks a silent incarnation as down.
     pub(super) fn down_after(&self) -> Duration {
         self.extended(self.settings.failure_timeout)
     }
@@ -89,9 +89,9 @@ impl Membership {
     /// without waiting for the full failure timeout.
     ///
     /// An incarnation is isolated if two conditions hold. First, it has refused a connection from
-    /// this node. Second, no other member that is up has an open session with it, according to
-    /// their last heartbeats. Members that have also refused a connection do not count, because
-    /// they may have failed too.
+    /// this node. Second, the last heartbeat of every other member that is up reports no open
+    /// session with the incarnation. Members that have also refused a connection do not count,
+    /// because they may have failed too.
     pub(super) fn update_isolated(&mut self) {
         let up = self.incarnations.values().filter(|record| record.state.is_up());
         let (unreachable, others): (Vec<_>, Vec<_>) = up.partition(|record| record.is_unreachable);
@@ -187,8 +187,8 @@ impl Membership {
     /// children.
     fn delay_takeovers(&mut self) {
         let now = self.now;
-        // Do not count an `isolated` member as timed out. Its address refuses connections, so the
-        // member has failed and this node is not cut off.
+        // Do not count an `isolated` member as timed out. Its address actively refuses connections,
+        // which shows that this node is not cut off.
         let has_timed_out = |record: &IncarnationRecord| {
             let is_recent = now.since(record.since) < self.settings.failure_timeout;
             is_recent && record.isolated.is_none()
@@ -206,8 +206,8 @@ impl Membership {
         }
     }
 
-    /// Returns the timeout for marking an incarnation as down once no member can reach it. The
-    /// normal failure timeout applies if it expires first.
+    /// Returns how long an incarnation must be unreachable for all members before this node marks
+    /// it as down. The normal failure timeout may mark it as down sooner.
     fn unreachable_timeout(&self) -> Duration {
         let slowest = self.nodes.values().filter_map(|known| known.round_trip).max();
         let round_trips = slowest.unwrap_or(Duration::ZERO).saturating_mul(2);
@@ -215,9 +215,9 @@ impl Membership {
     }
 
     /// Forgets members that are not up and have been silent for `forget_after`. Also forgets a node
-    /// that never joined, once `forget_after` has passed since it last connected or was reported.
-    /// If its address is unknown, forgets it at once. Never forgets a node that has a session with
-    /// this node.
+    /// that never joined, if it has not connected and its address has not been received for
+    /// `forget_after`. Forgets such a node at once if its address is unknown. Never forgets a node
+    /// that has a session with this node.
     pub(super) fn forget(&mut self) {
         let (now, forget_after) = (self.now, self.settings.forget_after);
         let is_expired = |(node, known): &(&NodeId, &NodeRecord)| {
@@ -234,14 +234,14 @@ impl Membership {
     /// Makes room for one more node, and returns whether there is room.
     ///
     /// If the node table is full, forgets one node: preferably a node that is not a member,
-    /// otherwise a member that is down. Within each group, forgets the node that has been silent
-    /// for longest. Never forgets a node that has a session with this node.
+    /// otherwise a member that is down. The longest silence breaks ties. Never forgets a node that
+    /// has a session with this node.
     ///
-    /// `is_connected` tells whether the new node has a session with this node. If so, this node may
-    /// also forget a live member that it knows only from peers' reports. A faulty peer therefore
-    /// cannot fill the table with invented members to keep real nodes out. If `is_connected` is
-    /// false, the forgotten node must have been silent for longer than the new node. `silence` is
-    /// how long the new node has been silent.
+    /// `is_connected` tells whether the new node has a session with this node. If it has, this node
+    /// may also forget a live member that it knows only from peers' reports. A faulty peer
+    /// therefore cannot fill the table with invented members to keep real nodes out. If
+    /// `is_connected` is false, forgets a node only if its silence is longer than `silence`, the
+    /// silence of the new node.
     pub(super) fn free_node_slot(&mut self, silence: Duration, is_connected: bool) -> bool {
         if self.nodes.len() < MEMBERS_MAX {
             return true;
@@ -276,9 +276,9 @@ impl Membership {
         }
         let record = known.current.and_then(|key| self.incarnations.remove(&key));
         let Some(IncarnationRecord { member_id, state, .. }) = record else { return };
-        // A down member may return after it is forgotten. Record its incarnation counter, so that
-        // this node can require a higher one then. A `Retired` incarnation never returns, so it
-        // needs no entry.
+        // A down member may return after this removal. Record its incarnation counter, so that it
+        // can rejoin only with a higher counter. A `Retired` incarnation never returns, so it needs
+        // no entry.
         if state != Liveness::Retired {
             self.forgotten.insert(node.clone(), member_id.incarnation().counter);
             if self.forgotten.len() > MEMBERS_MAX {
@@ -290,7 +290,7 @@ impl Membership {
 
     /// Forgets the down member that has been silent for longest, even before `forget_after` has
     /// passed. The node calls this method when it has too many records of ended children. Deleting
-    /// them needs an acknowledgement from every member, and a down member sends none.
+    /// those records needs an acknowledgement from every member, and a down member sends none.
     pub(crate) fn forget_down(&mut self) {
         let is_down = |record: &&IncarnationRecord| {
             let known = &self.nodes[record.member_id.node()];

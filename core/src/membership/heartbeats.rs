@@ -93,8 +93,8 @@ impl Membership {
         let record = self.incarnations.get_mut(&key).expect("it was found or admitted");
         record.session_since = Some(session_since);
         // Forged reports from other peers can move the stored heartbeat counter more than
-        // `JUMP_MAX` away from the real counter. `raise_counter` cannot correct such a gap, so use
-        // the sender's own value.
+        // `JUMP_MAX` away from the real counter. `raise_counter` ignores decreases and jumps above
+        // `JUMP_MAX`, so store `heartbeat` directly.
         if JUMP_MAX < record.counter.abs_diff(heartbeat) {
             record.counter = heartbeat;
         }
@@ -238,9 +238,10 @@ impl Membership {
     /// Returns a heartbeat with one row for each incarnation that is alive, suspect or down. The
     /// first row is that of this node.
     ///
-    /// A member in the state `Returning` (it was down and sends heartbeats again) has no row. Its
-    /// row would give the version of this node's copy of its journal, which may still be outdated.
-    /// A receiver would catch up only to that version, and so mark the member as up too early.
+    /// A member in the state `Returning` (it was down and sends heartbeats again) has no row. This
+    /// node's copy of that member's journal may be outdated, and a row would announce the copy's
+    /// version. A receiver would catch up only to that version, and so mark the member as up too
+    /// early.
     pub(super) fn heartbeat_rows(&self) -> Heartbeat {
         let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let row = |&member_id: &MemberKey| {
@@ -278,8 +279,8 @@ impl Membership {
     /// Handles a direct heartbeat counter: one that the incarnation `key` itself has sent to this
     /// node.
     ///
-    /// Peers also relay counters. A faulty peer can relay a counter that is too high, so that the
-    /// real heartbeats look old. So a direct counter is compared only with earlier direct counters.
+    /// Peers also relay counters. A faulty peer can relay a counter that is too high, and real
+    /// heartbeats would then seem outdated. This method therefore compares only direct counters.
     /// Each increase restarts the failure timeout of an incarnation that is up.
     fn raise_direct_counter(&mut self, key: MemberKey, counter: u64) {
         let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");
@@ -312,8 +313,8 @@ impl Membership {
         assert!(self.incarnations[&key].heard <= now, "a heartbeat was heard in the future");
     }
 
-    /// Marks a `Returning` incarnation as `Alive` once this node has copied that incarnation's
-    /// journal up to the version that a heartbeat reported.
+    /// Marks a `Returning` incarnation as `Alive` if this node has its journal up to the version
+    /// that a heartbeat reported.
     fn complete_return(&mut self, key: MemberKey) {
         let suspect_after = self.suspect_after();
         let record = self.incarnations.get_mut(&key).expect("the caller found the incarnation");

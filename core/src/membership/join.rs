@@ -11,10 +11,9 @@ use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Stamp, Time, quotient};
 use crate::wire::message::{Excluded, Message, Welcome};
 
-/// How many times the heartbeat counter of a rival (a higher incarnation of this node) must rise
-/// before the rival can count as alive. One rise is not enough, because the heartbeats of a stopped
-/// rival can arrive late. Late heartbeats are usually out of order, so only a few of them raise the
-/// counter.
+/// A higher incarnation of this node (a rival) can count as alive only after its heartbeat counter
+/// has risen this many times. One rise is not enough, because the heartbeats of a stopped rival can
+/// arrive late. Late heartbeats are usually out of order, so only a few of them raise the counter.
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 impl Membership {
@@ -53,9 +52,9 @@ impl Membership {
         };
         joining.first_welcome.get_or_insert(self.now);
         joining.stamp = joining.stamp.max(welcome.stamp);
-        // An earlier incarnation with this node's address must have stopped, because two processes
-        // cannot listen at one address. This assumption fails only if the address is a host name
-        // that now points to another machine.
+        // Ignore `welcome.replaces` if the earlier incarnation had this node's address. That
+        // incarnation has stopped, because two processes cannot listen at one address. This
+        // assumption fails only if the address is a host name that now points to another machine.
         let own = (self.settings.id.clone(), self.settings.address.clone());
         joining.replaces |= welcome.replaces && !welcome.members.contains(&own);
         if welcome.counter <= JUMP_MAX {
@@ -84,8 +83,8 @@ impl Membership {
 
     /// Handles a peer's report that a higher incarnation of this node exists. `member_id` is that
     /// incarnation, and `silence` is the time since its last heartbeat. Returns whether to treat
-    /// `member_id` as stopped, which happens only while this node is joining. A joining node takes
-    /// an even higher incarnation, which replaces `member_id`.
+    /// `member_id` as stopped. Only a joining node does so. That node then takes an even higher
+    /// incarnation, which replaces `member_id`.
     ///
     /// After this node has joined, it treats a higher incarnation as a rival: another instance that
     /// may be running under the same node id. If the rival is alive, this node stops. If the rival
@@ -114,8 +113,8 @@ impl Membership {
     }
 
     /// Handles a report that the incarnation `key` sent its heartbeat number `counter`. `age` is
-    /// the time since that heartbeat. This node stops if `key` is a rival (a higher incarnation of
-    /// this node) and keeps sending heartbeats for a whole failure timeout.
+    /// the time since that heartbeat. A rival is a higher incarnation of this node. This node stops
+    /// if `key` is its rival and keeps sending heartbeats for a whole failure timeout.
     ///
     /// A few heartbeats do not prove that the rival is alive, because the last heartbeats of a
     /// stopped node can arrive late.
@@ -131,8 +130,8 @@ impl Membership {
         rival.until = rival.until.max(now + timeout);
         rival.heartbeats = Some((first, counter));
         rival.heard = rival.heard.saturating_add(1);
-        // The rival counts as alive only if it still sends heartbeats a full failure timeout after
-        // this node learned of it.
+        // To count as alive, the rival must still send heartbeats one failure timeout after this
+        // node learned of it.
         let lasts = timeout <= watched.saturating_sub(age);
         let heartbeats = quotient(timeout, self.settings.heartbeat_interval);
         let is_steady = RIVAL_HEARTBEATS_MIN <= rival.heard
@@ -165,8 +164,8 @@ impl Membership {
     /// Gives this node a new incarnation with a counter above `counter`. The peer `from` no longer
     /// counts this node as a member, and refuses its incarnations below `counter`.
     ///
-    /// Each peer can force only one new incarnation per `forget_after`, so that a faulty peer
-    /// cannot make this node restart endlessly.
+    /// Each peer can force only one new incarnation per `forget_after`. Otherwise, a faulty peer
+    /// could restart this node endlessly.
     fn handle_refused_incarnation(&mut self, from: &NodeId, counter: u64) {
         let (now, ours) = (self.now, self.incarnation().counter);
         if counter <= ours || JUMP_MAX < counter.saturating_sub(ours) || self.rival.is_some() {
@@ -202,9 +201,9 @@ impl Membership {
     /// without a limit.
     ///
     /// The limit is one failure timeout if the node may create a cluster, or if a peer has refused
-    /// it. This timeout restarts when the first session opens, so that the peer has time to answer
-    /// the join request. After the first `Welcome` from a peer, the node waits at most one
-    /// heartbeat interval.
+    /// it. The wait restarts when the first session opens, so that the peer has time to answer the
+    /// join request. After the first `Welcome` from a peer, the node waits at most one heartbeat
+    /// interval.
     pub(super) fn join_deadline(&self, joining: &Joining) -> Option<Time> {
         let gives_up = self.settings.may_create_cluster || joining.refusal.is_some();
         let silent = gives_up.then(|| joining.since + self.settings.failure_timeout);
@@ -247,9 +246,8 @@ impl Membership {
         self.phase = JoinPhase::Joined;
         let member_id = self.create_incarnation(highest);
         self.outputs.push_back(MembershipOutput::Joined { member_id, stamp_floor });
-        // An operator may already have evicted this node, or removed it from the member list. The
-        // node could not leave while it was still joining, so apply the evictions and the member
-        // list now.
+        // An operator may already have evicted this node, or removed it from the member list. Check
+        // this now, because a node cannot leave before it has joined.
         self.apply_policy();
         self.is_alone = has_seeds && !is_welcome;
         if self.is_alone {

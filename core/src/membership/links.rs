@@ -54,8 +54,7 @@ impl Membership {
     /// Returns the links between all members that are up. Takes O(n² log n) time for n members.
     ///
     /// If both directions of a link failed within half a failure timeout of each other, both are
-    /// reported as broken. If they failed further apart, only the direction that failed first is
-    /// reported as broken.
+    /// reported as broken. Otherwise, only the direction that failed first is reported as broken.
     pub(crate) fn links(&self) -> Vec<LinkView> {
         let present = self.nodes.keys().filter_map(|node| self.present(node));
         let up: Vec<&IncarnationRecord> = present.filter(|record| record.state.is_up()).collect();

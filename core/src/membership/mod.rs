@@ -49,7 +49,7 @@ pub(crate) enum MembershipOutput {
     /// Send `message` to the node `to`, in an envelope with [`Membership::incarnation`] and
     /// [`Membership::heartbeat`].
     Send { to: NodeId, message: Message },
-    /// This node has joined, or has taken a higher incarnation. Stop all processes of the previous
+    /// This node has joined, or has taken a new incarnation. Stop all processes of the previous
     /// incarnation, start a new journal, and advance the hybrid logical clock to `stamp_floor`.
     /// `stamp_floor` is the highest clock reading of the peers that accepted this node's join
     /// request.
@@ -81,11 +81,11 @@ pub(crate) enum SenderStatus {
     /// accepted.
     Unverified,
     /// The sender's incarnation was replaced, evicted or refused. This node still handles the
-    /// sender's [`Message::Hello`], and answers its heartbeats. Other messages are ignored, unless
-    /// they may show that this node needs a new incarnation.
+    /// sender's [`Message::Hello`], and answers its heartbeats. A digest or `Welcome` only serves
+    /// to check whether this node needs a new incarnation. This node ignores all other messages.
     Stale,
     /// The sender has left the cluster. This node ignores updates of the sender's own journal, but
-    /// accepts its copies of other journals.
+    /// accepts the journals of other members from the sender.
     Left(MemberId),
     /// The sender has not joined yet. Only [`Message::Hello`], [`Message::Join`] and
     /// [`Message::Welcome`] are accepted.
@@ -105,8 +105,8 @@ const JUMP_MAX: u64 = 1 << 32;
 /// Greetings measure the round-trip time.
 const GREETING_INTERVAL: u32 = 20;
 
-/// The maximum number of events that a node reports in one burst about the faults of a single peer.
-/// After a burst, the node reports one event every [`COMPLAINTS_EVERY`].
+/// The maximum size of a burst of events that report the faults of a single peer. After a burst,
+/// the node reports one event every [`COMPLAINTS_EVERY`].
 const COMPLAINTS_MAX: u32 = 16;
 const COMPLAINTS_EVERY: Duration = Duration::from_secs(1);
 
@@ -146,9 +146,9 @@ pub(crate) struct Membership {
     incarnations: Map<MemberKey, IncarnationRecord>,
     rival: Option<Rival>,
     /// The minimum time for which this node keeps its incarnation, even if a peer reports a higher
-    /// incarnation of this node (a `Rival`). The time is zero until a rival first forces a new
-    /// incarnation. It then starts at the failure timeout, and doubles with each forced
-    /// incarnation, up to `forget_after`.
+    /// incarnation of this node (a `Rival`). The time starts at zero. When a rival makes this node
+    /// take a new incarnation, the time becomes the failure timeout. It doubles with each repeat,
+    /// up to `forget_after`.
     rival_pause: Duration,
     /// The last incarnation counter of each forgotten node. This node has removed these nodes from
     /// its membership table, usually because they were down. A forgotten node must use a higher
@@ -161,7 +161,7 @@ pub(crate) struct Membership {
     /// The earliest time at which this node takes over children of failed members.
     takeover_after: Time,
     /// The earliest time at which this node assigns children to members. If this node replaces a
-    /// running node with the same id, the delay gives the old node time to stop its children.
+    /// running node with the same id, it waits so that the old node can stop its children.
     pub(crate) place_after: Time,
     /// Set when this node starts its own cluster because no seed answered. Cleared when the node
     /// has a session with a peer.
@@ -244,8 +244,8 @@ struct NodeRecord {
     /// The time at which the last frame from the node arrived on a direct session.
     heard: Option<Time>,
     current: Option<MemberKey>,
-    /// The time of the latest of three events: the peer connected, this node received the peer's
-    /// address, or this node learned of the peer's new incarnation.
+    /// The last time that the peer connected, or that this node learned the peer's address or new
+    /// incarnation.
     since: Time,
     /// The last time that the peer refused this node's incarnation, and so forced this node to
     /// start a new one.
@@ -295,9 +295,9 @@ struct IncarnationRecord {
     /// The start time of the session that delivered the incarnation's last frame to this node.
     /// `None` if no frame has arrived directly.
     session_since: Option<Time>,
-    /// The time at which this node last marked the incarnation as `Down` or `Returning`. The
-    /// initial value is the record's creation time. For an incarnation that is already down then,
-    /// it is the time of the last heartbeat.
+    /// The time at which this node last marked the incarnation as `Down` or `Returning`. A new
+    /// record starts with the current time, or with the time of the last heartbeat if the
+    /// incarnation is already down.
     since: Time,
     /// The time from which failure detection measures the incarnation's silence. This is the time
     /// at which `counter` or `direct_counter` last increased. If this node is paused afterwards,
@@ -311,17 +311,17 @@ struct IncarnationRecord {
     role: Role,
     /// The incarnation's description of itself, from its journal. An undecodable update is ignored.
     entry: Option<MemberEntry>,
-    /// Whether this node has received the incarnation's `MemberEntry`, decodable or not.
+    /// Whether this node has received the incarnation's `MemberEntry`. An undecodable entry also
+    /// counts.
     has_published: bool,
     /// The state of the incarnation's direct links to other members, as reported in its last
     /// heartbeat. `None` if the incarnation is not up, or has sent no heartbeat yet.
     link_reports: Option<LinkReports>,
-    /// Whether this node's last attempt to connect to the incarnation was refused, although the
-    /// incarnation counts as up.
+    /// Whether the incarnation counts as up, but refused this node's last connection attempt.
     is_unreachable: bool,
     /// The time at which the incarnation became isolated. An isolated incarnation refuses
-    /// connections from this node, and has no session with any other member. If it is also down,
-    /// this node concludes that it has stopped.
+    /// connections from this node, and has no session with any other member. An incarnation that is
+    /// both isolated and down counts as stopped.
     isolated: Option<Time>,
 }
 
@@ -422,7 +422,7 @@ impl Membership {
             return;
         }
         // A rival has this node's id and a higher incarnation, and may still be running. At
-        // `rival.until`, this node considers the rival stopped, and takes an even higher
+        // `rival.until`, this node assumes that the rival has stopped, and takes an even higher
         // incarnation.
         if let Some(Rival { member_id, .. }) = self.rival.take_if(|rival| rival.until <= now) {
             let pause = self.rival_pause.saturating_mul(2).max(self.settings.failure_timeout);

@@ -2,8 +2,8 @@
 //!
 //! The member list and the evictions are replicated to all members. Each member applies them
 //! independently. A node that is evicted or missing from the list leaves gracefully, and the other
-//! members wait until it has left. If the node is down or its eviction is marked as immediate, they
-//! remove it without waiting. A node that is missing from the list cannot join.
+//! members wait until it has left. The members remove the node at once if it is down, or if its
+//! eviction is marked as immediate. A node that is missing from the list cannot join.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -73,9 +73,9 @@ impl Membership {
         let reason = exit_reason(excluded);
         match excluded {
             Excluded::NotListed => self.handle_join_refusal(Some(from), reason),
-            // `last` is the latest incarnation of this node that the peer excludes. A correct peer
-            // excludes only incarnations that it has heard from. So the peer is faulty if `last` is
-            // later than this node's current incarnation.
+            // The peer excludes this node's incarnations up to `last` from the cluster. A correct
+            // peer excludes only incarnations that it has heard from. So the peer is faulty if
+            // `last` is later than this node's current incarnation.
             Excluded::Evicted(last) | Excluded::Delisted(last) => {
                 if self.is_joined() && self.incarnation() == *last {
                     self.exit_with(reason);

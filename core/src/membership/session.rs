@@ -1,5 +1,5 @@
-//! Sessions: dials peers, and exchanges greetings ([`Message::Hello`]) with them. A session is
-//! *open* once the peer has answered this node's greeting.
+//! Dials peers, and exchanges greetings ([`Message::Hello`]) with them. A session is *open* once
+//! the peer has answered this node's greeting.
 
 use alloc::format;
 use alloc::string::String;
@@ -105,8 +105,8 @@ impl Membership {
         self.check();
     }
 
-    /// Handles a `Hello` message from `peer`. If the message answers this node's own `Hello`, opens
-    /// the session. If the message is not an answer itself, sends an answer.
+    /// Handles a `Hello` message from `peer`. An answer to this node's own `Hello` opens the
+    /// session. This node replies to a `Hello` that is not an answer.
     pub(crate) fn handle_hello(&mut self, peer: &NodeId, hello: &Hello) {
         let (now, own) = (self.now, self.incarnation());
         let Some(session) = self.session_mut(peer) else { return };
@@ -317,10 +317,10 @@ impl Membership {
     /// Returns the pair `(earlier, latest)` if the latest incarnation of `node` replaced an earlier
     /// one that was still up. A `Hello` message with this pair makes the earlier incarnation stop.
     ///
-    /// Returns `None` without proof that the latest incarnation ran after the earlier one started.
-    /// As proof, the latest incarnation must have sent this node a frame over a session that began
-    /// after that start. Reports of other members and delayed frames are no proof, because they can
-    /// describe an incarnation that stopped long ago.
+    /// This node needs proof that `latest` ran after `earlier` started, or the result is `None`.
+    /// The proof is a frame from `latest`, over a session that began after `earlier` started.
+    /// Reports of other members and delayed frames are no proof, because they can describe an
+    /// incarnation that stopped long ago.
     fn succession(&self, node: &NodeId) -> Option<(Incarnation, Incarnation)> {
         let known = self.nodes.get(node)?;
         let later = &self.incarnations[&known.current?];
@@ -340,8 +340,8 @@ impl Membership {
     /// Compares this node's wall clock with the peer's. `theirs` is the time that the peer's clock
     /// showed at some moment between `sent` and now.
     ///
-    /// Reports a clock difference only if the round-trip time cannot explain it. A second report
-    /// follows only if the clocks first agree and then differ again.
+    /// Reports a clock difference only if the round-trip time cannot explain it. Does not repeat
+    /// the report until the clocks have agreed again.
     fn compare_clocks(&mut self, peer: &NodeId, sent: Time, theirs: WallTime) {
         let (Some(early), Some(late)) = (self.wall_at(sent), self.wall_at(self.now)) else {
             return;

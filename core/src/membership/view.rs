@@ -94,9 +94,8 @@ impl Membership {
         self.record(member_id).is_some_and(|record| record.state.is_up())
     }
 
-    /// Iterates over the members that can take over from a stopped member, ordered by id. The
-    /// result can include this node. Omits clients. Also omits members that are joining, leaving or
-    /// down.
+    /// Iterates over the active members, ordered by id. The result can include this node. Omits
+    /// clients. Also omits members that are joining, leaving or down.
     pub(crate) fn live(&self) -> impl Iterator<Item = (&NodeId, &MemberEntry)> {
         self.nodes.keys().filter_map(|node| {
             let record = self.present(node)?;
@@ -126,17 +125,17 @@ impl Membership {
         self.incarnations.values().filter(lasts).map(|record| &record.member_id)
     }
 
-    /// Iterates over the incarnations from which a majority is computed. They include this node,
-    /// down members, and incarnations with an unknown role. Clients and incarnations that have left
-    /// or were removed do not count.
+    /// Iterates over the incarnations that count toward a majority. They include this node, down
+    /// members, and incarnations with an unknown role. Clients do not count, nor do incarnations
+    /// that have left or were removed.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &MemberId> {
         let counts =
             |record: &&IncarnationRecord| record.state != Liveness::Retired && record.role.counts();
         self.incarnations.values().filter(counts).map(|record| &record.member_id)
     }
 
-    /// Returns whether `member_id` counts toward a majority. Only the current incarnation of a node
-    /// with the client role does not count.
+    /// Returns whether `member_id` counts toward a majority. Every incarnation counts, except the
+    /// current incarnation of a client node.
     pub(crate) fn counts(&self, member_id: &MemberId) -> bool {
         self.record(member_id).is_none_or(|record| record.role.counts())
     }
@@ -148,7 +147,7 @@ impl Membership {
         Some(if self.is_own(record) { Duration::ZERO } else { now.since(record.heard) })
     }
 
-    /// Returns whether this node knows enough about the members to place children at `now`.
+    /// Returns whether this node knows enough about the members to choose nodes for children.
     ///
     /// Without the journal of a member, this node cannot tell which children run on that member.
     /// Placement therefore waits up to the failure timeout for each missing journal. A journal is

@@ -1,5 +1,5 @@
-//! The frames of the data plane. They carry messages to processes, their replies, and the traffic
-//! of process monitors.
+//! The frames of the data plane. They carry messages for processes, replies from processes, and the
+//! traffic of process monitors.
 //!
 //! A frame consists of a type byte, a flags byte, a sequence number, the fields of its [`Header`],
 //! and a payload. The payload has no length prefix: it fills the rest of the frame. The receiver
@@ -245,8 +245,7 @@ mod tests {
         Header::Call { to, key, number: u64::MAX, remaining_ms: u64::MAX, when, path, trace }
     }
 
-    /// The longest headers stay within the size limits of a frame, even if the message, names and
-    /// texts have maximum size.
+    /// The longest headers fit into a frame, even if payloads, names and texts have maximum size.
     #[test]
     fn longest_headers_fit_into_a_frame() {
         let mut text = "ä".repeat(PAYLOAD_BYTES_MAX);

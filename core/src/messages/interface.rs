@@ -76,7 +76,7 @@ pub enum RouterInput<T> {
     /// Cancels a call or monitor, because the user has stopped waiting for it. If the deadline of
     /// the call has already passed, the router still reports the timeout.
     Cancel {
-        /// The tag that the user gave to the call or monitor to identify it.
+        /// The user's tag that identifies the call or monitor.
         tag: T,
     },
     /// A process of this node has started, and can receive messages.

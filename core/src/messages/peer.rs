@@ -54,8 +54,8 @@ pub struct RemoteCall {
 ///
 /// Calls fail when the session with the peer ends. Monitors continue in the next session. The
 /// transport may switch to a new session before [`Peer::handle_connected`] reports the switch. A
-/// call sent in between still counts as part of the old session. The call therefore fails, although
-/// the peer may receive and handle it.
+/// call sent between the switch and the report fails with the old session. The peer may still
+/// receive and handle that call.
 #[derive(Debug)]
 pub struct Peer<T> {
     is_connected: bool,
@@ -92,7 +92,7 @@ pub enum Arrival<T> {
         number: u64,
         /// The message.
         payload: Payload,
-        /// The call to answer with [`Peer::reply`]; `None` if the sender expects no answer.
+        /// The call, or `None` if the sender expects no answer. Use [`Peer::reply`] to answer it.
         call: Option<(RemoteCall, CallInfo, AnswerWhen)>,
     },
     /// A message for a group's processes on this node.
@@ -234,8 +234,8 @@ impl<T> Peer<T> {
         self.encode(&Header::Publish { to, scope, group }, payload)
     }
 
-    /// Monitors a process. Returns the id of the monitor, and a frame. Send the frame only if a
-    /// session is open.
+    /// Monitors a process. Returns the id of the monitor, and the request frame for the peer. Send
+    /// the frame only if a session is open.
     ///
     /// After this method returns, the caller must check that the peer is up, and that the process
     /// belongs to the peer's current incarnation. If either check fails, the caller must
@@ -256,10 +256,11 @@ impl<T> Peer<T> {
         Some((tag, self.is_connected.then(|| self.encode(&Header::Forget { key }, &[]))))
     }
 
-    /// Answers a call of the peer. Returns the frame to send, or `None` if the call was answered
-    /// before or its session has ended.
+    /// Answers a call of the peer. Returns the frame to send, or `None` if the call already has an
+    /// answer or belongs to an ended session.
     ///
-    /// A reply that exceeds [`PAYLOAD_BYTES_MAX`] fails with [`CallFailure::ReplyTooLarge`].
+    /// If the reply exceeds [`PAYLOAD_BYTES_MAX`], the peer receives [`CallFailure::ReplyTooLarge`]
+    /// instead.
     pub fn reply(&mut self, call: RemoteCall, result: Result<&[u8], CallFailure>) -> Option<Blob> {
         self.finish(call)?;
         Some(self.encode_reply(call.key, result))
@@ -307,8 +308,8 @@ impl<T> Peer<T> {
                 }
             }
             // Ignore a duplicate monitor request. The peer resends all its open monitor requests
-            // when it learns of a new session. By then, its transport may already have sent the
-            // original request in that session.
+            // when it learns of a new session. The peer's transport may already have sent the
+            // original request in that new session.
             Header::Monitor { key, number, .. } if self.served.get(&key) == Some(&number) => {
                 Arrival::Nothing
             }

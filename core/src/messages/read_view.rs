@@ -15,11 +15,11 @@ pub struct ReadView {
     pub members: BTreeMap<NodeId, MemberView>,
     /// The process that holds each registered name.
     pub names: BTreeMap<(Scope, Name), Holder>,
-    /// Why each name last lost its holder.
+    /// For each name, why the previous holder lost the name.
     pub losses: BTreeMap<(Scope, Name), DeletionReason>,
     /// The children that have not ended.
     pub children: BTreeMap<(Scope, ChildId), ChildView>,
-    /// The members of each group, with the metadata of each membership. No group is empty.
+    /// The processes in each group, each with its metadata for that group. No group is empty.
     pub groups: BTreeMap<(Scope, Name), BTreeMap<ProcessId, Blob>>,
     /// The metadata of registries.
     pub metadata: BTreeMap<(Scope, Name), Blob>,

@@ -57,8 +57,8 @@ pub struct Router<T> {
     /// The current incarnation of this node; `None` before the node has joined.
     me: Option<MemberId>,
     view: ReadView,
-    /// The state of each peer that is a member, has a session, or has open monitors. Includes this
-    /// node.
+    /// The state of this node, and of each peer that is a member, has a session, or has open
+    /// monitors.
     peers: Map<NodeId, Peer<T>>,
     /// The processes of this node, by local id. The value is whether the process accepts messages.
     processes: Map<u64, bool>,

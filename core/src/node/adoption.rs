@@ -1,8 +1,8 @@
 //! Some journal entries, such as a child's specification, must outlive the member that wrote them.
 //! When that member stops, live members *adopt* these *shared entries* by copying them.
 //!
-//! For each entry, consistent hashing ranks the live members. The first member writes an unchanged
-//! copy of the entry to its own journal. If no copy appears in time, the next member in the ranking
+//! For each entry, consistent hashing ranks the live members. The top-ranked member copies the
+//! entry unchanged to its own journal. If no copy appears in time, the next member in the ranking
 //! copies the entry. Once the copied entries have replicated to every member, the members delete
 //! the journal of the stopped writer.
 //!
@@ -25,7 +25,7 @@ use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::{Key, SharedKey};
 
 /// The time limit for a member to copy a stopped member's entry into its own journal. If no copy
-/// appears within this time, the next member tries.
+/// appears within this time, another member tries.
 const ADOPTION_DELAY: Duration = Duration::from_secs(2);
 
 /// The maximum total size of undecodable entries that a node copies into its journal from stopped
@@ -36,8 +36,8 @@ const UNKNOWN_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Adoption {
     writers: Map<MemberId, InactiveWriter>,
-    /// The keys and total size of the undecodable entries that this node has copied from the
-    /// journals of stopped or silent members.
+    /// The undecodable entries that this node has copied from the journals of stopped or silent
+    /// members: their keys and total size.
     unknown_keys: Set<Blob>,
     unknown_bytes: usize,
     /// Effects that the node has not carried out yet, in order.
@@ -48,30 +48,30 @@ pub(super) struct Adoption {
 struct InactiveWriter {
     since: Time,
     has_stopped: bool,
-    /// Whether the inactive member's journal has ever had an entry that must outlive the member,
-    /// such as a child specification.
+    /// Whether the member's journal has ever had an entry that must outlive the member, such as a
+    /// child specification.
     had_entries: bool,
     /// Whether this node has reported that its own journal has no room for copies of the writer's
     /// entries.
     is_reported: bool,
-    /// The keys of the entries in the inactive member's journal that a live member must still copy
-    /// to its own journal.
+    /// The keys of the entries that live members must still copy from the journal of this stopped
+    /// or silent member.
     orphans: Set<Blob>,
-    /// The version of each live member's journal, recorded after `orphans` became empty. At these
-    /// versions, the journals together contain all entries copied from the inactive member. The
-    /// list is empty while `orphans` has entries.
+    /// The version of each live member's journal, recorded after `orphans` became empty. Each entry
+    /// copied from the inactive member is in one of these journal versions. The list is empty while
+    /// `orphans` has entries.
     adopted_at: Vec<(MemberId, Version)>,
 }
 
 impl Adoption {
-    /// Returns how many entries of stopped or silent members a live member must still copy to its
-    /// own journal.
+    /// Counts the entries that live members must still copy from the journals of stopped or silent
+    /// members.
     pub(super) fn pending(&self) -> usize {
         self.writers.values().map(|writer| writer.orphans.len()).sum()
     }
 
-    /// Records that `member_id` has stopped or gone silent. `keys` lists the entries that a live
-    /// member must copy from the journal of `member_id`.
+    /// Records that `member_id` has stopped or gone silent. `keys` lists the entries of its journal
+    /// that a live member must copy into its own.
     pub(super) fn handle_inactive(
         &mut self,
         now: Time,
@@ -123,8 +123,7 @@ impl Adoption {
     }
 
     /// Returns whether live members must still copy entries from the journal of `member_id` to
-    /// their own journals. Returns `None` if `member_id` is marked neither as stopped nor as
-    /// silent.
+    /// their own journals. Returns `None` unless `member_id` has stopped or gone silent.
     pub(super) fn is_open(&self, member_id: &MemberId) -> Option<bool> {
         self.writers.get(member_id).map(|writer| !writer.orphans.is_empty())
     }
@@ -170,10 +169,10 @@ impl Node {
                 // Keep the journal of `member_id` until the other members know that `member_id` has
                 // stopped.
                 && self.is_known_stopped(member_id);
-            // Delete a stopped member's journal at once if it has no entries that other members
-            // must copy. Frequent restarts of a node would otherwise leave many journals behind.
-            // Keep the journal of a node's latest incarnation, because the other members learn from
-            // it that the node has left.
+            // Delete a stopped member's journal at once if no entry has to outlive the member.
+            // Frequent restarts of a node would otherwise leave many journals behind. Keep the
+            // journal of a node's latest incarnation, because the other members learn from it that
+            // the node has left.
             let is_unused = writer.has_stopped
                 && !writer.had_entries
                 && self.membership.is_superseded(member_id)
@@ -182,8 +181,8 @@ impl Node {
             // now would remove the entries too, but the node would not report `NodeLost` as the
             // reason for their removal.
             let is_outdated = self.view.outdated.contains_key(member_id);
-            // Keep the journal while this node is joining. This node still needs the journal to
-            // learn which children ran on the stopped member.
+            // Keep the journal of `member_id` while this node is joining. This node still needs it
+            // to learn which children ran on that member.
             let is_joining = self.own.bootstrap.is_some();
             if (is_adopted || is_unused) && !is_outdated && !is_joining {
                 let member_id = member_id.clone();
@@ -193,8 +192,8 @@ impl Node {
         self.retention.adoption.writers = writers;
     }
 
-    /// Stops copying undecodable entries from `member_id`'s journal if this node has already copied
-    /// [`UNKNOWN_BYTES_MAX`] bytes of undecodable entries in total.
+    /// Stops copying undecodable entries from `member_id`'s journal once such copies from all
+    /// journals total [`UNKNOWN_BYTES_MAX`] bytes.
     fn abandon_unknown(&mut self, member_id: &MemberId, writer: &mut InactiveWriter) {
         if self.retention.adoption.unknown_bytes < UNKNOWN_BYTES_MAX {
             return;
@@ -215,8 +214,8 @@ impl Node {
     }
 
     /// Starts to copy entries from the journals of members that have been silent for a quarter of
-    /// `forget_after`. A live member copies the entries that must outlive their writer, such as
-    /// child specifications.
+    /// `forget_after`. Only entries that must outlive their writer are copied, such as child
+    /// specifications.
     fn adopt_from_silent(&mut self) {
         let long = self.config.forget_after / 4;
         let silent = self.membership.not_forgotten().filter(|member_id| {
@@ -231,13 +230,13 @@ impl Node {
         }
     }
 
-    /// Returns whether all members have received the copies that live members made of the entries
-    /// of the inactive `writer`.
+    /// Live members copy the entries of the inactive `writer`. Returns whether these copies have
+    /// reached all members.
     fn is_adopted_everywhere(&self, writer: &mut InactiveWriter) -> bool {
         // `adopted_at` lists the members that may have copied entries of `writer` into their own
-        // journals. The version next to each member includes those copies. If a listed member goes
-        // down, its journal may never reach all members. Rebuild the list from the live members in
-        // that case.
+        // journals. At the listed version, each journal contains these copies. If a listed member
+        // goes down, its journal may never reach all members. Rebuild the list from the live
+        // members in that case.
         let is_up = |(journal, _): &(MemberId, Version)| {
             self.membership.is_visible(journal) && self.replication.journal(journal).is_some()
         };

@@ -100,8 +100,8 @@ impl Node {
         self.check_requests(self.requests.open.of_journals(held));
     }
 
-    /// Checks the requests that wait for a journal entry that `from` has acknowledged, and answers
-    /// the complete ones.
+    /// Answers the requests that are complete now that `from` has acknowledged their journal
+    /// entries.
     pub(super) fn check_replicated_requests(&mut self, from: &MemberId) {
         let held = |journal: &MemberId| self.replication.acked(journal, from);
         self.check_requests(self.requests.open.of_journals(held));
@@ -109,8 +109,8 @@ impl Node {
 
     /// Returns the reply to a request, or `None` if the request must keep waiting.
     ///
-    /// Some requests look up a child by name, and then wait for that child. If that child loses the
-    /// name, this method schedules a new lookup.
+    /// Some requests look up a child by name, and then wait for that child. If that child does not
+    /// get or keep the name, this method schedules a new lookup.
     fn completed(&mut self, request_id: u64) -> Option<Reply> {
         match self.requests.open.wait(request_id)? {
             Wait::Start { key, entry, retry_spec } => {
@@ -143,8 +143,8 @@ impl Node {
             Wait::Terminate { key, entry } => {
                 let is_over = self.is_permanently_ended(*key, entry.as_ref());
                 is_over.then(|| {
-                    // The causal token includes the write that freed the child's name. A node that
-                    // has caught up with the token therefore sees the name as free.
+                    // The causal token in the reply covers the write that freed the child's name. A
+                    // node that has caught up with the token therefore sees the name as free.
                     let journals = self.view.visible.iter();
                     Reply::Terminate(Ok(self.token_of(*key, Key::Ended, journals)))
                 })
@@ -181,9 +181,9 @@ impl Node {
         }
     }
 
-    /// Returns whether the child `key` cannot have the name in `spec`. That is the case if the
-    /// child has lost a name conflict, or if another child of the same supervisor runs under that
-    /// name. `reply` is the reply to the start request for `key`, or `None` if that request is
+    /// Returns whether the name in `spec` is unavailable to the child `key`. That is the case if
+    /// the child has lost a name conflict, or if another child of the same supervisor runs under
+    /// that name. `reply` is the reply to the start request for `key`, or `None` if that request is
     /// still waiting.
     ///
     /// If the name is taken, the supervisor ends the child, but may first wait as long as the
@@ -200,8 +200,8 @@ impl Node {
     }
 
     /// Returns the reply to a write request, or `None` if the write is incomplete. The write is
-    /// complete once `journal` up to `version` has reached this node, and as many members as
-    /// `replicas` requires.
+    /// complete once this node and enough members hold `journal` up to `version`. `replicas` sets
+    /// the number of members.
     pub(super) fn written_reply(
         &self,
         journal: &MemberId,
@@ -304,8 +304,8 @@ impl Node {
         Some(Ok(StartedChild { child: key.1, process, replicated, found: true, token }))
     }
 
-    /// Returns whether the end of the child `key` survives the failure of one node. Two members
-    /// must store the record of that end, and no node may be running or starting the child. If no
+    /// Returns whether the end of the child `key` survives the failure of one node. It does if two
+    /// members store the record of that end, and no node is running or starting the child. If no
     /// other member is up, one copy of the record is sufficient.
     fn is_permanently_ended(&self, key: ChildKey, entry: Option<&(MemberId, Version)>) -> bool {
         let is_idle = self.supervisor.child(&key).is_none_or(|child| !child.is_claimed());
@@ -370,7 +370,7 @@ impl Node {
         Wait::Written { journal, version, replicas }
     }
 
-    /// Returns the journal and version of a write in `token` that this node has not received yet.
+    /// Finds a write that `token` lists but this node lacks, and returns its journal and version.
     /// Skips members that have stopped or were removed from the cluster, because their missing
     /// entries may never arrive.
     pub(super) fn missing_version(&self, token: &CausalToken) -> Option<(MemberId, Version)> {
@@ -402,8 +402,8 @@ impl Node {
         let holds = |by: &&MemberId| self.holds(by, journal, version);
         let holders = self.membership.counting().filter(holds).count();
         // `holders` omits nodes with the client role. For `Replicas::Two`, add the client's own
-        // copy if `journal` belongs to a client. With one copy on another member, the write
-        // survives the client's failure.
+        // copy if `journal` belongs to a client. One more copy is enough for the write to survive
+        // the client's failure.
         let client = replicas == Replicas::Two && !self.membership.counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
     }

@@ -110,8 +110,8 @@ impl Node {
                 let key = (scope, child);
                 let claims = |entry: &ClaimEntry| claims_of_child(member_id, key, entry);
                 let entry: Option<ClaimEntry> = decode(after);
-                // The supervisor has usually decoded the old entry (`before`) already, so reuse its
-                // copy. The copy can be missing if this node has just joined.
+                // Reuse the supervisor's decoded copy of the old entry (`before`). The copy can be
+                // missing if this node has just joined.
                 let known = self.supervisor.child(&key).and_then(|known| known.claim_of(member_id));
                 let before = before.and_then(|bytes| {
                     known.map(claims).or_else(|| ClaimEntry::decode(bytes).as_ref().map(claims))
@@ -219,8 +219,8 @@ impl Node {
     }
 
     /// Processes the next journal entry of an incarnation in `self.view.outdated`. Adds the entry
-    /// to `self.view` if the incarnation has come up. Removes the entry if the incarnation is down
-    /// or has stopped. Returns `false` if the view was already up to date.
+    /// to `self.view` if the incarnation has come up. Removes it from the view if the incarnation
+    /// is down or has stopped. Returns `false` if the view was already up to date.
     pub(super) fn update_next_entry(&mut self) -> bool {
         let Some((member_id, done)) = self.view.outdated.pop_first() else { return false };
         let journal = self.replication.journal(&member_id);
@@ -247,8 +247,8 @@ impl Node {
         }
         if self.replication.has_no_room_for(member_id) {
             // This node already stores the maximum number of journals, and the journal of
-            // `member_id` is not among them. Keep no record of `member_id`, or a faulty member
-            // could fill the memory with invented incarnations.
+            // `member_id` is not among them. Keep no record of `member_id`, so that a faulty member
+            // cannot fill the memory with invented incarnations.
             self.replication.remove(member_id);
         } else {
             let keys = self.shared_keys(member_id);
@@ -337,8 +337,8 @@ impl Node {
             let name = (scope, name);
             for other in self.supervisor.handle_name(&name) {
                 if child != Some(other) {
-                    // The child `other` needs the name too. If a different child now holds the
-                    // name, requests that wait for `other` may have to look up the name again.
+                    // The child `other` needs this name, but a different child may now hold it.
+                    // Requests that wait for `other` may then have to look up the name again.
                     self.check_child_requests(other);
                 }
             }

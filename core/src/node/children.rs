@@ -43,10 +43,10 @@ impl Node {
         Ok(Wait::Restarted { key, at: Some(member_id), after })
     }
 
-    /// Returns the reply to a request to restart the child `key`. Returns `None` until the child
-    /// runs in a new process. `at` is the member that ran the child before the restart. A process
-    /// on any other member counts as new. A process on `at` counts as new if its claim was written
-    /// after the journal version `after`.
+    /// Returns the reply to a restart request for the child `key`, or `None` if the child does not
+    /// run in a new process yet. `at` is the member that ran the child before the restart. A
+    /// process on any other member counts as new. A process on `at` counts as new if its claim was
+    /// written after the journal version `after`.
     pub(super) fn restart_reply(
         &self,
         key: ChildKey,
@@ -105,8 +105,8 @@ impl Node {
     /// Leaves the cluster if too many children have failed on this node and then recovered on other
     /// nodes. `Config::unfit_after` sets the limit. Runs at every heartbeat.
     pub(super) fn check_fitness(&mut self) {
-        // Make this call even if `unfit_after` is not set, because it also forgets the children
-        // that have ended.
+        // Make this call even if `unfit_after` is not set, because it also removes ended children
+        // from `replacement_runs`.
         let children = self.supervisor.count_recovered_elsewhere(self.now, &self.config);
         let Some(limit) = self.config.unfit_after else { return };
         if limit.max(1) <= children && self.own.presence == Presence::Active {
@@ -151,8 +151,8 @@ impl Node {
         StartChildError::NoEligibleMember { child, members }
     }
 
-    /// Returns the child that `target` refers to, if the child runs or can start again. A sender
-    /// can use the result to decide whether to retry an undelivered message. Returns `None` if
+    /// Returns the child that `target` refers to, if the child runs or can start again. The result
+    /// tells the caller whether to retry an undelivered message to `target`. Returns `None` if
     /// `target` is a process id.
     pub fn expected_child(&self, target: &Target) -> Option<ChildId> {
         let is_expected = |key: &ChildKey| {

@@ -355,8 +355,8 @@ impl Node {
                 done(self.registry.unregister(scope, &name, number), Refusal::NotHolder)
             }
             Operation::Update { scope, name, number, expected, value } => {
-                // The update succeeds only if a lookup of `name` would return the process with
-                // local id `number` and the value `expected`.
+                // Refuse the update unless a lookup of `name` returns the process with local id
+                // `number` and the value `expected`.
                 let process = self.own_process(number);
                 let holder = self.view.claims.visible_holder(&ClaimKey::Name(scope, name.clone()));
                 let holder = holder.filter(|holder| holder.process == process);
@@ -398,16 +398,14 @@ impl Node {
         if !self.requests.forwards_seen.is_new(from, forward.id) {
             return;
         }
-        // Some registries can take a name away from a running process, for example when the node
-        // loses its quorum. These registries accept a registration only on the process's own node,
-        // so refuse a forwarded one.
+        // Only registries with `Mode::Eventual` accept a forwarded registration. The other modes
+        // can take a name away from a running process, for example when the node loses its quorum.
         let is_excluded = matches!(
             forward.operation,
             Operation::Register { scope, .. } if self.config.excludes_children(scope)
         );
         // Refuse to add entries once this node's journal has reached 1.5 times its size limit. A
-        // correct peer stops forwarding additions earlier, when the journal reaches the limit
-        // itself.
+        // correct peer already stops forwarding such requests when the journal reaches its limit.
         let is_too_much = self.reserve_bytes() == 0 && is_addition(&forward.operation);
         let result = if self.me.is_none() || is_excluded || is_too_much {
             Err(Refusal::NoProcess)
@@ -445,8 +443,8 @@ impl Node {
         self.check_requests([request_id]);
     }
 
-    /// Returns the process that holds or requests `name`. If there is none, returns a child with
-    /// `name` in its specification.
+    /// Returns the process that holds or requests `name`. If there is none, returns a child that
+    /// reserves `name` through its specification.
     pub(super) fn occupant(&self, scope: Scope, name: &Name) -> Option<NameHolder> {
         let claim_key = ClaimKey::Name(scope, name.clone());
         let holder = self.view.claims.processes(&claim_key).next();

@@ -36,8 +36,8 @@ pub(super) struct ConvergenceCheck {
     /// The hash of this node's state at the start of the current round of probes. All members must
     /// report this hash.
     view: u64,
-    /// The state hash that all members reported in the previous round of the convergence check.
-    /// `None` unless that round succeeded.
+    /// The state hash that all members reported in the previous round of the convergence check. It
+    /// is `None` unless all members were idle and had the same hash.
     before: Option<u64>,
     /// The members that have not yet answered in the current round of probes.
     missing: BTreeSet<NodeId>,

@@ -158,8 +158,9 @@ impl Node {
             }
             Effect::Running { number } => {
                 self.registry.handle_running(number);
-                // A nested child that has failed too often can make its parent fail. Clear the
-                // records of these failures, or the newly started parent `number` would fail too.
+                // A nested child that has failed too often can make its parent fail. The parent
+                // `number` has just started, so clear those old failures. Otherwise it would fail
+                // too.
                 for key in self.supervisor.escalating(number, &self.view.candidates) {
                     self.clear_given_up(key);
                 }
@@ -268,8 +269,8 @@ impl Node {
             MembershipOutput::Send { to, message } => self.send(&to, message),
             MembershipOutput::Joined { member_id, stamp_floor } => {
                 self.clock.handle_stamp(stamp_floor);
-                // Apply the queued journal changes first. `Self::begin` applies the current content
-                // of the journals, and an older queued change must not overwrite it.
+                // Apply the queued journal changes first. Otherwise, they could overwrite the newer
+                // journal content that `Self::begin` applies.
                 while let Some(output) = self.replication.outputs.pop_front() {
                     self.carry_out_replication(output);
                 }

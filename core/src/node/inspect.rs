@@ -12,8 +12,8 @@ use crate::wire::message::ClaimKey;
 
 /// How much work is in progress on a node, by kind.
 ///
-/// All fields are normally 0 or `false` once the cluster has converged. Children that cannot run or
-/// that keep failing can keep a field above 0.
+/// All fields are normally 0 or `false` once the cluster has converged. A field can stay above 0
+/// while a child cannot run or fails repeatedly.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Tables {
     /// The number of unanswered user requests.
@@ -29,17 +29,16 @@ pub struct Tables {
     pub merged_losers: usize,
     /// Names and children with conflicting claims.
     pub contested: usize,
-    /// Journal entries that a live member must still copy, because their writer is stopped or
-    /// silent.
+    /// Journal entries that a live member must still copy from members that have stopped or have
+    /// long been down.
     pub orphans: usize,
     /// The number of local children that are starting, stopping or waiting for a restart.
     pub not_running: usize,
-    /// Unfinished transfers of a child's state between nodes. The count includes the states that
-    /// this node is fetching, and those that it still keeps although their child already runs
-    /// again.
+    /// Unfinished transfers of a child's state between nodes. Counts each state that this node is
+    /// fetching, and each state that it still keeps for a child that has already restarted.
     pub handovers: usize,
-    /// Whether this node still has to tell the other members that it has room for children again,
-    /// or that it can now get leases.
+    /// Whether this node has regained room for children or the ability to get leases, but has not
+    /// yet told the other members.
     pub is_announcement_due: bool,
     /// The number of journals for which this node has received only part of an update.
     pub staged: usize,
@@ -146,8 +145,8 @@ impl Node {
         self.supervisor.views(&self.config.rule)
     }
 
-    /// Iterates over the children that are moving or have moved to another node, and that still
-    /// have a state on this node to hand over.
+    /// Iterates over the moving or moved children for which this node still keeps a state to hand
+    /// over.
     pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.kept_states().map(|(key, _)| key)
     }

@@ -26,8 +26,8 @@ impl Node {
         self.count_voters(|node| visible.iter().any(|member_id| member_id.node() == node))
     }
 
-    /// Returns how many voters this node can reach directly, and how many voters there are. An
-    /// unreachable voter still counts as up if other members relay its heartbeats.
+    /// Returns how many voters this node can reach directly, and how many voters there are. Unlike
+    /// `voters_up`, omits a voter if its heartbeats arrive only through other members.
     pub(super) fn voters_reached(&self) -> (usize, usize) {
         self.count_voters(|node| *node == self.config.id || self.membership.is_open(node))
     }
@@ -64,7 +64,8 @@ impl Node {
         ClaimKey::of(key.clone()).filter(|key| is_leased(&self.config, key))
     }
 
-    /// Passes the lease claims in the members' journals to the newly created `voter`.
+    /// Reads the claims that need a lease from the members' journals, and passes them to the new
+    /// `voter`.
     pub(super) fn add_claims_to_voter(&self, voter: &mut Voter) {
         let journals = self.replication.writers();
         for member_id in journals.filter(|of| !self.retention.adoption.has_stopped(of)) {
@@ -126,8 +127,8 @@ impl Node {
     }
 
     /// Expires leases and stops the processes that ran under them. The node calls this method just
-    /// before it handles an input. Placement of children must wait, because that input may change
-    /// which members are up.
+    /// before it handles an input. The method assigns no children to nodes, because that input may
+    /// change which members are up.
     pub(super) fn expire_leases(&mut self) {
         self.leasing.holder.expire_leases(self.now);
         if !self.leasing.holder.outputs.is_empty() {
@@ -186,8 +187,8 @@ impl Node {
     /// Deletes lease state that is no longer needed. Runs at every heartbeat.
     pub(super) fn tidy_leases(&mut self) {
         let has_ended = |key: &ClaimKey| {
-            // Return `None` for a name, because only children can end. The voter deletes the lease
-            // state of a name once the name has been unclaimed for a fixed time.
+            // `has_ended` applies only to children, so return `None` for a name. The voter deletes
+            // the lease state of a name once the name has been unclaimed for a fixed time.
             let ClaimKey::Child(scope, child) = *key else { return None };
             self.supervisor.child(&(scope, child)).map(|child| child.end.is_some())
         };

@@ -60,7 +60,7 @@ impl Node {
         let Some(request) = self.leasing.name_requests.get(claim_key).cloned() else { return };
         let granted = self.registry.handle_granted(claim_key, number, request.value);
         let Some((ballot, key, value)) = granted else {
-            // Since it requested the name, the process has been told to stop.
+            // The process was told to stop after it requested the name.
             let error = WriteError::NoProcess { process: self.own_process(number) };
             return self.refuse_name(claim_key, error);
         };

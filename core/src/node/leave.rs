@@ -26,9 +26,9 @@ impl Node {
         }
     }
 
-    /// Performs the next step of leaving the cluster. After it has handed over all children, the
-    /// node announces that it has left. The node exits once two conditions hold: its connected
-    /// peers have acknowledged the announcement, and the exit would lose no journal entries.
+    /// Performs the next step of leaving the cluster. The node hands over all children, and then
+    /// announces that it has left. The node exits once two conditions hold: its connected peers
+    /// have acknowledged the announcement, and the exit would lose no journal entries.
     pub(super) fn check_leave(&mut self) {
         if self.own.presence == Presence::Leaving && self.remaining_children() == 0 {
             self.write_member(Presence::Left);
@@ -66,8 +66,8 @@ impl Node {
     /// journal is safe once one remaining member has acknowledged all its entries. Yields nothing
     /// if no member would remain.
     ///
-    /// Skips writers that are up. Also skips a stopped or long-silent writer once other members
-    /// have copied its cluster-wide entries, such as child specifications.
+    /// Skips writers that are up. Also skips a stopped or long-silent writer once live members have
+    /// copied the entries that must outlive it, such as child specifications.
     fn unshared(&self) -> impl Iterator<Item = &MemberId> {
         let staying: Vec<&MemberId> = self.membership.staying().collect();
         let is_fresh = |member_id: &MemberId| {

@@ -7,7 +7,8 @@
 //! | 1.5 | The node refuses requests of peers that would add to its journal. |
 //! | 4 | Peers refuse updates that grow their copy beyond this size, and report that. |
 //!
-//! At any size, the node still deletes entries and records the status changes of its children.
+//! However large the journal is, the node still deletes entries and records the status changes of
+//! its children.
 
 use crate::api::{ExitReason, RequestError};
 use crate::node::Node;
@@ -54,8 +55,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns whether this node's journal is full, with at least an eighth of its size limit used
-    /// by the entries of ended children. Takes O(n) time for a full journal of n entries.
+    /// Returns whether this node's journal is full and the entries of ended children use at least
+    /// an eighth of its size limit. Takes O(n) time for a full journal of n entries.
     pub(super) fn is_full_of_ends(&self) -> bool {
         let Some(me) = self.me.as_ref().filter(|me| self.check_room(me).is_err()) else {
             return false;

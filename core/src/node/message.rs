@@ -58,7 +58,8 @@ impl Node {
         }
     }
 
-    /// The `Hello` that opens a session determines the session's protocol version.
+    /// Handles a greeting. If the greeting opens the session, also sets the session's protocol
+    /// version.
     fn handle_hello(&mut self, from: &NodeId, hello: Hello) {
         let was_open = self.membership.is_open(from);
         self.membership.handle_hello(from, &hello);
@@ -127,9 +128,9 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Learns from `digest` whether the sender knows a later incarnation of this node. The digest
-    /// comes from a sender that this node considers stopped, and otherwise mostly ignores. Without
-    /// this method, two nodes that consider each other stopped could ignore each other forever.
+    /// Learns from `digest` whether the sender knows a later incarnation of this node. This node
+    /// considers the sender stopped, so it ignores most of the sender's messages. Without this
+    /// method, two nodes that consider each other stopped could ignore each other forever.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());

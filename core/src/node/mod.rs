@@ -88,7 +88,7 @@ pub enum TimerKind {
     Deadline,
     /// Checks whether the cluster has converged.
     Convergence,
-    /// Requests or expires leases.
+    /// Sends lease requests, or ends expired leases.
     Lease,
     /// Proposes a change of the voter set.
     Proposal,
@@ -273,8 +273,8 @@ impl Node {
             }
             self.complete_input();
             let next = self.poll_timeout();
-            // The `Backlog` timer stands for work that is deferred to the next input, so do not
-            // loop for it. Leaving the loop skips no other timer, because `poll_timeout` returns
+            // Leave the loop if the `Backlog` timer is due, because its work must wait for the next
+            // input. Leaving the loop skips no other timer, because `poll_timeout` returns
             // `Backlog` only if no other timer is due.
             if next.is_none_or(|(at, kind)| now < at || kind == TimerKind::Backlog) {
                 break;
@@ -321,10 +321,10 @@ impl Node {
 
     /// Returns whether the caller must pass [`Input::Flush`] after the most recent input. The node
     /// needs a flush, for instance, to send new journal entries to peers. One flush is enough, even
-    /// if the result stays `true`.
+    /// if this method still returns `true` afterwards.
     pub fn wants_flush(&self) -> bool {
-        // A joining or leaving node may need another input to make progress, so it always requests
-        // a flush.
+        // A joining or leaving node always requests a flush, because any input can advance the join
+        // or leave.
         let is_member = self.own.presence == Presence::Active && self.own.bootstrap.is_none();
         !is_member
             || self.view.members_changed

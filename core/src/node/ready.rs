@@ -15,16 +15,16 @@ impl Node {
     /// Returns whether the node has joined and copied the state of all reachable members. A node
     /// that is not ready starts no children, registers no names, and refuses most requests.
     ///
-    /// A node that founds a cluster is ready immediately. A node that the other members have
-    /// removed joins again as a new incarnation. The node is then not ready until it has copied
-    /// their state again.
+    /// A node that founds a cluster is ready immediately. A node can rejoin as a new incarnation,
+    /// for example after the other members have forgotten it. The node is then not ready until it
+    /// has copied their state again.
     pub fn is_ready(&self) -> bool {
         self.me.is_some() && self.own.presence != Presence::Bootstrapping
     }
 
-    /// Returns whether the node is still alone after it founded a cluster because no seed answered.
-    /// The node is alone until it connects to a peer. The seeds may belong to a separate cluster,
-    /// which may run the same children as this node.
+    /// Returns whether the node has founded its own cluster and is still alone. A node founds such
+    /// a cluster if no seed answers. The node is alone until it connects to a peer. The seeds may
+    /// belong to a separate cluster, which may run the same children as this node.
     pub fn is_alone(&self) -> bool {
         self.membership.is_alone
     }
@@ -33,9 +33,9 @@ impl Node {
     /// members, or if the copying has stalled.
     ///
     /// In the first phase, the node copies the state of the other members and announces that it can
-    /// run children. Until the others learn this, they may start children that now belong on this
-    /// node. In the second phase, the node therefore copies the state again, so that it starts no
-    /// duplicates.
+    /// run children. Until the announcement arrives, the others may start children that now belong
+    /// on this node. In the second phase, the node therefore copies the state again, so that it
+    /// starts no duplicates.
     pub(super) fn check_bootstrap(&mut self) {
         if !self.is_bootstrapped() {
             return;
@@ -85,8 +85,8 @@ impl Node {
     }
 
     /// Asks `member` for a new digest, so that this joining node copies the cluster's state a
-    /// second time (see `check_bootstrap`). Does nothing until `member` has acknowledged this
-    /// node's announcement that it can run children.
+    /// second time (see `check_bootstrap`). This node first announces that it can run children. The
+    /// method does nothing until `member` has acknowledged that.
     pub(super) fn request_second_digest(&mut self, member: &MemberId) {
         if self.own.reported_ready
             && self.own.bootstrap.as_ref().is_some_and(|own| !own.has_reported(member))

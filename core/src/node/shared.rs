@@ -95,9 +95,9 @@ impl Node {
         Ok(Wait::Evict { member_id })
     }
 
-    /// Deletes obsolete entries from this node's journal. An eviction is obsolete once its
-    /// incarnation is forgotten. The record of an exceeded restart budget ([`SharedKey::GivenUp`])
-    /// is obsolete once its child has ended. Runs at every heartbeat.
+    /// Deletes obsolete entries from this node's journal at every heartbeat. An eviction is
+    /// obsolete once the evicted incarnation can no longer reappear. The record of an exceeded
+    /// restart budget ([`SharedKey::GivenUp`]) is obsolete once its child has ended.
     pub(super) fn collect_decisions(&mut self) {
         let Some(me) = self.me.clone() else { return };
         let is_obsolete = |(key, value): &(&SharedKey, &Blob)| match key {
@@ -132,8 +132,8 @@ impl Node {
 
     /// Returns whether the child `key` has too many `GivenUp` records to accept another one for
     /// `node`. Each record names a node on which the child exceeded its restart budget. The limit
-    /// is the maximum cluster size, which only a faulty member's records can exceed. The limit is
-    /// higher if `node` is a known member, so that invented node ids cannot crowd out real ones.
+    /// is the maximum cluster size. Only a faulty member writes more records. The limit is higher
+    /// if `node` is a known member, so that invented node ids cannot crowd out real ones.
     fn has_too_many_given_up(&self, key: &ChildKey, node: &NodeId) -> bool {
         let is_member = self.membership.current(node).is_some();
         let max = if is_member { INCARNATIONS_MAX } else { MEMBERS_MAX };
@@ -194,7 +194,7 @@ impl Node {
         let mut export = Export::default();
         for ((scope, child), known) in self.supervisor.children.active() {
             if let Some(entry) = &known.spec {
-                // Set `is_repeatable`, because several nodes can restore a child with the same id.
+                // The child's id can repeat, because several nodes can restore the same export.
                 let entry = SpecEntry { is_repeatable: true, ..entry.clone() };
                 export.children.push((Key::Spec(*scope, *child).encode(), entry.encode()));
             }

@@ -95,8 +95,8 @@ impl Node {
         self.supervisor.child(&key).filter(|child| child.active_spec().is_some())
     }
 
-    /// Returns the child of the supervisor `scope` that holds the name in `spec`. If no process
-    /// holds the name, returns a child of `scope` that has the same name in its specification.
+    /// Returns the child of the supervisor `scope` that has registered `spec.name`. If the name is
+    /// not registered, returns a child of `scope` that reserves the name in its specification.
     pub(super) fn child_named(&self, scope: Scope, spec: &ChildSpec) -> Option<ChildId> {
         let reserved = spec.name.as_ref()?;
         let (registry, name) = reserved;
@@ -111,9 +111,9 @@ impl Node {
 
     /// Finds the child with the name in `spec`, or starts a new child.
     ///
-    /// Several nodes can start a child of the same name at the same moment. By default, the name
-    /// determines a child's position on the hash ring, so all children with that name are placed on
-    /// the same node. That node starts the first of these children, and ends the others.
+    /// Several nodes can start a child of the same name at the same moment. By default, placement
+    /// hashes the name, so all these children go to the same node. That node starts the first of
+    /// these children, and ends the others.
     pub(super) fn find_or_start(
         &mut self,
         scope: Scope,

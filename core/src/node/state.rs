@@ -55,8 +55,8 @@ pub(super) struct OwnStatus {
 /// The state of the cluster, derived from the journals of all members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ClusterView {
-    /// The incarnations that are up. `claims` contains the claims of these incarnations only, once
-    /// the node has applied the pending changes in `outdated`.
+    /// The incarnations that are up. Once `outdated` is empty, `claims` contains no claims of other
+    /// incarnations.
     pub(super) visible: Set<MemberId>,
     /// The incarnations that this view does not fully reflect yet, because they just came up, went
     /// down or stopped. The node adds their journal entries to the view, or removes them from it,
@@ -142,8 +142,8 @@ impl Retention {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct OpenRequests {
     pub(super) open: Requests,
-    /// The ids of the requests that waited for a named child that has since ended or lost its name.
-    /// These requests must look up the name again.
+    /// The ids of the requests that must look up a child's name again. The child that they waited
+    /// for has ended or lost its name.
     pub(super) lookup_retries: Set<u64>,
     pub(super) convergence: ConvergenceCheck,
     /// Detects duplicate operations that peers have forwarded.

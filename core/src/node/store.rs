@@ -1,10 +1,10 @@
 //! Writes cluster-wide entries (such as specifications and metadata) and saved states of children
 //! to the node's durable store. The node restores both when the whole cluster restarts.
 //!
-//! The state of a running cluster takes precedence over a store, because the store may list a child
-//! that ended while the node was down. A *run* of the cluster lasts until all members have stopped.
-//! Each run has an id, which the members replicate and store. A node restores its stored entries
-//! only if the id in its store differs from the id of the current run.
+//! A store may list a child that ended while the node was down. The entries of a running cluster
+//! therefore take precedence. A *run* of the cluster lasts until all members have stopped. Each run
+//! has an id, which the members replicate and store. A node restores its stored entries only if the
+//! id in its store differs from the id of the current run.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
@@ -23,8 +23,7 @@ use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Set, Time, hash64, quo
 use crate::wire::entry::{Entry as _, Key, Presence, SharedKey, SpecEntry};
 use crate::wire::message::Message;
 
-/// How long a node waits for its durable store to complete any pending write. After this time, the
-/// node stops.
+/// A node stops if its durable store has pending writes and completes none for this long.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Two special keys in the durable store. `RUN_KEY` holds the value of `SharedKey::ClusterRun`.
@@ -39,20 +38,20 @@ pub(super) struct Store {
     /// The records that the node loaded from its store at startup, except children's saved states.
     /// The field is `None` once the node has restored or discarded the records.
     loaded: Option<Map<Blob, Blob>>,
-    /// The deadline of this node's wait at startup for the other workers (nodes that run children).
-    /// The store lists the workers under `WORKERS_KEY`.
+    /// At startup, this node waits at most until this time for the other workers (nodes that run
+    /// children). The store lists the workers under `WORKERS_KEY`.
     awaits_until: Time,
-    /// The hash of the value that the node last loaded or wrote under each key, except children's
-    /// saved states. `store_entry` skips a write if the hash is unchanged.
+    /// For each key, the hash of the value that the node last loaded or wrote. The map omits
+    /// children's saved states. `store_entry` skips a write if the hash is unchanged.
     hashes: Map<Blob, u64>,
     /// The keys of the journal entries that may be out of date in the store.
     changed: Set<Blob>,
     /// The keys of the saved child states to delete from the store after the current `Input`.
     deleted_copies: Set<Blob>,
-    /// The journal version of the last entry that this node restored from its store. It becomes
-    /// `None` once the peers have acknowledged that version. Until then, the node does not update
-    /// `RUN_KEY`, the stored id of the cluster's run. If the node crashes meanwhile, the outdated
-    /// id makes it restore the entries again.
+    /// The journal version of the last entry that this node restored from its store. `None` once
+    /// the peers have acknowledged that version. Until then, the node does not store the id of the
+    /// cluster's current run (`RUN_KEY`). If the node crashes meanwhile, the outdated id in its
+    /// store makes it restore the entries again.
     restored_head: Option<Version>,
     /// Each change of the store has a sequence number. `written` is the number of the last change.
     /// `shared_written` is the number of the last change made by `store_entry`. `durable` is the
@@ -138,14 +137,15 @@ impl Node {
         self.view.shared_entries.value(&SharedKey::ClusterRun)
     }
 
-    /// Returns whether the cluster has run without interruption since `loaded` was stored.
+    /// Returns whether the cluster has run without interruption since this node stored the records
+    /// in `loaded`.
     fn is_same_run(&self, loaded: &Map<Blob, Blob>) -> bool {
         loaded.get(RUN_KEY).is_some_and(|run| Some(run) == self.cluster_run())
     }
 
     /// Returns whether this node must wait for other workers (nodes that run children) before it
-    /// finishes joining. The wait is needed after a restart of the whole cluster, because any
-    /// worker's store can hold the newest copy of a child's state.
+    /// finishes joining. After a restart of the whole cluster, the newest copy of a child's state
+    /// can be in any worker's store.
     pub(super) fn awaits_workers(&self) -> bool {
         let Some(loaded) = &self.store.loaded else { return false };
         let is_other = |node: &NodeId| *node != self.config.id;
@@ -206,7 +206,7 @@ impl Node {
         self.shared_value(key).is_none() && !is_temporary_child(key, value)
     }
 
-    /// Returns the value of `key` from the first journal that contains it.
+    /// Searches all journals for `key`, and returns the first value found.
     fn shared_value(&self, key: &Blob) -> Option<&Blob> {
         self.replication.writers().find_map(|writer| self.replication.value(writer, key))
     }
@@ -230,9 +230,8 @@ impl Node {
     }
 
     /// Stores the list of the other workers (members that run children), including those that are
-    /// down. This node stops updating the list when it begins to leave. The list therefore keeps
-    /// the workers that leave together with this node. Those workers must stay listed, because
-    /// their stores can hold the final states of children.
+    /// down. This node stops updating the list when it begins to leave. Workers that leave at the
+    /// same time must stay listed, because their stores can hold the final states of children.
     pub(super) fn store_workers(&mut self) {
         if self.config.has_store && self.own.presence == Presence::Active {
             let members = self.membership.members();
@@ -341,8 +340,8 @@ impl Node {
         }
     }
 
-    /// Sends all replies that are still waiting for a write to the store. A reply that would
-    /// confirm an unstored change is replaced by an error. The node calls this method when it
+    /// Sends all replies that are still waiting for a write to the store. If a reply would confirm
+    /// a change that is not stored yet, sends an error instead. The node calls this method when it
     /// stops.
     pub(super) fn fail_unstored_replies(&mut self) {
         if !self.config.has_store {

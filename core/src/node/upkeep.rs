@@ -17,9 +17,9 @@ use crate::wire::entry::{DeletionReason, Key, Presence};
 /// Tracks the *watermark*, a version of this node's journal. The node can delete the record of a
 /// child's end from its journal once the watermark has reached the record's version.
 ///
-/// All members have this node's journal up to the watermark. They also have every entry that any
-/// member wrote before it received that part of the journal. So no outdated entry that could
-/// restart an ended child is still in transit.
+/// All members have this node's journal up to the watermark. They also have every entry that a
+/// member wrote before its own copy reached the watermark. So no outdated entry that could restart
+/// an ended child is still in transit.
 ///
 /// The watermark advances in rounds. In each round, every member must acknowledge this node's
 /// journal, then send a heartbeat, and then acknowledge all journals. An unresponsive member blocks
@@ -38,8 +38,8 @@ enum Round {
     AwaitingAcks {
         own: Version,
     },
-    /// Waits for a heartbeat from every member, sent after `since`. By `since`, all members held
-    /// this node's journal up to version `own`.
+    /// Waits until every member has sent a heartbeat after the time `since`. At that time, all
+    /// members held this node's journal up to version `own`.
     AwaitingHeartbeats {
         own: Version,
         since: Time,
@@ -94,8 +94,8 @@ impl Node {
     ///
     /// When a full node has free capacity again, it announces this only at the next heartbeat.
     /// Otherwise a nearly full node would often switch between full and free, and children would
-    /// move back and forth. Does nothing on a leaving node, which waits for peers to acknowledge
-    /// its latest member entry. Each update would restart this wait.
+    /// move back and forth. A leaving node skips the update, because it waits for peers to
+    /// acknowledge its latest member entry. Each update would restart this wait.
     pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
         let is_new = (is_full, can_lease) != (self.own.is_full, self.own.can_lease);
         if self.own.presence == Presence::Active && is_new {
@@ -104,9 +104,9 @@ impl Node {
         }
     }
 
-    /// Returns whether this node has regained room for children, or the ability to get leases,
-    /// since it last wrote its `MemberEntry`. The next heartbeat updates the entry, and children
-    /// may then move here.
+    /// Returns whether this node has room for children again, or can get leases again, but its
+    /// `MemberEntry` does not say so yet. The next heartbeat updates the entry, and children may
+    /// then move here.
     pub(super) fn is_announcement_due(&self) -> bool {
         let has_new_room = self.own.is_full && !self.supervisor.is_full();
         let has_new_majority = !self.own.can_lease && self.reaches_majority();
@@ -116,7 +116,8 @@ impl Node {
     fn collect(&mut self) {
         self.collect_merged_losers();
         // Another member may have a journal that this node lacks. That journal could bring back a
-        // deleted value or an ended child, so keep the records of both while it exists.
+        // deleted value or an ended child. While such a journal exists, keep the records of
+        // deletions and ended children.
         let is_all_shared = self.is_all_shared();
         let old = self.retention.mark.handle_heartbeat(self.now, self.replication.head());
         let old = if is_all_shared { old } else { 0 };
@@ -141,9 +142,9 @@ impl Node {
     /// conflict has merged the loser's state. The record is needed while the loser still claims the
     /// contested child or name.
     ///
-    /// If the winner exits before the loser knows of the merge, the loser restarts and may never
-    /// release its claim. So once the winner has exited, the record stays only until the loser's
-    /// node has received it.
+    /// Once the winner has exited, the record stays only until the loser's node has received it.
+    /// Otherwise the record could stay forever: a loser that has not learned of the merge restarts,
+    /// and may keep its claim.
     fn collect_merged_losers(&mut self) {
         let Some(me) = &self.me else { return };
         let (replication, adoption) = (&self.replication, &self.retention.adoption);
@@ -169,10 +170,10 @@ impl Node {
 
     /// Returns whether this node has every journal that the other members have.
     ///
-    /// If a member's digest lists a journal that this node lacks, the result is `false`. It becomes
-    /// `true` only after a wait: first one failure timeout, then a new digest from every other
-    /// member. The wait covers journals in transit, which digests do not show. Such a journal can
-    /// reach a member after all others have deleted it.
+    /// If a member's digest lists a journal that this node lacks, the result is `false`. It stays
+    /// `false` until one failure timeout has passed and every other member has then sent a digest.
+    /// This delay lets journals in transit arrive, because digests do not list them. Such a journal
+    /// can reach a member after all others have deleted it.
     fn is_all_shared(&mut self) -> bool {
         let others = self.others();
         let heard: Option<Vec<Time>> =
@@ -185,10 +186,10 @@ impl Node {
         heard.into_iter().all(|at| since < at)
     }
 
-    /// Deletes the record that a child has ended from this node's journal, if no other entry
-    /// mentions the child. Records up to version `seen` are safe to delete (see `Watermark`). A
-    /// newer record must stay, because an outdated entry may still be in transit and would start
-    /// the child again.
+    /// Deletes a child's `Ended` record from this node's journal if no other entry mentions the
+    /// child. Records up to version `seen` are safe to delete (see `Watermark`). A newer record
+    /// must stay. Without it, an outdated entry that is still in transit could start the child
+    /// again.
     ///
     /// If a child was started with an idempotency key, the record keeps a repeated request from
     /// starting the child again. Such a record therefore stays while its version is above `old`.
@@ -219,8 +220,8 @@ impl Node {
     }
 
     /// Deletes outdated values of metadata and other cluster-wide entries from this node's journal.
-    /// Each value also lists the writes that it replaced. Removes these lists and the writes that
-    /// delete a key, but only up to journal version `old`.
+    /// Up to journal version `old`, it also removes deletion markers, and each value's list of the
+    /// writes that it replaced.
     fn collect_shared_entries(&mut self, old: Version) {
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.view.shared_entries);
@@ -234,9 +235,9 @@ impl Node {
         self.view.shared_entries = shared_entries;
     }
 
-    /// Takes the next step towards a new `Watermark`: the journal version up to which this node can
-    /// delete its records of ended children. Returns that version if this call completes the last
-    /// step, and otherwise `None`. Runs at every heartbeat.
+    /// Takes the next step in computing a new `Watermark`. After the last step, returns the journal
+    /// version up to which this node can delete its records of ended children. Runs at every
+    /// heartbeat.
     fn advance_watermark(&mut self) -> Option<Version> {
         let me = self.me.as_ref()?;
         let next = match &self.retention.watermark.round {

@@ -63,8 +63,8 @@ impl Node {
         self.view.candidates.update(self.now, &members, cluster_health)
     }
 
-    /// Returns whether `Config::min_members` members have been up, or `Config::min_members_wait`
-    /// has passed. Until then, this node starts no children.
+    /// Returns whether the number of live members has reached `Config::min_members`, or
+    /// `Config::min_members_wait` has passed. Until then, this node starts no children.
     fn has_enough_members(&self) -> bool {
         let is_enough = || self.config.min_members <= self.membership.live().count();
         self.own.min_members_until.is_none_or(|until| until <= self.now || is_enough())

@@ -103,8 +103,8 @@ impl Node {
         }
     }
 
-    /// Handles the result of an [`Output::Persist`]. Sends the vote that had to wait until the
-    /// acceptor's state was on disk.
+    /// Handles the result of an [`Output::Persist`]. If a vote on a change of the voters was
+    /// waiting for this disk write, sends the vote.
     pub(super) fn handle_persisted(&mut self, number: u64, is_stored: bool) {
         let acceptor = self.leasing.acceptor.as_mut();
         let message = acceptor.and_then(|acceptor| acceptor.handle_stored(number, is_stored));
@@ -168,8 +168,8 @@ impl Node {
     /// Starts or stops granting leases, depending on whether this node is in `voters`.
     ///
     /// A node that remains a voter remembers the leases that it has granted. A removed voter
-    /// forgets them. This is safe, because the voters accept a change that adds the node again only
-    /// after these leases have expired.
+    /// forgets them. This is safe, because these leases expire before the node can become a voter
+    /// again.
     fn update_voter_role(&mut self, voters: &Voters) {
         if !voters.nodes.contains(&self.config.id) {
             self.leasing.voter = None;

@@ -59,7 +59,7 @@ pub(crate) struct ClusterHealth {
     pub(crate) is_informed: bool,
     /// Whether this node may take over the children of members that are down.
     pub(crate) may_take_over: bool,
-    /// Whether this node can rule out that members are still running behind a network partition. If
+    /// Whether this node is sure that no member runs on the other side of a network partition. If
     /// so, this node knows of every running child.
     pub(crate) is_complete: bool,
     /// Whether a majority of the voters is up.
@@ -179,9 +179,9 @@ impl CandidateSet {
         is_able: impl Fn(&NodeId) -> bool,
     ) -> bool {
         let Some((kind, percent)) = self.rollout_for(&entry.spec.kind) else { return false };
-        // Each child hashes to a fixed number below 100. The rollout assigns the new version of the
-        // code to the child if that number is below `percent`. Raising `percent` therefore never
-        // moves a child back to the old code.
+        // Each child hashes to a fixed number below 100. The child must run the new code if that
+        // number is below `percent`. Raising `percent` therefore never moves a child back to the
+        // old code.
         let needs_new = hash64(&entry.stamp.as_u64().to_le_bytes()) % 100 < u64::from(percent);
         let is_right = |member: &MemberEntry| member.replaces(kind) == needs_new;
         let is_alternative =
@@ -189,9 +189,9 @@ impl CandidateSet {
         !self.members.get(node).is_some_and(is_right) && self.members.iter().any(is_alternative)
     }
 
-    /// Returns the rollout for the children of `kind`, as the kind to replace and the percentage of
-    /// children to upgrade. If a member has already replaced `kind` with a newer kind, a rollout
-    /// for that newer kind takes precedence.
+    /// Returns the rollout (gradual upgrade) for the children of `kind`. The pair contains the old
+    /// kind and the percentage of children to upgrade. If a member has already replaced `kind` with
+    /// a newer kind, a rollout for that newer kind takes precedence.
     fn rollout_for<'a>(&'a self, kind: &'a str) -> Option<(&'a str, u8)> {
         let rollouts = &self.restrictions.rollouts;
         if rollouts.is_empty() {
@@ -202,7 +202,7 @@ impl CandidateSet {
         kinds.find_map(|kind| Some((kind, *rollouts.get(kind.as_bytes())?)))
     }
 
-    /// Returns whether any member uses the code of a newer kind to run the children of `kind`.
+    /// Returns whether any member has replaced the process kind `kind` with a newer implementation.
     pub(crate) fn is_replaced(&self, kind: &str) -> bool {
         self.members.values().any(|member| member.replaces(kind))
     }
@@ -220,15 +220,16 @@ impl CandidateSet {
         self.ring.candidates(key).filter(|node| self.members[*node].role.runs_children())
     }
 
-    /// Returns the member at index `place` in the hash ring's order of preference for `key`. Index
-    /// 0 is the most preferred member. `place` is taken modulo the number of members.
+    /// Orders the members by the hash ring's preference for `key`, and returns the one at index
+    /// `place`. Index 0 is the most preferred member. `place` is taken modulo the number of
+    /// members.
     pub(crate) fn candidate(&self, key: &[u8], place: usize) -> Option<&NodeId> {
         self.ring.candidates(key).nth(place.checked_rem(self.members.len())?)
     }
 
-    /// Records that a member is down. The member may still be running children behind a network
-    /// partition, so this node may not know all running children. `is_complete` therefore stays
-    /// `false` until the next call of `update`.
+    /// Records that a member is down. Behind a network partition, the member may still run children
+    /// that are unknown to this node. `is_complete` therefore stays `false` until the next call of
+    /// `update`.
     pub(crate) fn handle_member_down(&mut self) {
         self.cluster_health.is_complete = false;
     }

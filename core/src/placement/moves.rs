@@ -19,9 +19,9 @@ pub enum Rebalance {
     /// starts on the node where it belongs. A child does not move if its specification sets
     /// [`stays`](crate::ChildSpec::stays).
     Active {
-        /// How many children the node may move at the same time. These children are unavailable
-        /// meanwhile. The limit is at least 100 while the node is being drained, or during a
-        /// rollout of newer code.
+        /// How many children the node may move at the same time. A child is unavailable while it
+        /// moves. The limit is at least 100 while the node is being drained, or during a rollout of
+        /// newer code.
         at_once: usize,
         /// How long the set of members must be unchanged before children move. A member that was
         /// full receives children only after it has had free capacity for this long.

@@ -5,8 +5,8 @@
 //! If each key had only one position, a point would own all keys between the previous point and
 //! itself. A member with wide gaps before its points would then own too many keys. For example,
 //! with 128 members of 128 points each, the busiest member would have 25 % more keys than its fair
-//! share. Multi-probe hashing with 256 points per member is as even as single-probe hashing with
-//! 8,000.
+//! share. With 256 points per member, multi-probe hashing spreads keys as evenly as single-probe
+//! hashing with 8,000 points.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -42,7 +42,7 @@ const _: () = assert!(MEMBERS_MAX <= 1 << RANK_BITS, "the rank of every member f
 ///
 /// * `members` is sorted by id, without duplicates. The rank of a member is its index in `members`.
 /// * `points` is sorted, and each member has as many points as its weight.
-/// * A point has its position in the upper 48 bits, and the rank of its member in the lower 16.
+/// * The upper 48 bits of a point are its ring position, and the lower 16 are its member's rank.
 /// * `starts` divides the ring into sections for fast lookup. The section of a point is
 ///   `point >> shift`, and `starts[b]` counts the points in the sections below `b`.
 #[derive(Clone, Debug, Default)]
@@ -65,8 +65,8 @@ impl Ring {
     /// position determines the owner. If two points are equally close, the smaller member id wins.
     /// The lookup takes O(1) time and does not allocate.
     ///
-    /// Based on Appleton and O'Reilly, "Multi-Probe Consistent Hashing", 2015, but with several
-    /// points for each member, and with integer arithmetic.
+    /// The algorithm adapts "Multi-Probe Consistent Hashing" (Appleton and O'Reilly, 2015) to
+    /// several points per member and integer arithmetic.
     pub fn owner(&self, key: &[u8]) -> Option<&NodeId> {
         if self.points.is_empty() {
             return None;
@@ -84,8 +84,8 @@ impl Ring {
     /// Takes O(n) time for the first member, and O(n log n) on average for all n members,
     /// whatever their weights.
     pub fn candidates<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a NodeId> + use<'a> {
-        // The key hashes to several positions on the ring. `probes` holds each position, and the
-        // index in `self.points` where the search from that position continues.
+        // The key hashes to several positions on the ring. Each probe is a pair: a position, and
+        // the next index in `self.points` to visit.
         let mut probes = [(0, 0); PROBES];
         for (probe, place) in probes.iter_mut().zip(probed_places(key)) {
             *probe = (place, if self.points.is_empty() { 0 } else { self.next_at(place) });
@@ -114,7 +114,7 @@ impl Ring {
 
     /// Returns each member's shortest distance on the ring from any position in `places`. Skips the
     /// members marked in `seen`. The distances are in descending order. The lower 16 bits of each
-    /// value hold the member's index in `members`.
+    /// distance hold the member's index in `members`.
     fn unseen_by_distance(&self, seen: &[bool], places: [u64; PROBES]) -> Vec<u64> {
         let unseen = (0_u64..).zip(&self.members).zip(seen).filter(|(_, is_seen)| !**is_seen);
         let nearest = unseen.filter_map(|((rank, (node, weight)), _)| {
@@ -139,7 +139,7 @@ impl Ring {
         let mut next = self.starts[(place >> self.shift) as usize] as usize;
         // The search begins in the section of the ring that contains `place`. There are at least
         // twice as many sections as points, so a section seldom holds more than two points. Two
-        // branch-free steps therefore usually find the point, and the loop seldom runs.
+        // branch-free steps therefore usually finish the search, and the loop seldom runs.
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         next += usize::from(self.points.get(next).is_some_and(|&point| point < place));
         while self.points.get(next).is_some_and(|&point| point < place) {

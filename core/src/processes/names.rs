@@ -1,8 +1,8 @@
 //! The processes of this node, with their names and groups.
 //!
 //! A process registers its names in the journal of its own node. `ClaimIndex` contains the names
-//! from all nodes, whereas this module tracks only local names. The node checks `ClaimIndex` and
-//! writes the journal entry within a single `Input`, so registration is atomic on this node.
+//! from all nodes, whereas this module tracks only local names. Registration is atomic on this
+//! node: the node handles no other `Input` between checking `ClaimIndex` and writing the entry.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -64,9 +64,8 @@ impl LocalProcess {
 }
 
 impl Registry {
-    /// Adds the process of a child that is starting. A starting process can already register names,
-    /// join groups and receive messages, but handles the messages only after its start has
-    /// completed.
+    /// Adds the process of a child that is starting. The process can already register names and
+    /// join groups. Messages to the process wait until its start has completed.
     pub(crate) fn handle_starting(&mut self, number: u64, rank_inputs: RankInputs) {
         if !self.processes.contains_key(&number) {
             self.insert(number, rank_inputs);
@@ -165,8 +164,8 @@ impl Registry {
     /// Deletes all leased names of the process `number`, which has lost a name conflict and
     /// stopped.
     ///
-    /// Otherwise, the names would stay blocked until the winner has merged the state of this
-    /// process. That merge can take a long time.
+    /// Without this call, the names would stay taken until the winner has merged this process's
+    /// state. That merge can take a long time.
     pub(crate) fn handle_stopped(&mut self, number: u64) {
         let names = self.processes.get(&number).into_iter().flat_map(|local| &local.names);
         let leased = names.filter(|(_, lease)| lease.is_some());

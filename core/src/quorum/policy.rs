@@ -83,7 +83,7 @@ pub enum Quorum {
     /// A member with a new incarnation, for example after a restart, is the youngest member. If the
     /// oldest member fails, no side has a quorum until that member restarts, is evicted, or is
     /// forgotten after `Config::forget_after`. With `down_if_alone`, a side with at least two
-    /// members has a quorum if only the oldest member is down.
+    /// members has a quorum if the oldest member is the only one that is down.
     ///
     /// Each member reports its own join time, [`MemberView::joined`](crate::MemberView::joined). A
     /// new member gets a later join time than the members that admitted it. This guarantee fails if
@@ -122,9 +122,9 @@ pub(crate) struct Tally {
     /// Whether this node has a quorum.
     pub(crate) is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
-    /// only if this field is `true`. An isolated node marks its peers as down one by one, so
-    /// `is_met` stays `true` at first. If `is_met` were enough, the node would take over the
-    /// children of the first peers that it marks as down.
+    /// only if this field is `true`. An isolated node marks its peers as down one by one. After the
+    /// first few peers, `is_met` is still `true`. Without this field, the node would take over the
+    /// children of those peers.
     pub(crate) is_met_without_suspects: bool,
     /// The number of members that are up and count toward the quorum.
     pub(crate) up: usize,

@@ -70,8 +70,8 @@ impl Quorums {
         Self { began: now, tracked: tracked.collect() }
     }
 
-    /// If `domain` has no quorum, returns `(up, total)`, the quorum rule's counts of members or
-    /// voters. Without a quorum, no child starts and no name is registered.
+    /// If the supervisor or registry `domain` has no quorum, returns the counts `up` and `of` from
+    /// its `Tally`. Without a quorum, no child starts and no name is registered.
     pub(crate) fn missing(&self, domain: Domain) -> Option<(usize, usize)> {
         let tally = self.tracked.get(&domain)?.tally;
         (!tally.is_met).then_some((tally.up, tally.of))

@@ -50,9 +50,8 @@ use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
 use crate::wire::message::Message;
 
-/// A journal with at most this many tombstones keeps each one until all members acknowledge it,
-/// including members that are down. The exception is a full journal, which waits only for the
-/// members that are up.
+/// A journal with at most this many tombstones keeps each one until even the down members have
+/// acknowledged it. A full journal waits only for the members that are up.
 const TOMBSTONES_MIN: usize = 1_024;
 
 /// Configuration of a [`Replication`].
@@ -152,11 +151,11 @@ struct CopyState {
     /// hash. The field is also set after this node has fetched the whole journal again from the
     /// owner.
     confirmed: Option<Version>,
-    /// Set while the journal's owner reports a lower version than this copy has. Contains the time
-    /// at which the owner first reported a lower version, and the copy's version at that time.
+    /// Set while the journal's owner reports a lower version than this copy has. The pair is the
+    /// time of the first such report and the copy's version at that time.
     ahead_of_owner: Option<(Time, Version)>,
     /// Whether the journal's owner has had a session with this node. A session proves that the
-    /// owner exists. Without one, a faulty peer may have invented the owner.
+    /// owner is a real node, and not the invention of a faulty peer.
     is_direct: bool,
 }
 
@@ -273,11 +272,11 @@ impl Replication {
         Some(self.wrote(change))
     }
 
-    /// Sets the members that this node remembers, whether they are up or down.
+    /// Sets the known members, both up and down.
     ///
-    /// This node's journal drops a tombstone when all remembered members have acknowledged it. The
-    /// journal does not wait for down members if it is full. The same holds if it has over 1,024
-    /// tombstones and they outnumber its values.
+    /// This node's journal drops a tombstone when all known members have acknowledged it. A full
+    /// journal does not wait for down members. Neither does a journal with over 1,024 tombstones
+    /// and more tombstones than values.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
     }
@@ -335,7 +334,7 @@ impl Replication {
     /// again.
     ///
     /// This node remembers only the last 16,384 incarnations that were passed to this method. It
-    /// may copy the journal of an earlier one again.
+    /// may copy the journals of the other incarnations again.
     pub fn forget(&mut self, member_id: &MemberId) {
         assert!(self.me.as_ref() != Some(member_id), "a node does not forget itself");
         self.remove(member_id);
@@ -387,8 +386,8 @@ impl Replication {
         self.journal(member_id).into_iter().flat_map(Journal::iter)
     }
 
-    /// Returns the latest locally readable version of `member_id`'s journal, or 0 if the journal is
-    /// unknown.
+    /// Returns the version up to which this node can read `member_id`'s journal, or 0 if the
+    /// journal is unknown.
     pub fn closed_head(&self, member_id: &MemberId) -> Version {
         self.journal(member_id).map_or(0, Journal::head)
     }
@@ -441,7 +440,7 @@ impl Replication {
         self.next_digest
     }
 
-    /// Returns two counts: the copies with entries from an unfinished transfer, and the pending
+    /// Returns two counts: the journal copies with an unfinished transfer, and the pending
     /// requests for missing entries.
     pub fn pending(&self) -> (usize, usize) {
         let staged = self.held.values().filter(|held| held.copy.staged_until().is_some());
@@ -478,9 +477,9 @@ impl Replication {
     ///
     /// If the journal has too many tombstones (`is_long`), this node does not wait for members that
     /// are down. A down member can then miss a tombstone, and must receive the whole journal when
-    /// it returns. That transfer is cheap, because most entries of the journal were tombstones.
-    /// This node also does not wait for down members if the journal is full, because dropping
-    /// tombstones frees space.
+    /// it returns. That transfer is cheap, because the journal is much smaller without its
+    /// tombstones. This node also does not wait for down members if the journal is full, because
+    /// dropping tombstones frees space.
     fn collect_tombstones(&mut self) {
         let Some(me) = &self.me else { return };
         if self.members.is_empty() && !(self.held.is_empty() && self.peers.is_empty()) {

@@ -11,8 +11,8 @@ use crate::replication::Replication;
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{MemberId, Time};
 
-/// The minimum size limit for a copy of a journal. This minimum lets new members join even if the
-/// other copies have used up `all_journals_bytes_max`.
+/// A copy of a journal may grow to this size even if the other copies have used up
+/// `all_journals_bytes_max`. New members can therefore still join.
 const COPY_BYTES_MIN: usize = 64 << 10;
 
 impl Replication {
@@ -25,8 +25,8 @@ impl Replication {
     /// Returns the maximum size of the copy of `owner`'s journal. Takes O(j) time for j journals.
     ///
     /// The result can exceed `journal_bytes_max`, because a node with a full journal still writes
-    /// entries when it takes over or ends a child. The copy of `owner`'s journal may keep its
-    /// current size, even if other copies use up `all_journals_bytes_max`.
+    /// entries when it takes over or ends a child. Copies of other journals can use up
+    /// `all_journals_bytes_max`, but never force this copy to shrink.
     pub(super) fn copy_bytes_max(&self, owner: &MemberId) -> usize {
         let Some(copy) = self.held.get(owner).map(|held| &held.copy) else { return 0 };
         let all = self.held.values().map(|held| held.copy.size()).fold(0, usize::saturating_add);
@@ -38,9 +38,8 @@ impl Replication {
 
     /// Creates a copy of a connected peer's journal, unless the copy exists.
     ///
-    /// If this node has the maximum number of journals, it first drops the smallest one from an
-    /// incarnation that has never connected to it. Such journals may be forged, and must not crowd
-    /// out a real member's journal.
+    /// A journal may be forged if its owner has never connected to this node. If the number of
+    /// journals is at its limit, this node drops the smallest such journal to make room.
     pub(super) fn admit_peer(&mut self, now: Time, peer: &MemberId) {
         if let Some(held) = self.held.get_mut(peer) {
             held.is_direct = true;

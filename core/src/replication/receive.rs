@@ -15,9 +15,9 @@ use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 /// delta arrives, heartbeats trigger no request, because more deltas may be in flight.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// How long this node waits for the rest of a transfer that has only partly arrived. After
-/// this time, the next heartbeat makes this node request the missing entries. This wait is longer
-/// than [`RETRY_AFTER`], because a peer is probably still sending the rest.
+/// How long this node waits for the rest of an unfinished journal transfer. After this time, the
+/// next heartbeat makes this node request the missing entries. This wait is longer than
+/// [`RETRY_AFTER`], because a peer is probably still sending the rest.
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
 /// How many digests a peer can request in a burst. After a burst, this node answers at most one
@@ -30,8 +30,8 @@ const ANSWERS_MAX: u32 = 8;
 const REPEATS_MAX: u32 = 32;
 const REPEATS_EVERY: Duration = Duration::from_millis(50);
 
-/// How long a journal copy may be ahead of the version that the journal's owner reports, in digest
-/// intervals. After this time, the node fetches the whole journal again.
+/// For how many digest intervals a journal copy may have a higher version than the journal's owner
+/// reports. After this time, the node fetches the whole journal again.
 const AHEAD_INTERVALS_MAX: u32 = 10;
 
 impl Replication {
@@ -73,8 +73,7 @@ impl Replication {
     ///
     /// If the peer lacks entries of this node's own journal, this node pushes the entries. If the
     /// peer has a newer copy of another journal, this node requests the missing entries. If the
-    /// peer's copy of another journal is older, the peer requests the missing entries itself when
-    /// it receives this node's digest.
+    /// peer's copy is older, the peer requests the entries once it receives this node's digest.
     pub fn handle_digest(&mut self, now: Time, from: &MemberId, digest: &Digest) {
         let Some(peer) = self.peer_of(from) else { return };
         let is_too_long = digest.rows.len() > INCARNATIONS_MAX;
@@ -99,8 +98,8 @@ impl Replication {
             self.send_digest(&peer, false);
         }
         let journals: Set<MemberKey> = digest.rows.iter().map(|row| row.member_id.key()).collect();
-        // Treat the digest as a full list of the journals that the sender holds only if it includes
-        // the sender's own journal.
+        // If the digest includes the sender's own journal, treat it as a full list of the sender's
+        // journal copies.
         if journals.contains(&from.key()) {
             for (_, held) in self.held.iter_mut().filter(|(of, _)| !journals.contains(&of.key())) {
                 // The peer lacks this journal, so cancel any pending request to the peer for the
@@ -287,8 +286,8 @@ impl Replication {
         true
     }
 
-    /// Reports that the peer `from` says its copy of this node's journal is ahead of the original.
-    /// The peer may have received forged entries.
+    /// Reports the peer `from` for announcing a version of this node's journal that does not exist
+    /// yet. The peer may have received forged entries.
     fn refuse_head(&mut self, from: &MemberId, claimed: Version) {
         let head = self.own.head();
         self.refuse(from, format!("it has version {claimed} of a journal that ends at {head}"));
@@ -347,8 +346,8 @@ impl Replication {
     }
 
     /// Compares the version of this node's copy of `owner`'s journal with `head`, the version that
-    /// `owner` reports. Fetches the whole journal again if the copy's version stays higher than the
-    /// owner's for [`AHEAD_INTERVALS_MAX`] digest intervals.
+    /// `owner` reports. Fetches the whole journal again if the copy stays ahead of `owner` for
+    /// [`AHEAD_INTERVALS_MAX`] digest intervals.
     fn compare_with_owner(&mut self, now: Time, owner: &MemberId, head: Version) {
         if head < self.acked(owner, owner) {
             // The journal's owner has already reported a later version than `head`, so this message
@@ -372,8 +371,8 @@ impl Replication {
     /// Compares this node's copy of a journal with that of the peer `from`. If the versions match
     /// but the fingerprints (hashes) differ, fetches the whole journal again.
     ///
-    /// If the journal's owner has already reported a matching fingerprint for this version, this
-    /// node ignores the fingerprints of other peers. If this node has a session with the owner, it
+    /// Once the journal's owner has confirmed this node's fingerprint for a version, other peers'
+    /// fingerprints for that version do not count. If this node has a session with the owner, it
     /// fetches the journal from the owner. Otherwise, it fetches the peer's copy, but only with a
     /// probability of one half. If this node and the peer both fetched every time, they would just
     /// swap their copies.
@@ -418,9 +417,9 @@ impl Replication {
             return;
         }
         if held.copy.staged_until().is_some_and(|until| head < until) {
-            // This node has received only part of a multi-delta transfer of the journal, and `peer`
-            // lacks the rest. Abandon the unfinished transfer if no delta has arrived for one
-            // digest interval.
+            // This node has received only the first deltas of a journal transfer, and `peer` lacks
+            // the rest. Abandon the unfinished transfer if no delta has arrived for one digest
+            // interval.
             if now.since(held.last_progress) < interval {
                 return;
             }
@@ -432,9 +431,9 @@ impl Replication {
         }
     }
 
-    /// Requests the entries of `member_id`'s journal above version `need`. Sends nothing if a
-    /// request for this journal has been pending for less than [`RETRY_AFTER`]. The exception is a
-    /// new request to the same peer for a different version.
+    /// Requests the entries of `member_id`'s journal above version `need`. A pending request for
+    /// this journal blocks new requests for [`RETRY_AFTER`]. It does not block a request to the
+    /// same peer for a different version.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.held.get_mut(member_id) else { return };
         if let Some(request) = &held.request

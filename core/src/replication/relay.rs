@@ -48,7 +48,7 @@ const TREES: usize = 2;
 /// ⌈log₂ n⌉ others.
 ///
 /// In the second tree, all members except the writer move to the next place, wrapping around to
-/// place 1. Odd places are leaves, so only the writer relays in both trees.
+/// place 1. Odd places are leaves, so each of these members relays in at most one tree.
 ///
 /// Source: binomial trees are used in the collective operations of message passing, as in Johnsson
 /// and Ho, "Optimum Broadcasting and Personalized Communication in Hypercubes", IEEE Transactions
@@ -131,7 +131,7 @@ impl<'a> RelayTrees<'a> {
         &self.live[(self.first + after_writer) % self.live.len()]
     }
 
-    /// Returns the tree positions to which the member at position `place` relays.
+    /// Returns the tree positions directly below the position `place`.
     fn below(self, place: usize) -> impl Iterator<Item = usize> {
         let count = self.others + 1;
         let end = if place == 0 { count } else { lowest_bit(place).min(count - place) };
@@ -178,19 +178,18 @@ impl Replication {
     }
 
     /// Marks `member_id`'s journal, so that the next call of `relay` forwards its new entries to
-    /// peers. Call this when this node's copy of the journal has new entries, or when an
-    /// acknowledgement has made room in a peer's send window.
+    /// peers. Call it after the local copy of the journal gains entries, or after an
+    /// acknowledgement frees room in a peer's send window.
     pub(super) fn mark_for_relay(&mut self, member_id: &MemberId) {
         if self.is_relaying() && self.me.is_some() {
             self.unrelayed.insert(member_id.clone());
         }
     }
 
-    /// Sends peers the new entries of each journal that `mark_for_relay` has marked since the last
-    /// call.
+    /// Relays the new entries of each journal that `mark_for_relay` has marked since the last call.
     ///
-    /// A peer gets only the entries after the journal version that it last reported. A peer that
-    /// has reported no version gets nothing.
+    /// A peer gets only the entries that are newer than its last reported version. A peer that has
+    /// reported no version gets nothing.
     pub(super) fn relay(&mut self, now: Time) {
         for member_id in core::mem::take(&mut self.unrelayed) {
             let head = self.closed_head(&member_id);

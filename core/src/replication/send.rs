@@ -14,8 +14,8 @@ use crate::types::{MemberId, NodeId, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Message};
 
 /// If the transfer of a journal stalls for this many digest intervals, the receiver drops the
-/// entries of the unfinished transfer. By then, any peer with the missing entries would probably
-/// have announced those entries in a digest.
+/// entries of the unfinished transfer. A peer with the missing entries would probably have
+/// announced them in a digest by then.
 const STAGED_INTERVALS: u32 = 10;
 
 /// Maximum bytes of other members' journals in flight to one peer. The last delta sent may exceed
@@ -103,8 +103,8 @@ impl Stream {
 }
 
 impl Replication {
-    /// Returns `true` if [`handle_flush`](Self::handle_flush) may send a message, or if `outputs`
-    /// still contains actions.
+    /// Returns `true` if [`handle_flush`](Self::handle_flush) may send a message, or if outputs are
+    /// still queued.
     pub fn wants_flush(&self) -> bool {
         self.unsent && !self.peers.is_empty()
             || !self.unrelayed.is_empty()
@@ -181,9 +181,9 @@ impl Replication {
         self.outputs.push_back(ReplicationOutput::Send { to: to.clone(), message });
     }
 
-    /// Sends the next deltas of `member_id`'s journal to a peer, until the send window is full.
-    /// Sending another member's journal also pauses once a total of [`CATCH_UP_BYTES_MAX`] bytes of
-    /// such journals is in flight to the peer.
+    /// Sends the next deltas of `member_id`'s journal to a peer, until the send window is full. The
+    /// journals of other members also share a limit of [`CATCH_UP_BYTES_MAX`] bytes in flight to
+    /// the peer.
     pub(super) fn send_more(&mut self, now: Time, to: &NodeId, member_id: &MemberId) {
         let is_ours = self.me.as_ref() == Some(member_id);
         let silence_ms = if is_ours { 0 } else { self.silence_ms(member_id) };

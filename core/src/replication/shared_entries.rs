@@ -12,7 +12,8 @@ use crate::effect::Effect;
 use crate::types::{Blob, Map, MemberId, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 
-/// The shared entries in all journals on this node. An entry is shared if any member can write it.
+/// The shared entries in all journals on this node. A shared entry is one that every member may
+/// write.
 ///
 /// Two invariants hold. Each entry contains at least one write. If this node's journal may contain
 /// an obsolete write of a key, then the key is in `cleanup_candidates` or in `changed`.
@@ -22,8 +23,9 @@ pub(crate) struct SharedEntries {
     cleanup_candidates: Set<SharedKey>,
     /// The value of each key, as last returned by `poll_change`.
     reported: Map<SharedKey, Blob>,
-    /// The keys that were written since `poll_change` last examined them. One delta can contain
-    /// thousands of writes of one key. `poll_change` examines all these writes at once.
+    /// The keys that were written since `poll_change` last examined them. The set lets
+    /// `poll_change` examine a key only once, even if a delta contains thousands of writes of that
+    /// key.
     changed: Set<SharedKey>,
     pending_cleanup: Option<PendingCleanup>,
     /// Effects that the node has not carried out yet, in order.
@@ -73,7 +75,8 @@ impl SharedEntries {
         None
     }
 
-    /// Adds `key` to `cleanup_candidates` if this node's journal may have obsolete writes of `key`.
+    /// Adds `key` to `cleanup_candidates` if this node's journal has writes of `key` that may need
+    /// a cleanup, such as superseded writes.
     fn find_obsolete(&mut self, me: Option<&MemberId>, key: &SharedKey) {
         self.cleanup_candidates.remove(key);
         let (Some(me), Some(entry)) = (me, self.entries.get(key)) else { return };
@@ -82,8 +85,8 @@ impl SharedEntries {
         if 0 < own && entry.latest().filter(is_final).count() < own {
             self.cleanup_candidates.insert(key.clone());
             // If a delete supersedes values in this node's journal, remove these values
-            // immediately. A peer may drop the delete from its journal once this node has
-            // acknowledged the delete. Any remaining value would then become visible again.
+            // immediately. Otherwise they could reappear, because a peer may drop the delete once
+            // this node has acknowledged it.
             let deleted = entry.outdated(me, |_| false);
             self.effects.extend(deleted.map(|dot| delete(key, dot)));
         }
@@ -176,15 +179,14 @@ impl SharedEntries {
 
     /// Removes obsolete writes from this node's journal.
     ///
-    /// This node removes a delete (a write that deletes its key) in two steps. The first step
-    /// waits until every member has the delete, and the writes that it supersedes are gone from
-    /// all journals. This node then records the head (latest version) of each journal. The second
-    /// step waits until every member has copied all journals up to these heads. No copy of a
+    /// A *delete* is a write that deletes a key. This node removes a delete in two steps. The first
+    /// step waits until every member has the delete, and the writes that it supersedes are gone
+    /// from all journals. This node then records the head (latest version) of each journal. The
+    /// second step waits until every member has copied all journals up to these heads. No copy of a
     /// journal can then bring back a superseded write, so this node removes the delete.
     ///
     /// A write that sets a value also lists the writes that it supersedes. This node removes that
-    /// list in the same two steps. This node removes deletes and lists only up to version `old`
-    /// of its journal.
+    /// list in the same two steps. Deletes and lists stay if their journal version is above `old`.
     pub(crate) fn handle_heartbeat(
         &mut self,
         me: &MemberId,
@@ -225,8 +227,9 @@ impl SharedEntries {
         }
     }
 
-    /// Cleans up the write with the id `dot` in this node's journal. A delete is removed. Any
-    /// other write keeps its value, but loses `seen`, the list of the writes that it replaced.
+    /// Cleans up the write with the id `dot` in this node's journal. Removes the write if it is a
+    /// delete. Any other write keeps its value, but loses `seen`, the list of the writes that it
+    /// replaced.
     fn clean_up(&mut self, me: &MemberId, key: &SharedKey, dot: Dot) {
         let value = self.entries[key].get(me, dot).and_then(|write| write.value.clone());
         self.effects.push_back(if value.is_some() {

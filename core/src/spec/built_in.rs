@@ -32,9 +32,9 @@ impl PlacementStrategy for Placement {
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
             Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
-            // Hysteresis: if `percent` is 110, a member accepts children up to 110% of its fair
-            // share, but keeps them up to 120% (twice the margin). With equal margins, children
-            // would move back and forth whenever a child starts or ends.
+            // The margin for keeping a child is twice the margin for accepting one. If `percent` is
+            // 110, a member keeps children up to 120% of its fair share. With equal margins,
+            // children would move back and forth whenever a child starts or ends.
             Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }
@@ -97,8 +97,7 @@ mod tests {
     use crate::types::Labels;
     use crate::types::NodeId;
 
-    /// Describes a member: whether it can run the new child, how many children it has, and how many
-    /// of them share the new child's `ChildSpec::placement_key`.
+    /// The fields `able`, `children` and `with_same_key` of a `Candidate`.
     type Row = (bool, usize, usize);
 
     /// Returns the index of the member that `placement` chooses, and the indexes of all members

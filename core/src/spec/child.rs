@@ -16,7 +16,7 @@ use crate::types::{Blob, ChildId, Name, Scope};
 /// `kind` can run the child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ChildSpec {
-    /// The kind of the process: the name under which nodes register its code.
+    /// The name under which nodes register the code that the child runs.
     pub kind: String,
     /// The encoded arguments for the start function of the process.
     pub args: Blob,
@@ -97,8 +97,8 @@ pub struct Budget {
     pub failures: u16,
     /// How long a failure counts towards the budget. Default: 30 s.
     pub within: Duration,
-    /// Number of nodes on which the child must exceed its budget before it is quarantined (stays
-    /// stopped until an operator releases it). Default: 3. A value of 0 is treated as 1.
+    /// The child is quarantined once it has exceeded its budget on this many nodes. It then stays
+    /// stopped until an operator releases it. Default: 3. A value of 0 is treated as 1.
     pub nodes: u16,
 }
 

@@ -31,8 +31,8 @@ pub struct Origin {
 /// the custom rule treats two processes as equal, the default order decides.
 ///
 /// After a planned move of a child, the new process wins against the old process under every rule.
-/// In a takeover, a node restarts the child because it considers the child's node down. If the old
-/// process is in fact still running, it wins by default. For example, an isolated node may take
+/// A takeover differs: a node restarts the child because the old process's node seems down. If the
+/// old process is in fact still running, it wins by default. For example, an isolated node may take
 /// over all children, but its new processes lose when it reconnects.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Rank {
@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn older_rank_wins_except_after_planned_moves() {
-        // Sorted from best to worst. A different field decides the order of each adjacent pair.
+        // The ranks go from best to worst. A different field decides the order of each adjacent
+        // pair.
         let ranks = [
             rank(1, 0, 1, 90, "z"),
             rank(1, 0, 0, 10, "a"),

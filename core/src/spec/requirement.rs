@@ -40,7 +40,7 @@ impl Requirement {
     }
 }
 
-/// Why a member cannot run a child. The checks run in the order of the variants.
+/// Why a member cannot run a child. A node checks these reasons in the order listed.
 #[derive(
     Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize, thiserror::Error,
 )]
@@ -81,7 +81,7 @@ impl Exclusion {
         self.ends_runs() || self.allows_runs()
     }
 
-    /// Returns whether a child that already runs on the excluded member must move away.
+    /// Returns whether this exclusion also forces a running child to move off the member.
     pub(crate) fn ends_runs(&self) -> bool {
         matches!(self, Self::Version | Self::Drained)
     }

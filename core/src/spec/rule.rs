@@ -14,8 +14,8 @@ use crate::types::{Blob, IdError, check_text};
 
 /// Bytes that a [`ConflictRule`] can compare to choose between two processes. Default: empty.
 ///
-/// The maximum is 64 bytes. The bytes are set when a child is started or an unsupervised process is
-/// spawned, and never change. All processes that run the same child have the same bytes.
+/// The maximum length is 64 bytes. The bytes are set when a child is started or an unsupervised
+/// process is spawned, and never change. All processes that run the same child have the same bytes.
 #[derive(Clone, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(transparent)]
 pub struct Precedence(Blob);
@@ -25,7 +25,7 @@ impl Precedence {
     ///
     /// # Errors
     ///
-    /// Fails if there are more than 64 bytes. The limit is low because the bytes are replicated
+    /// Fails if `bytes` is longer than 64 bytes. The limit is low because the bytes are replicated
     /// with each claim on a child or a name.
     pub fn new(bytes: impl Into<Blob>) -> Result<Self, IdError> {
         let blob = bytes.into();
@@ -54,8 +54,7 @@ impl<'de> Deserialize<'de> for Precedence {
     }
 }
 
-/// The properties of a process that a [`ConflictRule`] sees. All of them are fixed while the
-/// process runs.
+/// What a [`ConflictRule`] knows about a process. No field changes while the process runs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Contender<'a> {
@@ -89,8 +88,8 @@ impl<'a> Contender<'a> {
 /// treated as equal.
 ///
 /// A rule is cyclic if `a` beats `b`, `b` beats `c`, and `c` beats `a`. Under a cyclic rule, nodes
-/// with the same replicated data still choose the same winner for each child or name. However, if
-/// processes compete for several names, each process can lose at least one name. All of them then
+/// with the same replicated data still choose the same winner for each child or name. However, with
+/// several contested names, every process may lose one of its conflicts. All the processes then
 /// keep running, because a process that loses any conflict cannot make another process stop.
 ///
 /// If the result depends on more than the arguments, nodes can choose different winners, and the
@@ -152,7 +151,7 @@ impl Rule {
     const NEWEST: &'static str = "newest/1";
 
     /// Returns the rule `oldest/1`: the process with the earlier [`Origin`] wins a conflict. The
-    /// origin is the time at which a child was created, or an unsupervised process was spawned.
+    /// origin is the creation time of a child, or the spawn time of an unsupervised process.
     pub const fn oldest() -> Self {
         Self(Kind::Oldest)
     }

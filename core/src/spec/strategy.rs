@@ -16,8 +16,8 @@ use crate::types::{ChildId, Labels, Map, NodeId, check_text};
 ///
 /// With `Ring`, each member computes the placement locally. Any other strategy is normally called
 /// only by the *ring owner*: the member that `Ring` would choose. The ring owner announces the
-/// strategy's choice to the other members, and the chosen member runs the child. Each start with a
-/// strategy other than `Ring` therefore takes one more network delay.
+/// strategy's choice to the other members, and the chosen member runs the child. This announcement
+/// adds one network delay to the start of the child.
 ///
 /// If the chosen member can no longer run the child, the ring owner calls the strategy again.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
@@ -98,8 +98,8 @@ impl Placement {
 /// choose the same member for a child.
 ///
 /// A panic of the strategy unwinds out of [`Node::handle`](crate::Node::handle). The crate `ordu`
-/// catches and logs the panic. A running child then stays on its member. Any other child waits, as
-/// if the strategy had returned `None`.
+/// catches and logs the panic. A running child then stays on its member. A child that is not
+/// running waits, as if the strategy had returned `None`.
 ///
 /// # Example
 ///
@@ -181,7 +181,7 @@ impl<'a> Choice<'a> {
     }
 }
 
-/// The properties of a member that a [`PlacementStrategy`] sees.
+/// What a [`PlacementStrategy`] knows about a member.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Candidate<'a> {
@@ -194,9 +194,9 @@ pub struct Candidate<'a> {
     /// How many children run on the member or are assigned to it, as far as the calling node knows.
     /// The count covers all supervisors, and excludes the child to place.
     pub children: usize,
-    /// How many of `children` have the same supervisor and `ChildSpec::placement_key` as the child
-    /// to place. The count omits children that use `Placement::Ring`. The count is 0 if the child
-    /// to place has no placement key.
+    /// How many children on the member have the same supervisor and `ChildSpec::placement_key` as
+    /// the child to place. The count omits children that use `Placement::Ring`. The count is 0 if
+    /// the child to place has no placement key.
     pub with_same_key: usize,
     /// Whether the member can run the child. The member must have registered the child's process
     /// kind. It must meet the child's requirements, and have room for another child. The child must
@@ -232,8 +232,8 @@ impl UserStrategies {
         self.0.keys().map(|name| &**name)
     }
 
-    /// Returns the strategy called `name`. Returns `None` if the name is unknown, or if
-    /// deserialization has restored only the name and not the implementation.
+    /// Returns the strategy called `name`. Returns `None` if the name is unknown or has no
+    /// implementation. Deserialization restores only the names.
     pub fn code(&self, name: &str) -> Option<&dyn PlacementStrategy> {
         self.0.get(name)?.as_deref()
     }

@@ -23,8 +23,8 @@ pub struct VoterSet {
     /// The voters, 1 to 7 nodes.
     #[serde(deserialize_with = "crate::codec::ordered::set")]
     pub nodes: BTreeSet<NodeId>,
-    /// Hashes of this voter set's predecessors: the first voter set in its history, and up to 15 of
-    /// the most recent voter sets.
+    /// Hashes of this voter set's predecessors: the oldest one, and up to 15 of the most recent
+    /// ones.
     pub lineage: Vec<u64>,
 }
 
@@ -38,7 +38,7 @@ impl VoterSet {
         hash64(&codec::encode(&(self.epoch, &self.nodes)))
     }
 
-    /// Returns the hash of the first voter set in the history of this one.
+    /// Returns the hash of the initial voter set, from which `self` descends.
     fn origin(&self) -> u64 {
         self.lineage.first().copied().unwrap_or_else(|| self.fingerprint())
     }

@@ -24,17 +24,17 @@ const MILLION: u32 = 1_000_000;
 /// voter at a time ([`VoterChange`](crate::VoterChange)).
 ///
 /// Two leases on the same child or name never overlap if these conditions hold:
-/// * All running nodes have the same configuration. To change the lease duration or the voters in
-///   the configuration, first stop all nodes, and wait for the duration that
-///   [`promise`](Self::promise) returns.
+/// * All running nodes have the same configuration. Before you change the configured voters or
+///   lease duration, stop all nodes. Then wait for the duration that [`promise`](Self::promise)
+///   returns.
 /// * The rate of every node's clock deviates from true time by at most `rate_error_ppm`, even while
 ///   the machine sleeps ([`Runtime`](crate::api::transport::Runtime)).
 /// * No two running nodes have the same voter id.
 /// * Every restart of a voter must create a new [`Node`](crate::Node) value. A voter with
 ///   persistent storage must restart with the last record that it stored
-///   ([`VoterStore`](crate::VoterStore)). If the voter set has ever changed, a current or former
-///   voter that loses this record must not restart with its old configuration. Give the node either
-///   a new node id, or the current voter set and its `epoch`.
+///   ([`VoterStore`](crate::VoterStore)). Suppose that the voter set has changed, and a current or
+///   former voter loses this record. Do not restart that node with its old configuration. Give it
+///   either a new node id, or the current voter set and its `epoch`.
 ///
 /// Leases are safe even if clocks show different times or nodes pause. They are also safe if
 /// messages are delayed, lost, duplicated or reordered.
@@ -91,7 +91,7 @@ impl Voters {
     ///
     /// # Errors
     ///
-    /// Returns the first setting that is out of range.
+    /// The error names the first setting that is out of range.
     pub fn check(&self) -> Result<(), VotersError> {
         let (count, most) = (self.nodes.len(), VOTERS_MAX);
         if count == 0 || most < count {

@@ -120,8 +120,8 @@ impl Child {
         self.visible_claims().next().is_some()
     }
 
-    /// Returns the member on which a process of this child has received the state `id`. An earlier
-    /// process of the child handed that state over.
+    /// Returns the member that has received the handover `id`. A handover passes the child's state
+    /// from one process to a later process.
     pub(super) fn recipient_of(&self, id: HandoverId) -> Option<&MemberId> {
         let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
@@ -137,7 +137,7 @@ impl Child {
     }
 
     /// Iterates over the states that earlier processes of the child have handed over, but that no
-    /// process has received. For these states, `recipient_of` returns `None`.
+    /// process has received.
     fn unreceived(&self) -> impl Iterator<Item = &Handover> {
         let claims = self.visible_claims().map(|claim| &claim.entry.includes);
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
@@ -214,13 +214,13 @@ impl Child {
         Some((scope, spec.placement_key.clone()?))
     }
 
-    /// Returns whether the child may still run on a member that this node does not see. Call this
-    /// only if no member that is up claims the child.
+    /// Returns whether the child may still be running on an unreachable member. Call this only if
+    /// no member that is up claims the child.
     ///
     /// A member that seems down may still run a child that it claims. During a network partition, a
-    /// member may also have made a claim that this node has not received. This node assumes such a
-    /// claim if an earlier claim on the child was deleted. It also assumes one if only down members
-    /// store the child's specification.
+    /// member may also have made a claim that this node has not received. This node suspects a
+    /// missing claim if an earlier claim on the child was deleted, or if only down members store
+    /// the child's specification.
     pub(crate) fn may_run_unseen(&self, context: &Context<'_>) -> bool {
         let is_of_others = || {
             self.deleted_claim.is_some()
@@ -242,8 +242,7 @@ impl Child {
     }
 
     /// Returns the reason for the child's next start, the number of failovers, and the number of
-    /// moves since the last failover. If the next start is a failover or a move, it is already
-    /// counted.
+    /// moves since the last failover. The next start counts if it is a failover or a move.
     pub(super) fn succession(&self) -> (StartReason, u32, u64) {
         let Some(last) = self.last_claim() else { return (StartReason::Fresh, 0, 0) };
         let is_lost =
@@ -265,8 +264,8 @@ impl Child {
         visible.find_map(|claim| claim.entry.failure.as_deref())
     }
 
-    /// Returns whether the child's most recent process was lost, because its node failed or its
-    /// lease expired.
+    /// Returns whether the child's most recent process was lost to a node failure or an expired
+    /// lease.
     pub(crate) fn is_lost(&self) -> bool {
         self.succession().0 == StartReason::FailedOver
     }
@@ -333,15 +332,15 @@ impl Child {
         let place = self.placement_key(id);
         let is_able = |node: &&NodeId| self.exclusion(node, candidate_set).is_none();
         self.chosen(candidate_set, |_| true)
-            // Try the hash ring's first choice for this child separately. That member can usually
+            // Fast path: try the hash ring's first choice for this child. That member can usually
             // run the child, and finding it requires no allocation.
             .or_else(|| candidate_set.ring.owner(&place).filter(is_able))
             .or_else(|| candidate_set.ring.candidates(&place).find(is_able))
     }
 
-    /// Returns whether the child is in quarantine. No node starts a quarantined child. A node gives
-    /// up restarting a child that fails there too often. The quarantine begins once `budget.nodes`
-    /// nodes, or all nodes that could run the child, have given up.
+    /// Returns whether the child is in quarantine. No node starts a quarantined child. If a child
+    /// fails too often on a node, that node gives up restarting it. The quarantine begins once
+    /// `budget.nodes` nodes, or all nodes that could run the child, have given up.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
@@ -352,8 +351,8 @@ impl Child {
                 || self.checked_candidates(id, candidate_set).all(is_impossible))
     }
 
-    /// Returns whether the child makes its parent fail. It does if its specification sets
-    /// `escalates` and it is quarantined after too many failures.
+    /// Returns whether the child makes its parent fail. A child with `escalates` set does so when
+    /// too many failures put it in quarantine.
     pub(super) fn escalates(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let escalates = self.active_spec().is_some_and(|spec| spec.escalates);
         escalates && self.is_in_quarantine(id, candidate_set)
@@ -378,14 +377,14 @@ impl Child {
         self.shown_process(rule).flatten()
     }
 
-    /// Returns the process that runs the child. The inner `Option` is `None` if no process runs it
-    /// now. The outer one is `None` if the child has ended or has no specification yet.
+    /// Returns the process that runs the child. Returns `Some(None)` if no process runs it now.
+    /// Returns `None` if the child has ended or has no specification yet.
     pub(crate) fn shown_process(&self, rule: &Rule) -> Option<Option<ProcessId>> {
         self.active_spec().map(|_| self.running(rule))
     }
 
-    /// Returns the child's running process. Unlike `process`, this method also returns a process
-    /// that is still running after the child was recorded as ended.
+    /// Returns the child's running process. Unlike `process`, this method does not check whether
+    /// the child is recorded as ended.
     pub(crate) fn running(&self, rule: &Rule) -> Option<ProcessId> {
         let running = self.best_claim(rule).filter(|claim| claim.entry.running);
         running.map(|claim| claim.rank().process)

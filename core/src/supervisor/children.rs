@@ -29,7 +29,7 @@ const MERGES_MAX: usize = 16;
 /// * `loads` counts the children on each node, according to [`Child::location`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Children {
-    /// The children are boxed, so that the table stays small and grows quickly.
+    /// The children are boxed, so that the table is small and cheap to resize.
     table: Table<ChildKey, Box<Child>>,
     pub(super) unclaimed: Set<ChildKey>,
     reserved: Table<(Scope, Name), Set<ChildKey>>,
@@ -121,11 +121,10 @@ impl Children {
         self.reserved.get(name).into_iter().flatten()
     }
 
-    /// Sets the lookup result for the child `key`.
+    /// Sets the result that a lookup of the child `key` returns.
     pub(super) fn set_shown(&mut self, key: ChildKey, shown: Option<Option<ProcessId>>) {
         if shown.is_some() {
-            // `Self::change` would also update the indexes. Bypass it, because no index depends on
-            // `shown`.
+            // No index depends on `shown`, so bypass `Self::change`, which updates the indexes.
             self.table.get_or_default(&key).shown = shown;
         } else {
             // `Self::change` also removes the child if no journal has an entry for it.

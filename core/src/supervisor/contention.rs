@@ -41,8 +41,8 @@ const STEP: Duration = Duration::from_millis(100);
 pub(super) enum ClaimTurn {
     /// This node is the preferred member for the child, and decides where the child runs.
     Owns,
-    /// This node should claim the child. Members take turns to claim a child, and the members
-    /// before this node have not claimed it in time.
+    /// This node should claim the child. Members take turns to claim a child, and all earlier turns
+    /// have passed without a claim.
     StandsIn,
     /// This node must not claim the child now. Either another member should claim it, or this node
     /// must wait before it requests the child's lease.
@@ -91,8 +91,8 @@ impl Supervisor {
     }
 
     /// Returns whether `node` can claim children of the supervisor `scope`. If the children need
-    /// leases, a remote node must have announced that it can get a lease. The result for the local
-    /// node is always `true`, because its own last announcement may be outdated.
+    /// leases, a remote node must have announced that it can get a lease. For the local node, the
+    /// result is always `true`, because its last announcement may be outdated.
     pub(super) fn can_claim(&self, context: &Context<'_>, scope: Scope, node: &NodeId) -> bool {
         !context.config.is_exclusive(scope)
             || context.candidate_set.can_lease(node)
@@ -124,8 +124,8 @@ impl Supervisor {
         }
     }
 
-    /// Withdraws each pending lease request if another member claims the child and now has an
-    /// earlier turn. A membership change can reorder the turns in which members request a lease.
+    /// Members request a child's lease in an order that depends on the membership. Withdraws each
+    /// pending request if a member that now comes earlier also claims the child.
     pub(crate) fn recheck_requests(&mut self, context: &Context<'_>) {
         for key in self.instance_index.awaiting_lease.clone() {
             self.withdraw_if_outranked(context, key);
@@ -144,17 +144,17 @@ impl Supervisor {
         self.set_phase(number, RunPhase::Starting);
         self.start_or_fetch(context, number, Some(until));
         let child = self.children.child(&key).expect("claimed children are known");
-        // Schedule rebalancing if the hash ring prefers another node for the child. Skip children
-        // that the ring does not place. The journal entry that names their preferred node may
-        // already be deleted.
+        // Schedule rebalancing if the hash ring prefers another node for the child. Skip a child
+        // with another placement strategy, because the journal entry with that strategy's choice
+        // may be gone.
         if is_first && self.is_placed_by_ring(&key) {
             self.misplaced_since =
                 match place_of(child, key.1, context.candidate_set, context.me.node()) {
                     Some(0) => self.misplaced_since,
                     Some(_) => Some(context.now),
-                    // This node no longer qualifies for the child, perhaps only because the child
-                    // has filled it to capacity. Restarting the rebalancing delay would postpone
-                    // other children's moves.
+                    // This node is no longer eligible for the child, perhaps only because the child
+                    // took the node's last capacity. Do not reset the rebalancing timer, because
+                    // that would delay other children's moves.
                     None => self.misplaced_since.or(Some(context.now)),
                 };
         }
@@ -194,8 +194,8 @@ impl Supervisor {
     }
 
     /// Withdraws this node's pending lease request for the child `key` if another member already
-    /// runs the child. Also withdraws it if another member claims the child and ranks before this
-    /// node in `place_of`.
+    /// runs the child. Also withdraws the request if another member claims the child and has an
+    /// earlier turn to request the lease (`place_of`).
     pub(super) fn withdraw_if_outranked(&mut self, context: &Context<'_>, key: ChildKey) {
         if !context.config.is_exclusive(key.0) {
             return;

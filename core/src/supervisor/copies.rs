@@ -16,7 +16,7 @@
 //! A holder deletes a copy when the child has ended, or when the owner reports that the copy is no
 //! longer needed. The owner sends this report to a former holder only after the current holders
 //! have their copies. While no node runs the child, each holder sends its copy to the worker nodes
-//! that the hash ring now selects. This replaces lost copies.
+//! that the hash ring now selects. The new copies replace any lost ones.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -40,8 +40,8 @@ use crate::wire::message::{
 /// the maximum number of copies in one check.
 const SWEEP_MAX: usize = 1_024;
 
-/// The maximum number of bytes of children's saved states that a node offers to other nodes per
-/// heartbeat. These offers replace lost copies of the states.
+/// To replace lost copies, a node offers saved child states to other nodes. This is the limit for
+/// these offers, in bytes per heartbeat.
 const REPAIR_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum size of a child's state that is sent inside a `CopyOffer` message. The receiver
@@ -56,9 +56,9 @@ const UNKNOWN_CHILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// [`UNKNOWN_COPIES_BYTES_MAX`].
 const COPY_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// The bit that distinguishes copy numbers from process numbers. A request for a child's state
-/// contains the number of either a saved copy or the child's previous process. Only copy numbers
-/// have this bit set.
+/// The bit that is set in the number of a saved copy, but never in the number of a process. A
+/// request for a child's state contains the number of either a saved copy or the child's previous
+/// process.
 const COPY_NUMBER_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,8 +68,8 @@ pub(super) struct StateCopy {
 }
 
 impl StateCopy {
-    /// Returns the message that offers this copy to a member. The message includes the state if it
-    /// is small, or if the receiver is this node (`is_local`).
+    /// Returns the message that offers this copy to a member. The message includes the state if the
+    /// state is small or the receiver is this node (`is_local`).
     pub(super) fn offer(&self, (scope, child): ChildKey, is_local: bool) -> Message {
         let state = (is_local || self.state.len() <= INLINE_BYTES_MAX).then(|| self.state.clone());
         Message::CopyOffer(CopyOffer { scope, child, header: self.header, state })
@@ -81,8 +81,8 @@ impl StateCopy {
 pub(super) struct HeldCopies {
     /// For each child, the copy of its state and the arrival time of that copy.
     held: Map<ChildKey, (StateCopy, Time)>,
-    /// For each unclaimed child, the members that have confirmed receipt of this node's copy of its
-    /// state. This node sends the copy while the child is unclaimed.
+    /// While a child is unclaimed, this node sends its copy of the child's state to other members.
+    /// This map lists the members that have confirmed receipt.
     repaired: Map<ChildKey, Set<MemberId>>,
     /// The headers of the state copies that other members have offered and that this node is
     /// fetching in chunks.
@@ -232,9 +232,9 @@ impl Supervisor {
         };
         let known = self.usable_copy(&key).filter(|known| header.version <= known.header.version);
         let known = known.cloned();
-        // Limit the memory for the saved states of unknown children. Ignore an offered state that
-        // exceeds the limit. The sender repeats the offer, and the child's specification has
-        // usually arrived by then.
+        // This node may not know the child's specification yet. Limit the memory for the states of
+        // such children, and ignore an offer that exceeds the limit. The sender repeats the offer,
+        // and the child's specification has usually arrived by then.
         if known.is_none() && is_unknown(self.child(&key)) && !self.copies.reserve(key, bytes) {
             return;
         }
@@ -248,7 +248,7 @@ impl Supervisor {
         }
     }
 
-    /// Handles a chunk of a child's state, if it belongs to a copy that a peer has offered.
+    /// Handles a chunk of a child's saved state that a peer has asked this node to store.
     pub(super) fn handle_offered_chunk(&mut self, now: Time, from: &MemberId, chunk: StateChunk) {
         let key = (chunk.id.scope, chunk.id.child);
         let fetched = self.copies.transfers.handle_chunk(now, from, chunk, &mut self.effects);
@@ -280,8 +280,8 @@ impl Supervisor {
     }
 
     /// Maintains this node's copies of child states. Repeats unanswered requests for chunks of a
-    /// copy, and deletes copies that are no longer needed. Offers the copies of unclaimed children
-    /// to other members, to replace lost copies. Runs at every heartbeat.
+    /// copy, and deletes copies that are no longer needed. Offers the states of unclaimed children
+    /// to other members, in case too few copies remain. Runs at every heartbeat.
     pub(super) fn check_held_copies(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let stalled = self.copies.transfers.stalled(now, config.failure_timeout);
@@ -359,9 +359,9 @@ impl Supervisor {
         }
     }
 
-    /// Checks whether this node's copy of the state of the child `key` is surplus. It is surplus if
-    /// another member runs the child and the hash ring assigns no copy to this node. If
-    /// so, returns that member.
+    /// Returns the member that runs the child `key`, if this node's copy of the child's state is
+    /// surplus. The copy is surplus if the child runs elsewhere and the hash ring assigns no copy
+    /// to this node.
     fn surplus_for(&self, context: &Context<'_>, key: ChildKey) -> Option<MemberId> {
         let child = self.child(&key)?;
         let owner = child.running(&context.config.rule).map(|process| process.member_id);

@@ -26,8 +26,8 @@
 //! * If no chunk of the state arrives within the failure timeout, the target assigns the child back
 //!   to the source. If the source cannot run the child, the target instead starts the child without
 //!   the state.
-//! * If a new process has already started without the state, it fetches the state later and merges
-//!   it. But if that process holds a newer lease than the old process did, the source discards the
+//! * If a new process has already started without the state, it later fetches and merges the state.
+//!   But if that process holds a newer lease than the old process did, the source discards the
 //!   state as outdated.
 
 use alloc::vec::Vec;
@@ -91,8 +91,8 @@ fn send_chunk(to: &MemberId, id: ChunkId, state: &[u8]) -> Option<Effect> {
 
 /// Methods for the source of a move, which is the node that the child leaves.
 impl Supervisor {
-    /// Keeps the state of the process `number`, which has stopped because its child is moving, and
-    /// announces the state in the journal. Call this before deleting the claim on the child.
+    /// Keeps the final state of the process `number` while its child moves to another node.
+    /// Announces the state in the journal. Call this before deleting the claim on the child.
     /// Otherwise, another member could start the child without the state.
     pub(super) fn keep_state(&mut self, context: &mut Context<'_>, number: u64, bytes: Blob) {
         self.include_initial_state(number);
@@ -117,8 +117,8 @@ impl Supervisor {
         self.kept.progress_at = context.now;
     }
 
-    /// Sends the requested chunk of a child's state to `from`, unless another member is about to
-    /// start the child from that state.
+    /// Sends the requested chunk of a child's state to `from`. Sends nothing if a different member
+    /// is about to start the child with that state.
     pub(crate) fn handle_chunk_request(
         &mut self,
         context: &Context<'_>,
@@ -133,9 +133,10 @@ impl Supervisor {
         let state = self.kept.states.get_mut(&(key, id.number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
-            // This node last sent a chunk of the state to `target`. Ignore requests from other
-            // members while `target` claims the child. Also ignore them for one heartbeat interval
-            // after sending the chunk, because the claim may still be in transit.
+            // `target` is the last member to which this node sent a chunk of the state. Ignore
+            // requests from other members while `target` claims the child. Also ignore them for one
+            // heartbeat interval after sending the chunk, because the claim may still be in
+            // transit.
             let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != from && (is_recent || has_claim())
@@ -150,8 +151,8 @@ impl Supervisor {
         self.effects.push_back(send);
     }
 
-    /// Deletes the final state of the stopped process `number` if another process has received that
-    /// state, or if no process can receive it any more.
+    /// Deletes the final state of the stopped process `number` once its handover has succeeded or
+    /// become impossible.
     fn check_kept_state(&mut self, context: &Context<'_>, key: ChildKey, number: u64) {
         let (Some(state), Some(child)) = (self.kept.states.get(&(key, number)), self.child(&key))
         else {
@@ -164,8 +165,8 @@ impl Supervisor {
             self.effects.push_back(Effect::event(event));
             self.kept.progress_at = context.now;
         } else if let Some(reason) = self.loss_of(context, key, child, state) {
-            // If no member can run the child now, it can still start later from the state on this
-            // node's disk. That state is not lost.
+            // Report no loss if no member can run the child now but the state is on this node's
+            // disk. The child can start from that state later.
             let is_stored = state.epoch.is_some() && context.config.has_store;
             if !is_stored || reason != StateLoss::NoEligibleMember {
                 self.report_loss(key, number, reason);
@@ -198,7 +199,7 @@ impl Supervisor {
         } else if !self.is_leaving {
             None
         } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
-            // No member can run the child now. Keep the state for a while anyway, because another
+            // No member can run the child now. Keep its state for a while anyway, because another
             // member may soon announce that it is ready or has free capacity.
             let has_waited = context.config.failure_timeout <= context.now.since(state.since);
             let is_last = context.membership.staying().next().is_none();
@@ -230,15 +231,15 @@ impl Supervisor {
     }
 
     /// Counts the child states that this node has kept for less than `move_timeout`. This node
-    /// keeps the state of a moving child for the child's next node to fetch.
+    /// keeps the state of a moving child so that the destination node can fetch it.
     pub(super) fn recent_handovers(&self, context: &Context<'_>) -> usize {
         let timeout = move_timeout(context.config);
         self.kept.states.values().filter(|state| context.now.since(state.since) < timeout).count()
     }
 
     /// Counts the unfinished handovers of children's states. The count includes each state that
-    /// this node is fetching. It also includes each state that this node still keeps although the
-    /// moved child already runs again.
+    /// this node is fetching. It also includes each state that this node still keeps for a child
+    /// that has moved and already runs again.
     pub(crate) fn pending_handovers(&self) -> usize {
         let runs = |child: &Child| child.visible_claims().any(|claim| claim.entry.running);
         let kept = self.kept_states().filter(|(key, _)| self.child(key).is_some_and(runs));
@@ -246,7 +247,7 @@ impl Supervisor {
     }
 }
 
-/// Methods for the target of a move, which is the node that runs the child next.
+/// Methods for the node that a child moves to (the target).
 impl Supervisor {
     /// Starts the process with the local id `number`. First fetches the state of the child's
     /// earlier process, if that state is needed. `until` is the expiry time of the lease, if the
@@ -275,15 +276,15 @@ impl Supervisor {
         }
     }
 
-    /// Starts to fetch a state for a child's process `number`. Members announce the final states of
-    /// the child's earlier processes. This function picks the latest one that no process has
-    /// received yet. Returns `false` if there is no such state.
+    /// Starts to fetch a state for a child's process `number`. Members announce the final
+    /// states of the child's earlier processes. This function picks the latest state that no
+    /// process has received yet. Returns `false` if there is no such state.
     fn fetch(&mut self, now: Time, number: u64) -> bool {
         let instance = &self.instances[&number];
         let Some(child) = self.children.child(&instance.key) else { return false };
         let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
-        // If the child replicates its state to other members, ignore the states from earlier runs
-        // of the child. Only replicated states have a `version`.
+        // A state has a `version` only if the child replicates it to other members. Ignore such a
+        // state if it comes from an earlier run of the child.
         let open =
             open.filter(|of| of.entry.version.is_none_or(|of| instance.claim.epoch <= of.epoch));
         let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
@@ -321,15 +322,15 @@ impl Supervisor {
     pub(super) fn end_fetch(&mut self, context: &mut Context<'_>, key: ChildKey, number: u64) {
         let until = context.leases.held_until(&ClaimKey::Child(key.0, key.1));
         if until.is_none() && context.config.is_exclusive(key.0) {
-            // The lease expired while the node handled the current input. Do not start the process,
-            // because the node is about to withdraw its claim on the child.
+            // The child's lease expired while the node handled the current input. Do not start the
+            // process, because the node is about to withdraw its claim on the child.
             return;
         }
         self.set_phase(number, RunPhase::Starting);
         self.emit_start(context, number, until);
     }
 
-    /// Records in the claim of the process `number` which handed-over state the process started
+    /// Updates the claim of the process `number` with the id of the state that the process started
     /// from. Returns `false` if the process received no state from an earlier process, or if the
     /// state is already recorded.
     pub(super) fn include_initial_state(&mut self, number: u64) -> bool {
@@ -337,9 +338,9 @@ impl Supervisor {
         instance.initial_state.take().map(|id| self.include(number, id)).is_some()
     }
 
-    /// Marks the handed-over state `id` as received, in the claim of the process `number`. The
-    /// state's sender can then delete the state. Also marks the earlier states that `id` was
-    /// derived from, and unmarks states that their senders have deleted.
+    /// Records in the claim of the process `number` that it has received the child state `id`. The
+    /// state's sender can then delete the state. Also adds the earlier states that `id` derives
+    /// from, and removes states that no longer exist.
     fn include(&mut self, number: u64, id: HandoverId) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let Some(child) = self.children.child(&instance.key) else { return };
@@ -351,9 +352,9 @@ impl Supervisor {
         includes.dedup();
     }
 
-    /// Adds to the claim of the process `number` the ids of the handed-over states that the child's
-    /// other claims list. Call this after the process has won a conflict and merged the loser's
-    /// state.
+    /// Each claim lists the handed-over states that its process has received. Adds the lists of the
+    /// child's other claims to the claim of the process `number`. Call this after the process has
+    /// won a conflict and merged the loser's state.
     pub(super) fn include_rivals(&mut self, number: u64) {
         let Some(child) = self.child(&self.instances[&number].key) else { return };
         let ids = child.visible_claims().flat_map(|claim| &claim.entry.includes);
@@ -376,8 +377,8 @@ impl Supervisor {
         let phase = self.instances[&number].phase;
         if phase == RunPhase::Fetching {
             // Withdraw this node's claim on the child if the child's state can no longer be
-            // fetched, or if another member runs the child. A member that runs the child may
-            // already have received the state.
+            // fetched, or if another member runs the child. That member may already have received
+            // the state.
             if !(is_open || self.recoveries.contains(&key)) || has_running_rival {
                 self.withdraw_request(number);
             }
@@ -445,8 +446,8 @@ impl Supervisor {
         let Some(child) = self.children.child(&key) else { return };
         if self.is_leaving && child.has_just_moved_from(context.me.node()) {
             // A child has moved, so restart the timeout for discarding the states of the other
-            // moving children. Stateless children count too. They can delay the others, because the
-            // receiving node starts only a few children at once.
+            // moving children. Do so for a stateless child too: its start can delay other moves,
+            // because a node starts only a few children at once.
             self.kept.progress_at = context.now;
         }
         if child.handovers.is_empty()

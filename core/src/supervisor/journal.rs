@@ -40,8 +40,8 @@ impl Supervisor {
             let is_disputed = known.is_some_and(|known| *known != entry);
             if known.is_none_or(|known| is_before(&entry, known)) {
                 if known.is_some_and(|known| known.spec != entry.spec) {
-                    // Lookups would otherwise keep returning the previous specification. Clear
-                    // `shown`, so that `reconcile` publishes the new specification to lookups.
+                    // Clear `shown`, so that `reconcile` publishes the new specification to
+                    // lookups.
                     child.shown = None;
                 }
                 child.spec = Some(entry);
@@ -84,8 +84,8 @@ impl Supervisor {
         waiting
     }
 
-    /// Handles a change of the child `key`. Updates this node's journal and the child's lookup
-    /// result. Starts or stops the child if necessary.
+    /// Handles a change of the child `key`. Updates this node's journal, and the result of looking
+    /// up the child. Starts or stops the child if necessary.
     pub(crate) fn reconcile(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let is_unclaimed = self.children.unclaimed.contains(&key);
         if !is_unclaimed {
@@ -124,8 +124,8 @@ impl Supervisor {
             self.copies.remove(key, &mut self.effects);
             if is_specified_here {
                 // Each member that deletes the specification must also record in its own journal
-                // that the child has ended. A record in only one journal could be lost, and a
-                // process of the child would then keep running.
+                // that the child has ended. If the only such record were lost, a process of the
+                // child would keep running.
                 self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1), &end));
                 let spec = Key::Spec(key.0, key.1);
                 self.effects.push_back(Effect::delete(&spec, DeletionReason::Ended));
@@ -199,8 +199,8 @@ impl Child {
             && why != DeletionReason::Ungranted
             && self.deleted_claim.as_ref().is_none_or(|last| last.epoch <= deleted.epoch)
         {
-            // A claim that never got its lease (`Ungranted`) is not recorded here, because no
-            // process ran under that claim.
+            // Skip a claim that never got its lease (`Ungranted`), because no process ran under
+            // that claim.
             self.deleted_claim = Some(deleted);
         }
     }
@@ -231,8 +231,8 @@ impl Child {
         self.handovers.iter().any(|known| (&known.member_id, known.number) == (member_id, number))
     }
 
-    /// Returns whether this child already has at least [`HANDOVERS_MAX`] handovers (states saved
-    /// for a move), including one from `member_id`. If so, `member_id` must not add another.
+    /// Returns whether `member_id` must not add another handover (a state saved for a move) to this
+    /// child. [`HANDOVERS_MAX`] does not apply to a member's first handover.
     pub(crate) fn is_full_for(&self, member_id: &MemberId) -> bool {
         HANDOVERS_MAX <= self.handovers.len()
             && self.handovers.iter().any(|known| known.member_id == *member_id)

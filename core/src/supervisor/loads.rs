@@ -8,7 +8,7 @@ use crate::types::{Blob, Map, NodeId, Scope};
 /// placement strategy can spread them over the members.
 pub(crate) type PlacementGroup = (Scope, Blob);
 
-/// The node and the `PlacementGroup` of a child, as counted in [`Loads`].
+/// The node and the `PlacementGroup` under which [`Loads`] counts a child.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ChildLocation {
     /// The node that claims the child. For an unclaimed child, this is the node that the placement

@@ -115,8 +115,7 @@ pub(crate) struct Supervisor {
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
-    /// Up to about half of the map's allocated slots are empty. The values are boxed, so that an
-    /// empty slot costs only a pointer.
+    /// The values are boxed to save memory, because up to about half of the map's slots are empty.
     instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
     kept: KeptStates,
@@ -124,21 +123,23 @@ pub(crate) struct Supervisor {
     copies: HeldCopies,
     saves: Saves,
     recoveries: Recoveries,
-    /// Processes of earlier incarnations of this node that were told to stop, but may still run.
+    /// Processes left over from this node's earlier incarnations. They were told to stop, but may
+    /// still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
-    /// Unclaimed children that cannot start because another process has registered their name. The
-    /// value is a deadline: the child ends if its name is still taken at that time.
+    /// Children that cannot start because another process has registered their name. The value is a
+    /// deadline: the child ends if its name is still taken at that time.
     blocked_by_name: Map<ChildKey, Time>,
-    /// The children that have exceeded their restart budget on this incarnation of the node. The
-    /// value is the child's new process on another node, and the time when this node first saw it.
+    /// The children that have exceeded their restart budget on this incarnation of the node. Each
+    /// child maps to its new process on another node, and the time when this node first saw that
+    /// process.
     replacement_runs: Map<ChildKey, Option<(ProcessId, Time)>>,
     /// The time at which this node began to wait before rebalancing (moving children to other
-    /// nodes). A membership change restarts the wait. `None` if all children on this node belong
-    /// here.
+    /// nodes). A membership change restarts the wait. `None` if no child needs to move away from
+    /// this node.
     misplaced_since: Option<Time>,
     is_leaving: bool,
-    /// For each unclaimed child: when this node next checks whether to claim the child, and the
-    /// back-off between lease requests.
+    /// For each unclaimed child: a timer, and the back-off between lease requests. When the timer
+    /// fires, this node checks whether to claim the child.
     lease_retries: LeaseRetries<ChildKey>,
     /// Unclaimed children that cannot start yet, because this node has too many pending lease
     /// requests.
@@ -262,8 +263,8 @@ impl Supervisor {
         self.recheck_placement(self.misplaced_since.unwrap_or(now));
     }
 
-    /// Returns whether this node may start children now and has unclaimed children left to
-    /// consider.
+    /// Returns whether this node may start children now, and still has to check children that no
+    /// node has claimed.
     pub(crate) fn may_place(&self, candidate_set: &CandidateSet) -> bool {
         (!self.due.is_empty() || self.next_recheck.is_some())
             && self.instance_index.starting.len() < self.starts_at_once
@@ -277,8 +278,8 @@ impl Supervisor {
     }
 
     /// Offers saved child states to other members, and queries members for the states of children
-    /// that are about to start. Runs after the node has handled an `Input`, so that one query
-    /// covers many children.
+    /// that are about to start. The node defers this call to the end of an `Input`, to batch many
+    /// children into one query.
     pub(crate) fn send_copies(&mut self, context: &mut Context<'_>) {
         if self.recoveries.is_due() {
             self.send_queries(context);
@@ -354,8 +355,8 @@ impl Supervisor {
     }
 
     /// Records that the process `number` has merged the state of a process that lost a conflict.
-    /// The winner's claim gets a higher `epoch` than all other claims on the same child. The epoch
-    /// counts the child's runs.
+    /// The claim of `number` gets a higher `epoch` (run counter) than all other claims on the same
+    /// child.
     pub(crate) fn handle_merged(&mut self, number: u64) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
         let known = self.children.child(&instance.key).map_or(0, Child::epoch);
@@ -368,8 +369,8 @@ impl Supervisor {
     /// the children of `scope`. To start a child, this node needs a quorum of members that are not
     /// suspected to have failed.
     ///
-    /// This method skips processes that have lost a conflict with a duplicate, because the winner
-    /// needs their state.
+    /// This method leaves the losing process of a conflict alone, because the winning process needs
+    /// its state.
     pub(crate) fn handle_quorum(&mut self, scope: Scope, tally: Tally) {
         if tally.is_met_without_suspects {
             self.next_recheck = self.children.unclaimed.first().copied();
@@ -398,8 +399,8 @@ impl Supervisor {
     }
 
     /// Returns the number of processes on this node that are not in the phase
-    /// [`RunPhase::Running`]. The count also includes processes that wait to stop until their
-    /// nested children have stopped.
+    /// [`RunPhase::Running`]. A running process also counts if it is due to stop after its nested
+    /// children.
     pub(crate) fn not_running(&self) -> usize {
         self.instance_index.not_running.len()
     }

@@ -18,8 +18,8 @@ use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, NodeId, Scope, hash64};
 use crate::wire::entry::{DeletionReason, SharedKey};
 
-/// Draining this node or rolling out new code raises the limit on simultaneous child moves to at
-/// least this number.
+/// The limit on simultaneous child moves is at least this high while this node is drained or new
+/// code is rolled out.
 const ORDERED_AT_ONCE: usize = 100;
 
 impl Supervisor {
@@ -27,9 +27,9 @@ impl Supervisor {
     /// moves are sorted by child id. The plan treats the node in `without` as if it had left the
     /// cluster.
     ///
-    /// A child with `ChildSpec::stays` set is exempt from rebalancing. Only `without`, a node drain
-    /// or a rollout of new code can force it to move. Takes O(c) time, where c is the number of
-    /// children of all supervisors.
+    /// A child with `ChildSpec::stays` set is exempt from rebalancing. Such a child moves only off
+    /// the node `without`, or for a node drain or a rollout of new code. Takes O(c) time, where c
+    /// is the number of children of all supervisors.
     pub(crate) fn plan(
         &self,
         scope: Scope,

@@ -32,8 +32,8 @@ impl Supervisor {
     /// stopped.
     ///
     /// The node waits for the nested children only up to a time limit. The limit is the failure
-    /// timeout plus the longest grace period at each nesting level. The failure timeout gives other
-    /// nodes time to learn that the nested children must stop.
+    /// timeout plus one grace period per nesting level, the longest of that level. The failure
+    /// timeout gives other nodes time to learn that the nested children must stop.
     pub(super) fn stop_nested_first(&mut self, now: Time, number: u64, reason: StopReason) {
         let Some(instance) = self.instances.get(&number) else { return };
         if instance.deferred_stop.is_none() {
@@ -43,8 +43,8 @@ impl Supervisor {
         self.check_deferred_stop(now, number);
     }
 
-    /// Carries out a deferred stop of the process `number` once its nested children have stopped,
-    /// or the deadline in `deferred_stop` has passed.
+    /// Carries out a deferred stop of the process `number` if its nested children have stopped or
+    /// the deadline has passed.
     pub(super) fn check_deferred_stop(&mut self, now: Time, number: u64) {
         let Some(instance) = self.instances.get(&number) else { return };
         let Some((at, reason)) = instance.deferred_stop.clone() else { return };
@@ -94,11 +94,11 @@ impl Supervisor {
         nested.collect()
     }
 
-    /// Fails each parent on this node if one of its nested children sets `escalates` and is in
-    /// quarantine. A child is in quarantine when it has failed so often that no node starts it.
+    /// Makes a local parent process fail if a nested child with `escalates` set is in quarantine. A
+    /// child is in quarantine when it has failed so often that no node starts it.
     ///
-    /// A quarantine depends on which members could still run the child, so it can begin when the
-    /// membership changes. The node therefore calls this method at every heartbeat.
+    /// A quarantine can also begin when the last member that could still run the child is gone. The
+    /// node therefore calls this method at every heartbeat.
     pub(crate) fn escalate(&mut self, candidate_set: &CandidateSet) {
         let parents = self.children.given_up().filter_map(|(key, child)| {
             // Check first that the parent runs on this node, because `escalates` is expensive.

@@ -12,10 +12,9 @@
 //! ```
 //!
 //! All nodes must agree on the chosen member, because two nodes with different choices could each
-//! wait for the other to start the child. The nodes therefore read the choice only from the
-//! journals of members that are up. Every node has these journals, even a node that has just
-//! joined. If the chosen member can no longer run the child, the ring owner calls the strategy
-//! again.
+//! wait for the other to start the child. Even a node that has just joined has the journals of all
+//! members that are up. The nodes therefore read the choice only from these journals. If the chosen
+//! member can no longer run the child, the ring owner calls the strategy again.
 //!
 //! If a child needs a lease, the chosen member may fail to get it. Once the child has been
 //! unclaimed for a fifth of the lease duration, another member that the strategy accepts may claim
@@ -78,9 +77,9 @@ impl Supervisor {
         spec.is_none_or(|entry| entry.spec.placement.is_ring())
     }
 
-    /// Claims the unclaimed child `key` if it is this node's turn, or ends the child if it cannot
-    /// start. If another process holds the child's name, this node waits for the name before it
-    /// ends the child. `end` is the deadline of that wait, or `None` if no wait has begun.
+    /// Claims the unclaimed child `key` if it is this node's turn. Ends the child if it cannot
+    /// start. If another process holds the child's name, this node first waits for the name to
+    /// become free. `end` is the deadline of that wait, or `None` if no wait has begun.
     fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey, end: Option<Time>) {
         let tally = context.quorums.tally(key.0);
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
@@ -101,9 +100,8 @@ impl Supervisor {
         match turn {
             ClaimTurn::Owns => (),
             // The preferred member for the child has not claimed it in time, so this node claims
-            // it. The exception is a `Temporary` child that has lost its process through a node
-            // failure or an expired lease. Such a child never restarts, and the preferred member
-            // ends it.
+            // it. A `Temporary` child is an exception: it never restarts after a node failure or an
+            // expired lease. The preferred member marks it as failed.
             ClaimTurn::StandsIn if !lost || spec.restart != Restart::Temporary => {
                 return self.claim_if_free(context, key, turn);
             }
@@ -126,16 +124,16 @@ impl Supervisor {
             return self.claim_if_free(context, key, turn);
         };
         if child.may_run_unseen(context) {
-            // Another process holds the child's name. Do not end the child, because it may still
-            // run on a member that this node does not see. Once that member is reachable, conflict
-            // resolution decides which of the two processes keeps the name.
+            // Another process holds the child's name. Do not end the child, because it may still be
+            // running on an unreachable member. Once that member is reachable, conflict resolution
+            // decides which of the two processes keeps the name.
             return;
         }
         // Another process holds the child's name. Wait before ending the child, because this node's
         // information may be stale. The child may already run elsewhere, or the other process may
-        // have released the name. Skip the wait only if this node sees all members, the name's
-        // holder runs here, and the child is new. A child older than the failure timeout may run in
-        // another cluster that this node is just discovering.
+        // have released the name. Skip the wait only if this node sees all members and runs the
+        // name's holder. The child must also be younger than the failure timeout. An older child
+        // may run in another cluster that this node is just discovering.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let is_certain = u128::from(age_ms) < self.detection_time.as_millis()
@@ -167,10 +165,10 @@ impl Supervisor {
         if let Some((scope, name)) = spec.name.clone()
             && context.claim_index.processes(&ClaimKey::Name(scope, name)).next().is_some()
         {
-            // Each member requests the child's lease after a different delay. Restart this node's
-            // delay while another process holds the child's name. Otherwise all delays could expire
-            // in the meantime. When the name became free, all members would then request the lease
-            // simultaneously.
+            // Each member requests the child's lease after a different delay. Do not let this
+            // node's delay begin while another process holds the child's name. Otherwise all delays
+            // could expire in the meantime. When the name became free, all members would then
+            // request the lease simultaneously.
             self.lease_retries.stop_waiting(&key);
             return;
         }
@@ -204,8 +202,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether this node has already assigned another child with the same name as `key` to
-    /// a member. The assignment counts only if that member can still claim the other child.
+    /// Returns whether this node has already chosen a member for another child with the same name
+    /// as `key`. The choice counts only if that member can still claim the other child.
     fn has_assigned_rival(&self, context: &Context<'_>, key: ChildKey) -> bool {
         let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let reservers = spec.name.iter().flat_map(|name| self.children.reservers(name));
@@ -231,7 +229,8 @@ impl Supervisor {
     }
 
     /// Records that no member can run the child `key`. To avoid duplicates, only one member emits
-    /// `ChildStranded`, and only once. That member is the child's first on the hash ring.
+    /// `ChildStranded`, and only once. That member is the first candidate for the child on the hash
+    /// ring.
     fn mark_stranded(&mut self, context: &Context<'_>, key: ChildKey) {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let is_new =
@@ -244,10 +243,9 @@ impl Supervisor {
         }
     }
 
-    /// Calls the placement strategy of the child `key`, and returns the chosen member, if any. If
-    /// the preferred member has not claimed the child in time ([`ClaimTurn::StandsIn`]), the
-    /// strategy can only choose this node. If the strategy is not registered on this node, returns
-    /// this node.
+    /// Calls the placement strategy of the child `key`, and returns the chosen member, if any.
+    /// [`ClaimTurn::StandsIn`] means that the preferred member has not claimed the child in time.
+    /// This node is then the only choice. Returns this node if the strategy is not registered here.
     fn choose(&mut self, context: &Context<'_>, key: ChildKey, turn: ClaimTurn) -> Option<NodeId> {
         let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         let me = context.me.node();
@@ -274,8 +272,8 @@ impl Supervisor {
 
 /// Returns a `Candidate` for each member, as input to the placement strategy of `child`. The
 /// candidates are in the hash ring's order of preference for the child. The callback `is_able`
-/// decides whether a member can run the child. The callback also receives any reason to exclude the
-/// member.
+/// decides whether a member can run the child. Its second argument is the reason to exclude the
+/// member, if there is one.
 pub(crate) fn describe_candidates<'a>(
     key: ChildKey,
     child: &'a Child,
@@ -312,7 +310,7 @@ fn is_held_here(context: &Context<'_>, name: Option<&(Scope, Name)>) -> bool {
 /// Returns `None` if no other process holds the name.
 ///
 /// `was_blocked` tells whether the child has already been waiting for the name to become free. If
-/// it is `false`, the function ignores claims on the name by processes that have never run.
+/// not, the function ignores the claims of processes that have never run.
 pub(super) fn name_conflict_outcome(
     claim_index: &ClaimIndex,
     key: ChildKey,

@@ -32,9 +32,8 @@ impl Supervisor {
         self.drop_instance(number, DeletionReason::GivenUp);
     }
 
-    /// Called when the child `key` may run again on a node where it had restarted too often. If the
-    /// child now runs on this node, schedules rebalancing, because placement may prefer the other
-    /// node.
+    /// Called when the child `key` may return to a node where it had restarted too often. Placement
+    /// may prefer that node, so this method schedules rebalancing if the child runs here.
     pub(crate) fn handle_release(&mut self, now: Time, key: &ChildKey) {
         if self.process_of(key).is_some() {
             self.misplaced_since.get_or_insert(now);

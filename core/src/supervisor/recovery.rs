@@ -96,7 +96,8 @@ impl Recovery {
     }
 
     /// Returns all states that the child could start from. These are the copies that members have
-    /// reported, this node's copy `own`, and states from planned moves.
+    /// reported, this node's copy `own`, and the states that the child's earlier processes have
+    /// handed over.
     fn sources(&self, me: &MemberId, own: Option<CopyHeader>, child: &Child) -> Vec<Source> {
         let answers = self.answers.iter().map(|(member_id, header)| (member_id, *header));
         let copies = answers.chain([(me, own)]).filter_map(|(member_id, header)| {
@@ -189,8 +190,8 @@ impl Supervisor {
         let is_complete = match &recovery.chosen {
             Some(source) => !context.visible.contains(&source.member_id),
             None => {
-                // If the child is moving, its previous node still keeps the latest state and can
-                // hand it over. So wait only for connected members to report their copies.
+                // A moving child can get its latest state from its previous node. It therefore need
+                // not wait for disconnected members to report their copies.
                 let is_move = self.child(&key).is_some_and(|of| 0 < of.open_handovers().count());
                 let is_awaited = |of: &MemberId| !is_move || context.membership.is_open(of.node());
                 // The time limit is long enough to detect the crash of a member.
@@ -204,8 +205,8 @@ impl Supervisor {
         }
     }
 
-    /// Chooses another copy of the saved state of the child `key`, because the member `source` has
-    /// not sent the copy that this node chose earlier.
+    /// Chooses another copy of the saved state of the child `key`, after the member `source` has
+    /// failed to send its copy.
     pub(super) fn skip_copy(
         &mut self,
         context: &mut Context<'_>,
@@ -228,8 +229,8 @@ impl Supervisor {
         sources.retain(|Source { member_id, .. }| {
             context.visible.contains(member_id) && !recovery.silent.contains(member_id)
         });
-        // Among equal versions, prefer the state that the child's previous node offers for a
-        // planned move. That node keeps the state until it is fetched.
+        // Among equal versions, prefer a handed-over state over a saved copy. The child's previous
+        // node keeps the handed-over state until another node fetches it.
         let rank = |of: &Source| (of.version, of.saved_at.is_none(), of.member_id == *context.me);
         let chosen = sources.into_iter().max_by_key(rank);
 
@@ -258,8 +259,9 @@ impl Supervisor {
         }
     }
 
-    /// Ends the search for the newest saved copy of a child's state, because the child's process
-    /// `number` starts now. If the process starts from a saved copy, returns the age of that copy.
+    /// Ends the search for the newest saved copy of a child's state. Called when the process
+    /// `number` starts to run the child. If the process starts from a saved copy, returns the age
+    /// of that copy.
     pub(super) fn end_recovery(
         &mut self,
         context: &mut Context<'_>,
@@ -274,7 +276,8 @@ impl Supervisor {
         let age = saved_at.map(|at| now.as_millis().saturating_sub(at.as_millis()));
         let age = age.map(Duration::from_millis);
         // A `Temporary` child never fails over, so its start reason stays `Fresh` even if a saved
-        // state exists. That state can come from a process that still runs on an unseen member.
+        // state exists. The process that saved the state may still run on a member that this node
+        // cannot see.
         let may_fail_over = instance.spec.restart != Restart::Temporary;
         if instance.reason == StartReason::Fresh && recovery.chosen.is_some() && may_fail_over {
             // The recovered state proves that the child has run before. All nodes that knew of that

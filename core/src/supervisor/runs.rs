@@ -34,8 +34,8 @@ pub(crate) struct Instance {
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
-    /// Identifies the state that the process started from, if an earlier process of the child
-    /// handed that state over. The field becomes `None` once `claim.includes` records the id.
+    /// The id of the state that this process started from, if an earlier process of the child
+    /// handed that state over. The field becomes `None` once the id has moved to `claim.includes`.
     pub(crate) initial_state: Option<HandoverId>,
     /// The number of failed runs in a row. The number is reset if a run lasts at least as long as
     /// the maximum back-off.
@@ -46,8 +46,8 @@ pub(crate) struct Instance {
     pub(crate) has_run: bool,
     /// The time at which the current process started.
     pub(crate) since: Time,
-    /// Set while a stop of the process is delayed until its nested children have stopped. The pair
-    /// is the deadline of the delay and the reason to stop the process.
+    /// Set while the process waits for its nested children to stop first. The pair is the deadline
+    /// of this wait and the reason to stop the process.
     pub(crate) deferred_stop: Option<(Time, StopReason)>,
 }
 
@@ -92,8 +92,8 @@ pub(crate) enum AfterStop {
     /// This node removes the child's `Instance`, and deletes its claim on the child with the given
     /// reason.
     Removed(DeletionReason),
-    /// The process has lost a conflict. This node keeps the child's `Instance` until the winner has
-    /// merged the loser's state.
+    /// The process has lost a conflict. This node keeps the `Instance` until the winning process
+    /// has merged this process's state.
     Frozen,
     Restarted,
     /// The stop is handled as a failure of the child.
@@ -111,8 +111,8 @@ impl Instance {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(super) struct InstanceIndex {
     pub(super) by_child: Map<ChildKey, u64>,
-    /// The process numbers of the local children that are not in `RunPhase::Running`. Also includes
-    /// the children that delay their stop until their nested children have stopped.
+    /// The process numbers of the local children that are not in `RunPhase::Running`. The set also
+    /// includes children that must stop, but first wait for their nested children to stop.
     pub(super) not_running: Set<u64>,
     /// The process numbers of the local children that are starting, or are fetching their state.
     pub(super) starting: Set<u64>,
@@ -192,9 +192,9 @@ impl Supervisor {
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
                 let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
-                // The process has lost a conflict, and the winner will merge its final state. The
-                // final state includes any earlier state that was handed over to the process. List
-                // the earlier state in the process's claim, so that the winner does not merge it
+                // The process has lost a conflict. The winner will merge the loser's final state,
+                // which builds on any handed-over state that the loser started from. List the
+                // handed-over state in the loser's claim, so that the winner does not merge it
                 // twice.
                 let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
                 if fits && self.include_initial_state(number) {
@@ -263,8 +263,9 @@ impl Supervisor {
         let includes = Vec::new();
         let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
         if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
-            // After a failed fetch of its state, the child was assigned to a member regardless of
-            // the hash ring. The ring may prefer another node, so schedule rebalancing.
+            // A node failed to fetch the child's state, and assigned the child to another member
+            // regardless of the hash ring. The ring may prefer another node, so schedule
+            // rebalancing.
             self.misplaced_since = Some(context.now);
         }
         let instance = Instance {
@@ -335,14 +336,14 @@ impl Supervisor {
             Restart::Transient => !has_failed,
             Restart::Temporary => true,
         };
-        // Do not restart a process that this node had already decided to stop. The node was only
-        // waiting for the nested children of the process to stop first.
+        // Do not restart a process that this node had already decided to stop. That stop was
+        // deferred until the nested children had stopped.
         if !is_last && !is_stopping {
             return self.back_off(context, number, end);
         }
         if is_last {
-            // Record that the child has ended before deleting the claim, so that no other node
-            // starts the child again.
+            // Mark the child as ended first. Otherwise, deleting the claim would let another node
+            // start the child again.
             self.end(context, key, end);
         }
         self.drop_instance(number, DeletionReason::Ended);

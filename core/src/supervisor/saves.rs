@@ -1,4 +1,4 @@
-//! Replicates the states that processes save. The members that keep a copy are its *holders*.
+//! Replicates the states that processes save. A *holder* is a member that keeps a copy of a state.
 //!
 //! This node sends only one saved state of each child at a time. If the child's process saves more
 //! states meanwhile, this node later sends only the newest of these states.
@@ -17,8 +17,8 @@ use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time, WallTime};
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{CopyHeader, CopyId, CopyVersion, Message};
 
-/// The maximum number of children with an unconfirmed copy in transit. This also limits the bytes
-/// in the send queues, because each holder gets only a `CopyOffer` of limited size. The holder
+/// The maximum number of children with a sent but unconfirmed copy of their state. This also
+/// limits the bytes in the send queues, because a `CopyOffer` has a limited size. The receiver
 /// fetches a large state separately.
 const IN_TRANSIT_MAX: usize = 512;
 
@@ -29,18 +29,18 @@ const IN_TRANSIT_MAX: usize = 512;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Saves {
     by_child: Map<ChildKey, Save>,
-    /// The children for which this node must send the saved state to other members. Either the
-    /// state is new, or the set of members that keep a copy may have changed.
+    /// The children with a saved state that this node must send to other members. A child enters
+    /// this set when its state is new, or when its copies may belong on different members.
     due: Set<ChildKey>,
     /// The children for which this node has sent a copy of the state and still waits for
     /// confirmation. The value is the time of the last send.
     in_transit: Map<ChildKey, Time>,
-    /// The children with a saved state that may not have reached enough members yet. This happens
-    /// when a child has just started or the membership has changed.
+    /// The children with a saved state that may not have reached enough members yet. A child is
+    /// added at its first save on this node, and whenever members or sessions change.
     incomplete: Set<ChildKey>,
-    /// The children with a newer saved state on another member, from another process of the child.
-    /// Each value holds the highest reported version, and the time when this node first learned of
-    /// a newer state.
+    /// The children for which a member has reported a newer state, saved by another process. Each
+    /// value holds the highest reported version, and the time when this node first learned of a
+    /// newer state.
     outranked: Map<ChildKey, (CopyVersion, Time)>,
 }
 
@@ -56,8 +56,8 @@ struct Save {
     /// The members that must keep a copy, including this node. A member maps to `true` once it has
     /// confirmed that it has `current`.
     holders: Map<MemberId, bool>,
-    /// The sequence number of the last copy that all `holders` have confirmed, and the number of
-    /// those holders, not counting this node.
+    /// The last copy that all `holders` have confirmed, as a pair: its sequence number, and the
+    /// number of holders other than this node.
     confirmed: Option<(u64, usize)>,
 }
 
@@ -111,8 +111,8 @@ impl Instance {
 }
 
 impl Supervisor {
-    /// Handles a request to save the state of the process `number`. Returns the key of the child
-    /// and the sequence number of the latest save, or `None` if the process has never saved.
+    /// Handles a request to save the state of the process `number`. Returns the child's key and the
+    /// sequence number of the latest save. Returns `None` if the process has never saved its state.
     pub(crate) fn handle_save(
         &mut self,
         context: &mut Context<'_>,
@@ -161,9 +161,9 @@ impl Supervisor {
             return;
         }
         let (key, sequence) = (*key, self.copies.next_number());
-        // Copies of a child's state rank first by ballot (the lease's fencing token). A child that
-        // no longer needs a lease may still have old copies with a ballot. Reuse the child's
-        // highest known ballot, so that the new copy does not rank below those copies.
+        // Among copies of a child's state, a higher ballot (the lease's fencing token) always wins.
+        // A child that no longer needs a lease may still have old copies with a ballot. Reuse the
+        // child's highest known ballot, so that the new copy does not rank below those copies.
         let inherited = || Some(self.child(&key)?.ballot).filter(|ballot| *ballot != 0);
         let ballot = claim.rank_inputs.ballot.or_else(inherited);
         let (epoch, writer) = (claim.epoch, context.me.key());
@@ -235,11 +235,11 @@ impl Supervisor {
     /// Returns the members that must keep a copy of the child's state. They are this node and up to
     /// `Copies::members` connected workers (members that run children), chosen in hash ring order.
     ///
-    /// Returns `None` if too few other workers are connected. The required number is normally
-    /// `Copies::members`, with two exceptions:
+    /// Returns `None` if too few other workers are connected. `Copies::members` workers are always
+    /// enough. Fewer can be enough too:
     ///
-    /// * For a child that needs a lease, it is enough to be connected to all workers that are up. A
-    ///   majority of the voters must also be up.
+    /// * For a child with a lease, this node must then be connected to all workers that are up, and
+    ///   a majority of the voters must be up.
     /// * For any other child, one other worker is enough. If no other worker is up, this node alone
     ///   is enough.
     fn choose_holders(&self, context: &Context<'_>, key: ChildKey) -> Option<Vec<MemberId>> {
@@ -271,8 +271,8 @@ impl Supervisor {
         self.saves.in_transit.insert(key, context.now);
     }
 
-    /// Marks the saved state of the child `key` as replicated, if every member that must keep a
-    /// copy has confirmed the current copy.
+    /// Marks the saved state of the child `key` as replicated, if all required members have
+    /// confirmed the current copy.
     fn check_confirmed(&mut self, key: ChildKey) {
         let save = self.saves.by_child.get_mut(&key).expect("the child has a save");
         if save.holders.values().all(|has_copy| *has_copy) {
@@ -317,9 +317,9 @@ impl Supervisor {
     }
 
     /// Resends the unconfirmed copies of children's saved states. Runs at every heartbeat. A
-    /// receiver may report that it has a newer copy from another process of the same child. One
-    /// failure timeout after that report, this method calls `overrule` to resolve the conflict
-    /// between the two processes.
+    /// receiver may report that it has a newer copy from another process of the same child. Once
+    /// that report is as old as the failure timeout, `overrule` resolves the conflict between the
+    /// two processes.
     pub(super) fn check_saves(&mut self, context: &Context<'_>) {
         let (now, config) = (context.now, context.config);
         let sent = self.saves.in_transit.iter();
@@ -336,12 +336,12 @@ impl Supervisor {
     }
 
     /// Handles a conflict between the local process of the child `key` and another process of that
-    /// child. `newer` is the version of a state that the other process saved. It was higher than
-    /// the version of the offered state when a holder reported it.
+    /// child. `newer` is the version of a state that the other process saved. When a member
+    /// reported `newer`, it was above the version that this node was replicating.
     ///
     /// The local process stops if its lease has a lower ballot than `newer`. The child then
-    /// restarts from the newest copy. In all other cases, the process raises its run number
-    /// (`epoch`), so that its state replaces the other process's copy.
+    /// restarts from the newest copy. Otherwise, a running process raises its run number (`epoch`)
+    /// if necessary, so that its state replaces the other process's copy.
     fn overrule(&mut self, context: &Context<'_>, key: ChildKey, newer: CopyVersion) {
         let Some(number) = self.process_of(&key) else { return };
         self.raise_ballot(key, newer);

@@ -31,9 +31,9 @@ pub(super) struct Transfers {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Transfer {
-    /// The member that has the state.
+    /// The member that has the child's state.
     pub(super) from: MemberId,
-    /// The number that identifies the requested state on the member `from`.
+    /// The id that the member `from` uses for the requested state.
     number: u64,
     /// The length of the whole state.
     bytes: usize,
@@ -179,9 +179,9 @@ impl Transfers {
     /// includes how long the transfer has been stalled.
     ///
     /// A transfer fetches a child's state from another member, in chunks. It is stalled while that
-    /// member sends no chunks at all. While the member sends chunks only for other transfers, a
-    /// quarter of the wait counts as stalled time. The requested chunk may just be queued behind
-    /// the others.
+    /// member sends no chunks at all. If the member sends chunks only for other transfers, the
+    /// requested chunk may just be queued behind them. Only a quarter of that waiting time counts
+    /// as stalled.
     pub(super) fn stalled(
         &self,
         now: Time,

@@ -29,7 +29,7 @@ impl Stamp {
         WallTime::from_millis(self.0 >> Self::COUNTER_BITS)
     }
 
-    /// Returns the stamp as a number. Numbers have the same order as stamps.
+    /// Returns the stamp as a number. A later stamp gives a larger number.
     pub const fn as_u64(self) -> u64 {
         self.0
     }

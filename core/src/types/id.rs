@@ -129,8 +129,8 @@ short_text! {
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
 pub struct Incarnation {
-    /// The sequence number of the incarnation. A joining node chooses a counter above those of its
-    /// known earlier incarnations. The counter is 0 if the node has not joined.
+    /// The sequence number of the incarnation. A joining node chooses a counter above the highest
+    /// one that it is known to have used. The counter is 0 if the node has not joined.
     pub counter: u64,
     /// A random number that distinguishes incarnations with the same counter.
     pub nonce: u64,

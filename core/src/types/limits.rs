@@ -20,11 +20,11 @@ pub const RULE_BYTES_MAX: usize = 64;
 pub const STRATEGIES_MAX: usize = 64;
 /// Soft limit on the number of ended children that a node remembers. If a child was started with an
 /// idempotency key, the node remembers its end for ten minutes. A repeated request then cannot
-/// start the child again. Above the limit, the node instead forgets each ended child as soon as all
-/// members have acknowledged its end. A down member sends no acknowledgements, so it blocks this
-/// cleanup. At twice the limit, the node therefore forgets the member that has been down longest.
-/// The node also does so if its journal is full and records of ended children take at least an
-/// eighth of the space.
+/// start the child again. Above the limit, the node forgets each ended child as soon as all members
+/// have acknowledged its end. A down member sends no acknowledgements, so it blocks this cleanup.
+/// At twice the limit, the node therefore forgets the member that has been down longest. The node
+/// also forgets that member if its own journal is full and ended children take at least an eighth
+/// of the space.
 pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
@@ -58,13 +58,13 @@ pub const ENTRY_OVERHEAD_BYTES: usize = 64;
 pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
 /// Maximum number of process kinds that one node can register in `Config::kinds`.
 pub const KINDS_MAX: usize = 1_024;
-/// The limit on claims for one name. At the limit, a node accepts a further claim only from a
-/// member that has no claim on the name yet. The limit guards against faulty members: a correct
-/// member claims a name only if it sees no other claim.
+/// The soft limit on claims for one name. Beyond the limit, a node accepts only each member's first
+/// claim on the name. The limit guards against faulty members. A correct member claims a name only
+/// if it sees no other claim.
 pub const CLAIMANTS_MAX: usize = 64;
-/// The limit on the states that members announce for one moving child. The child's next node
-/// fetches these states. At the limit, a node accepts only the first announcement of each member.
-/// Without faulty members, a moving child usually has one such state.
+/// The limit on the states that members offer to the next node of one moving child. At the
+/// limit, a node accepts a new offer only from a member that has none yet. Without faulty members,
+/// a moving child usually has one such state.
 pub const HANDOVERS_MAX: usize = 64;
 /// Maximum number of labels that a member can have.
 pub const LABELS_MAX: usize = 32;

@@ -61,7 +61,8 @@ impl Labels {
     ///
     /// # Errors
     ///
-    /// Fails without a change if the key or the value is invalid, or if there are too many labels.
+    /// Fails if the key or the value is invalid, or if there are too many labels. A failed call
+    /// changes nothing.
     pub fn insert(
         &mut self,
         key: impl Into<String>,

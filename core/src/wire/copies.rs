@@ -27,9 +27,9 @@ pub struct CopyVersion {
 pub struct CopyHeader {
     /// The version of the copy.
     pub version: CopyVersion,
-    /// The time at which the cluster accepted the request to create the child. A later child can
-    /// have the same id. Nodes use `origin` to tell the two children apart, and ignore copies of
-    /// the earlier child's state.
+    /// The time at which the cluster accepted the request to create the child. A child that is
+    /// created later can reuse the child's id. Nodes use `origin` to tell the two children apart,
+    /// and ignore copies of the earlier child's state.
     pub origin: Stamp,
     /// The time at which the process saved the state.
     pub saved_at: WallTime,

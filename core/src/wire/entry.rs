@@ -37,7 +37,8 @@ const FORMAT: u8 = 1;
 pub(crate) enum Key {
     /// The [`MemberEntry`] of the node.
     Member,
-    /// A name that a process on the node holds, or for which it awaits a lease.
+    /// A name claimed by a process on the node. The process holds the name or awaits a lease for
+    /// it.
     Name(Scope, Name),
     /// A claim, which announces that the node is starting, running or stopping this child.
     Claim(Scope, ChildId),
@@ -54,8 +55,8 @@ pub(crate) enum Key {
     SharedEntry(SharedKey, Dot),
     /// Records that the journal's writer has chosen a member to run this child.
     Assigned(Scope, ChildId),
-    /// Announces the state of a moving child. The number is the local id of the process that
-    /// produced the state.
+    /// Announces that the journal's writer holds the state of a moving child. The number is the
+    /// local id of the process that produced the state.
     Handover(Scope, ChildId, u64),
 }
 
@@ -84,7 +85,7 @@ pub(crate) enum SharedKey {
 }
 
 impl SharedKey {
-    /// Encodes the key of one write to this shared entry. `dot` identifies the write.
+    /// Returns the journal key that stores one write to this entry. `dot` is the write's id.
     fn encode(&self, dot: &[u8]) -> Blob {
         match self {
             Self::Meta(scope, name) => concat(7, &[&scope.to_bytes(), dot, name.as_bytes()]),
@@ -180,13 +181,13 @@ impl Key {
     }
 
     /// Returns whether `key` and `value` form a shared (cluster-wide) entry that is too new for
-    /// this version of Ordu to decode. A shared entry outlives its writer.
+    /// this version of Ordu to decode. Other members keep such an entry after its writer stops.
     pub(crate) fn is_unknown_shared(key: &[u8], value: &[u8]) -> bool {
         matches!(key.first(), Some(128..=254))
             || Self::is_shared_key(key) && value.first().is_some_and(|format| FORMAT < *format)
     }
 
-    /// Returns whether `bytes` are the key of an [`EndedEntry`]. Reads only the class byte.
+    /// Returns whether `bytes` are the key of an [`EndedEntry`].
     pub(crate) fn is_end_key(bytes: &[u8]) -> bool {
         bytes.first() == Some(&4)
     }
@@ -273,13 +274,13 @@ pub(crate) trait Entry: Serialize + DeserializeOwned {
 
 impl<T: Serialize + DeserializeOwned> Entry for T {}
 
-/// The journal entry for a name that a process has registered, or is requesting a lease on. The
-/// name of a child is stored in the child's [`ClaimEntry`] instead.
+/// The journal entry for a name that a process has registered or is trying to lease. The name of a
+/// child is stored in the child's [`ClaimEntry`] instead.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
     /// The rank of the process, which decides conflicts over the name. If the name needs a lease,
-    /// the process with the highest lease ballot must win. All competitors for such a name get the
-    /// same `RankInputs::origin`, because that field would otherwise override the ballot.
+    /// the process with the highest lease ballot must win. Ranks compare `RankInputs::origin`
+    /// before the ballot, so all claims on such a name get the same `origin`.
     pub(crate) rank_inputs: RankInputs,
     /// Whether the lease on the name was granted; `None` if the name needs no lease.
     pub(crate) granted: Option<bool>,
@@ -295,12 +296,13 @@ pub(crate) struct ClaimEntry {
     /// one. The epoch also increases at a restart, and when the process merges the state of a
     /// duplicate process.
     pub(crate) epoch: u64,
-    /// Whether the process is running. `false` while it starts, or waits for a lease or a restart.
+    /// Whether the process is running. The value is `false` while the process starts, or waits for
+    /// a lease or a restart.
     pub(crate) running: bool,
     /// The registry and the name of the child, copied from the child's specification.
     pub(crate) name: Option<(Scope, Name)>,
     pub(crate) value: Blob,
-    /// Why the last start of the child failed; `None` once the child has run.
+    /// Why the last start of the child failed. A successful start resets the field to `None`.
     pub(crate) failure: Option<String>,
     /// The ids of the states that earlier processes of the child have handed over to the current
     /// process.
@@ -309,11 +311,11 @@ pub(crate) struct ClaimEntry {
 }
 
 impl ClaimEntry {
-    /// Returns whether the child is known to have run. If the child was moved or taken over, the
-    /// result ignores its runs on earlier nodes.
+    /// Returns whether the child is known to have run. Runs before a move or a failover do not
+    /// count.
     ///
-    /// The field `running` alone is not enough. After a short run, the field can be `false` again
-    /// before other members have seen the value `true`.
+    /// Checking only `running` would miss short runs, because other members may never see the value
+    /// `true`.
     pub(crate) fn has_run(&self) -> bool {
         let RankInputs { takeovers, ballot, moves, .. } = self.rank_inputs;
         let is_first = takeovers == 0 && ballot.is_none() && moves == 0;
@@ -321,8 +323,8 @@ impl ClaimEntry {
     }
 }
 
-/// The [`Rank`] of a process, as stored in a journal entry. The entry does not say where the
-/// process runs, because the process always runs on the journal's writer.
+/// The [`Rank`] of a process, as stored in a journal entry. The entry omits the process's node,
+/// which is always the node that writes the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RankInputs {
     /// The local id of the process.
@@ -403,7 +405,7 @@ pub(crate) type HandoverId = (MemberKey, u64);
 /// node needs the state, so the state itself is not replicated in the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HandoverEntry {
-    /// The time at which the child's process stopped for the move.
+    /// The time at which the child's process stopped, so that the child could move.
     pub(crate) stamp: Stamp,
     /// The ballot (fencing token) of the lease that the child's process held before the move.
     pub(crate) ballot: Option<u64>,
@@ -411,8 +413,8 @@ pub(crate) struct HandoverEntry {
     pub(crate) bytes: u64,
     /// The version of the state, if the child replicates its state to other members.
     pub(crate) version: Option<CopyVersion>,
-    /// The ids of earlier handovers (transfers of the child's state) that the stopped process had
-    /// received. This handover supersedes them.
+    /// The ids of earlier handovers (state transfers) that the child's process received before this
+    /// move. This handover supersedes them.
     #[serde(deserialize_with = "truncated::<_, _, INCLUDES_MAX>")]
     pub(crate) includes: Vec<HandoverId>,
 }
@@ -453,8 +455,8 @@ pub(crate) struct EvictionEntry {
 #[non_exhaustive]
 pub enum DeletionReason {
     /// The process or child of the entry has ended or restarted, or the entry is no longer needed.
-    /// This variant also stands for an unknown reason: the entry's tombstone was dropped before it
-    /// reached this node.
+    /// This variant also stands for an unknown reason: the entry's tombstone was dropped before
+    /// this node received it.
     Ended,
     /// A request removed the name or the group membership.
     Unregistered,

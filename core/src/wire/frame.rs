@@ -108,7 +108,7 @@ pub enum Plane {
     /// The frame is for the state machine of the node ([`Node`](crate::Node)). Decode it with
     /// [`decode_frame`] first.
     Control,
-    /// The frame carries a message to a process, or its reply.
+    /// The frame carries a message for a process, or a reply from a process.
     /// [`Peer::handle_frame`](crate::messages::Peer::handle_frame) handles the frame.
     Data,
 }

@@ -1,4 +1,4 @@
-//! Protocol versions, and the greeting with which two transports exchange their identities.
+//! Protocol versions, and the greeting that identifies a node to its peer's transport.
 
 use alloc::string::String;
 
@@ -97,7 +97,7 @@ impl Greeting {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GreetingError {
-    /// The peer belongs to another cluster. Correct the address or the name of the cluster.
+    /// The peer belongs to another cluster. Correct the peer's address or the cluster name.
     #[error("the peer belongs to cluster {theirs:?}, not {ours:?}")]
     ClusterMismatch {
         /// The cluster of this node.

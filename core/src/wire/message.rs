@@ -152,7 +152,7 @@ pub struct LeaseReply {
     pub part: u32,
     /// How many parts the answer has: 1 to 64.
     pub parts: u32,
-    /// A version of the requester's journal. The voter grants all leases that the journal requests
+    /// A version of the requester's journal. The voter grants all leases requested in the journal
     /// up to this version, except those in `refused`.
     pub have: Version,
     /// The claims for which the voter grants no lease.
@@ -170,8 +170,8 @@ pub struct UngrantedClaim {
     /// name.
     pub child: ChildId,
     /// How long the voter still reserves the lease for another incarnation, in milliseconds. The
-    /// value is 0 if the voter refuses because the claim's ballot (fencing token) is too low, or
-    /// because it cannot decode the claim.
+    /// value is 0 if the voter refused the claim as undecodable, or for too low a ballot (fencing
+    /// token).
     pub remaining_ms: u64,
     /// The highest ballot (fencing token) for which the voter has granted a lease on this child or
     /// name.
@@ -182,14 +182,14 @@ pub struct UngrantedClaim {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The receiver's highest incarnation counter, as far as the sender knows. The value is 0 if
-    /// the sender knows no incarnation of the receiver. If the sender refuses all incarnations up
-    /// to counter `n`, the value is `n + 1`. A receiver that has already joined must take a new
-    /// incarnation if its counter is below the value.
+    /// the sender knows no incarnation of the receiver. To refuse all incarnations up to counter
+    /// `n`, the sender instead sets the value to `n + 1`. A receiver that has already joined must
+    /// take a new incarnation if its counter is below the value.
     pub counter: u64,
     /// The sender's hybrid logical clock.
     pub stamp: Stamp,
-    /// The addresses of the members. If an earlier incarnation of the receiver is a member, the
-    /// list includes its address.
+    /// The addresses of the members. The members can include an earlier incarnation of the
+    /// receiver.
     pub members: Vec<(NodeId, Address)>,
     /// Whether the sender still sees an earlier incarnation of the joining node as up. If so, the
     /// joining node replaces that incarnation.
@@ -333,7 +333,7 @@ pub struct LoserState {
     pub state: Option<Blob>,
 }
 
-/// Identifies a part of the state of a moving child.
+/// Identifies one chunk of a child's state during a transfer between nodes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ChunkId {
     /// The supervisor of the child.
@@ -398,8 +398,8 @@ pub enum Operation {
         name: Name,
         /// The local id of the process.
         number: u64,
-        /// The expected current value. The change is refused if a different value is stored with
-        /// the name.
+        /// The expected current value. The receiver refuses the update if `name` has a different
+        /// value.
         expected: Blob,
         /// The new value.
         value: Blob,
@@ -424,8 +424,8 @@ pub enum Operation {
         /// The local id of the process.
         number: u64,
     },
-    /// Restarts the process of a child on the receiver. The receiver answers without waiting until
-    /// the new process runs.
+    /// Restarts the process of a child on the receiver. The answer does not wait for the new
+    /// process to start.
     RestartChild {
         /// The supervisor of the child.
         scope: Scope,

@@ -75,8 +75,8 @@ pub enum StartChildError {
     /// child. If no member supports the child's kind, start a node that lists the kind in
     /// `Config::kinds`.
     ///
-    /// The node normally returns this error when the request times out. The error comes at once
-    /// only if the child existed before the request and no member supports its kind.
+    /// The node normally waits until the request times out, and then returns this error. The error
+    /// comes at once only if the child existed before the request and no member supports its kind.
     #[error("child {child} is kept, but no member can run it: {}", listed(members))]
     NoEligibleMember {
         /// The child.
@@ -169,8 +169,8 @@ pub enum ChildError {
         /// The child.
         child: ChildId,
     },
-    /// The deadline passed. If the request was to terminate, the child may still be stopping, but
-    /// does not start again. If it was to restart, the child may still start later.
+    /// The deadline passed. After a terminate request, the child may still be stopping, but does
+    /// not start again. After a restart request, the child may still start later.
     #[error("child {child} did not stop or restart in time")]
     TimedOut {
         /// The child.
@@ -210,8 +210,8 @@ pub enum CopyError {
     /// The process has ended, or its lease has expired. It is unknown whether the state was saved.
     #[error("the process has ended, or has lost its lease")]
     Ended,
-    /// At the deadline, some copy of the child's state (on a member or on disk) was still
-    /// unconfirmed. The node keeps trying to save the state.
+    /// By the deadline, a member or the disk had not confirmed that it stores the child's state.
+    /// The node keeps trying to save the state.
     #[error("the deadline passed before all copies were stored")]
     TimedOut,
     /// The request failed with an error that is common to most requests.

@@ -125,11 +125,11 @@ pub enum WaitError {
     /// covers. Retry, or ask another node.
     #[error("this node has journal {journal} up to version {here}, not {demanded}")]
     NotCaughtUp {
-        /// The member that made the missing writes.
+        /// The member that made the writes that this node lacks.
         journal: MemberId,
         /// The version up to which this node has received the member's journal.
         here: Version,
-        /// The version of the member's journal that the causal token requires.
+        /// The version of the member's journal that the request's `CausalToken` requires.
         demanded: Version,
     },
     /// The deadline passed while work was still in progress in the cluster.

@@ -54,16 +54,17 @@ enum Work {
     Frame(NodeId, Blob),
 }
 
-/// What has happened since the last [`Cluster::mark`]. Most fields describe only the victim `a`.
+/// What has happened since the last [`Cluster::mark`]. Most fields describe only the attacked node
+/// `a`.
 #[derive(Default)]
 pub(super) struct Seen {
     /// The reason of each `Event::Refused`.
     pub(super) refusals: Vec<String>,
-    /// Why the victim `a` closed its sessions with the attacker `x`, with one entry per session.
+    /// Why node `a` closed its sessions with the attacker `x`, one entry per session.
     pub(super) closes: Vec<String>,
     /// The errors of requests and calls, on any node.
     pub(super) errors: Vec<String>,
-    /// The control messages and the data frames that the attacker `x` has received from the victim
+    /// The control messages and the data frames that the attacker `x` has received from node
     /// `a`.
     pub(super) messages: Vec<Message>,
     pub(super) frames: Vec<Blob>,
@@ -72,13 +73,13 @@ pub(super) struct Seen {
     pub(super) exit: Option<ExitReason>,
     pub(super) deliveries: usize,
     pub(super) ticks: usize,
-    /// The numbers of started processes and of answered calls, summed over all nodes.
+    /// The counts of started processes and of answered calls, summed over all nodes.
     pub(super) starts: usize,
     pub(super) answers: usize,
 }
 
-/// A test cluster of three nodes: the attacker `x`, its victim `a`, and the correct node `b`.
-/// Frames arrive without delay.
+/// A test cluster of three nodes: the attacker `x`, the attacked node `a`, and the correct node
+/// `b`. Frames arrive without delay.
 ///
 /// The attacker answers `Hello` messages, sends heartbeats, and connects again when a session ends.
 /// Each process answers every call that has a non-empty payload. A child of kind `crash` fails at
@@ -91,8 +92,7 @@ pub(super) struct Cluster {
     replies: BTreeMap<u64, Reply>,
     /// A counter that generates both request ids and sequence numbers of frames.
     serial: u64,
-    /// The reason to record in `seen.closes` if the victim `a` closes its session with the
-    /// attacker.
+    /// The reason to record in `seen.closes` if node `a` closes its session with the attacker.
     reason: Option<String>,
     marked: Vec<u8>,
     heartbeat: u64,
@@ -104,9 +104,9 @@ pub(super) struct Cluster {
     pub(super) a: MemberId,
     pub(super) b: MemberId,
     pub(super) x: MemberId,
-    /// The attacker's answer to the last `Hello` from the victim `a`.
+    /// The attacker's answer to the last `Hello` from node `a`.
     pub(super) hello: Option<Hello>,
-    /// A process that runs on the victim `a` and holds the name `cart`.
+    /// A process that runs on the attacked node `a` and holds the name `cart`.
     pub(super) cart: ProcessId,
     pub(super) seen: Seen,
 }
@@ -166,7 +166,7 @@ impl Cluster {
         self.drivers[&id(node)].node()
     }
 
-    /// Returns the status of `node` as seen by the victim `a`.
+    /// Returns the status of `node` as seen by the attacked node `a`.
     pub(super) fn status(&self, node: &str) -> Option<MemberStatus> {
         let mut members = self.node("a").members();
         members.find(|(other, _)| other.as_str() == node).map(|(_, view)| view.status)
@@ -200,7 +200,8 @@ impl Cluster {
         self.marked == self.state()
     }
 
-    /// Encodes the journals, members, names, voters and saved child states of the victim `a`.
+    /// Encodes the journals, members, names, voters and saved child states of the attacked node
+    /// `a`.
     fn state(&self) -> Vec<u8> {
         let node = self.node("a");
         let mut state = encode(&node.voter_set());
@@ -262,7 +263,7 @@ impl Cluster {
         Envelope { incarnation: self.x.incarnation(), heartbeat: self.heartbeat, to: None, message }
     }
 
-    /// Sends `message` from the attacker `x` to the victim `a`.
+    /// Sends `message` from the attacker `x` to node `a`.
     pub(super) fn send(&mut self, message: Message) {
         self.send_frame(encode_frame(&self.envelope(message)));
     }
@@ -277,7 +278,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Sends a frame of the data plane from the attacker `x` to the victim `a`.
+    /// Sends a frame of the data plane from the attacker `x` to node `a`.
     pub(super) fn send_data(&mut self, kind: u8, fields: &impl Serialize, payload: &[u8]) {
         self.serial += 1;
         let mut frame = encode(&(kind, 0_u8, self.serial, fields));

@@ -216,8 +216,8 @@ const SIZES: &[Row] = &[
     }),
 ];
 
-/// Tries each kind of request that adds to the journal of the victim `a`, and asserts that all
-/// fail. Some requests are made on `a`, and the others on `b`.
+/// Tries each kind of request that adds to the journal of node `a`. Asserts that all fail. Some
+/// requests are made on `a`, and the others on `b`.
 fn assert_all_additions_fail(c: &mut Cluster) {
     let (scope, process, value) = (scope(), c.cart.clone(), bytes(1));
     let (key, replicas, expected) = (name("cart"), Replicas::One, bytes(0));

@@ -16,7 +16,7 @@ const FORGET: u8 = 70;
 /// How many calls and monitors a peer can have open.
 const OPEN_MAX: u64 = 1 << 16;
 
-/// Calls a process on the victim `a`, with the longest possible timeout.
+/// Calls a process on the attacked node `a`, with the longest possible timeout.
 fn call(c: &mut Cluster, (to, number): (MemberKey, u64), key: u64, payload: &[u8]) {
     let (path, trace) = (Vec::<(MemberKey, u64)>::new(), None::<TraceContext>);
     let fields = (to, CallKey(key), number, u64::MAX, AnswerWhen::Handled, path, trace);

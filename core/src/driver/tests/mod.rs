@@ -40,21 +40,21 @@ type Row = (&'static str, &'static str, Expect, fn(&mut Cluster));
 /// `Harms` allow the victim's replicated state to change.
 #[derive(Clone, Copy, Debug)]
 enum Expect {
-    /// The victim ignores the input, and keeps its session with the attacker.
+    /// The attacked node ignores the input, and keeps its session with the attacker.
     Ignored,
-    /// The victim keeps the session open, and reports that it refused the input. The report
+    /// The attacked node keeps the session open, and reports that it refused the input. The report
     /// contains this text.
     Reported(&'static str),
-    /// The victim ends the session, with a reason that contains this text.
+    /// The attacked node ends the session, with a reason that contains this text.
     Closes(&'static str),
     /// The request fails with an error that contains this text. The text is the name of an error
     /// variant.
     Fails(&'static str),
-    /// The victim accepts the input. The test case asserts that the effect of the input stays
-    /// within a limit.
+    /// The attacked node accepts the input. The test case asserts that the effect of the input
+    /// stays within a limit.
     Bounded,
-    /// The input causes harm, as described in the user guide. The test case asserts that this harm
-    /// occurs.
+    /// The input harms the attacked node, and the user guide documents this risk. The test case
+    /// asserts that the harm occurs.
     Harms,
 }
 
@@ -149,14 +149,14 @@ impl Cluster {
         self.write(&Key::SharedEntry(key, dot), write.encode());
     }
 
-    /// Asks the victim `a` to register a name for `self.cart`, a process on that node.
+    /// Asks node `a` to register a name for its process `self.cart`.
     fn forward_name(&mut self, id: u64, value: Blob) {
         let (name, number) = (name(&format!("forwarded/{id}")), self.cart.number);
         let operation = Operation::Register { scope: scope(), name, number, value };
         self.send(Message::Forward(Forward { id, operation }));
     }
 
-    /// Returns the command that registers a name for the process `cart` on the victim `a`.
+    /// Returns the command that registers a name for the process `cart` on node `a`.
     fn register(&self, text: &str, value: Blob) -> Command {
         let (process, replicas) = (self.cart.clone(), Replicas::One);
         Command::Register { scope: scope(), name: name(text), process, value, replicas }

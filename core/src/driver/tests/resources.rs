@@ -5,7 +5,7 @@ use alloc::collections::BTreeSet;
 use super::*;
 use crate::types::WallTime;
 
-/// Asks the victim `a` to store `length` bytes of saved state for a child.
+/// Asks the attacked node `a` to store `length` bytes of saved state for a child.
 fn offer(c: &mut Cluster, number: u64, length: usize, state: Option<Blob>) {
     let version = CopyVersion { ballot: None, epoch: 1, writer: c.x.key(), sequence: 1 };
     let (origin, saved_at, bytes) = (Stamp::default(), WallTime::default(), length as u64);
@@ -14,8 +14,8 @@ fn offer(c: &mut Cluster, number: u64, length: usize, state: Option<Blob>) {
     c.send(Message::CopyOffer(CopyOffer { scope: scope(), child, header, state }));
 }
 
-/// Returns the `number` field of each `ChunkRequest` that the victim has sent. The field identifies
-/// the `CopyOffer` that the victim is responding to.
+/// Returns the `number` field of each `ChunkRequest` that the attacked node has sent. The field
+/// identifies the `CopyOffer` that caused the request.
 fn fetched(c: &Cluster) -> BTreeSet<u64> {
     let number =
         |of: &Message| if let Message::ChunkRequest(id) = of { Some(id.number) } else { None };
@@ -95,8 +95,8 @@ const FLOODS: &[Row] = &[
         }
         assert_eq!(c.seen.events.len(), 16);
 
-        // The victim's rate limit has suppressed an event about the clock difference. The victim
-        // reports that event once the limit allows it.
+        // The attacked node has suppressed an event about the clock difference. It reports that
+        // event once its rate limit allows.
         for events in [16, 17, 17] {
             c.send(Message::Hello(Hello { wall: WallTime::MAX, ..hello.clone() }));
             assert_eq!(c.seen.events.len(), events);

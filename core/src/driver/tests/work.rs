@@ -20,7 +20,7 @@ fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {
 }
 
 /// Returns a claim on both a child and the name `text`. The claim loses the conflict over that name
-/// to a process on the victim `a`.
+/// to a process on the attacked node `a`.
 fn losing_claim(number: u64, text: &str) -> (Key, Blob) {
     let rank_inputs = name_entry(number, u64::MAX >> 1, bytes(0)).rank_inputs;
     let (name, value, includes) = (Some((scope(), name(text))), bytes(0), vec![]);
@@ -90,8 +90,8 @@ const CROWDS: &[Row] = &[
     }),
 ];
 
-/// Runs `attack` for the numbers 0 to 199, and checks that the last 100 calls add less than 1,000
-/// bytes to the serialized state of node `a`.
+/// Runs `attack` for the numbers 0 to 199. Checks that the last 100 calls add less than 1,000 bytes
+/// to the serialized state of node `a`.
 fn assert_no_leak(c: &mut Cluster, attack: impl Fn(&mut Cluster, u64)) {
     let [before, after] = [0..100, 100..200].map(|numbers| {
         numbers.for_each(|number| attack(c, number));

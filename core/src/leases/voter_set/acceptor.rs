@@ -10,8 +10,8 @@ use crate::spec::{Accepted, VoterRecord, VoterSet, VoterStore};
 use crate::types::{NodeId, Time, millis};
 use crate::wire::message::{Proposal, Vote, VoteAnswer};
 
-/// How long a voter waits for the proposer to complete a change of the voter set, after the voter
-/// has accepted the change. After this time, the voter completes the change itself.
+/// How long a voter that has accepted a change of the voter set waits for the proposer to complete
+/// it. After this time, the voter completes the change itself.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node's current voter set, and its votes on the next voter set.
@@ -33,7 +33,7 @@ pub(crate) struct Acceptor {
     promise: Duration,
     /// The time by which all leases granted under the previous voter set have expired.
     old_leases_expire_at: Time,
-    /// The sequence number of the last request to persist the field `record`.
+    /// The sequence number of the last requested disk write of `self.record`.
     stored: u64,
     /// The vote to send once `self.record` is persisted. The tuple holds the sequence number of
     /// that disk write, the recipient, and the vote. A new vote replaces a waiting one. Losing a
@@ -125,8 +125,8 @@ impl Acceptor {
         Ok(Some(persist))
     }
 
-    /// If this node has accepted a proposal that is still undecided after [`COMPLETION_TIMEOUT`],
-    /// returns the proposed voters. Returns the same voters at most once per timeout.
+    /// Returns the voters of this node's accepted proposal, if that proposal is still undecided
+    /// after [`COMPLETION_TIMEOUT`]. Returns the same voters at most once per timeout.
     pub(crate) fn unfinished(&mut self, now: Time) -> Option<BTreeSet<NodeId>> {
         let accepted = self.record.accepted.as_ref()?;
         if now < self.accepted_at + COMPLETION_TIMEOUT {

@@ -21,8 +21,9 @@
 //! further changes until all leases of the previous set have expired.
 //!
 //! Voters persist the voter set and their votes. A node must keep this data across restarts, even
-//! after it has stopped being a voter. If the data is lost, the operator must rename the node, or
-//! put the current voter set and its epoch (version number) into the node's configuration.
+//! after it has stopped being a voter. If the data is lost, the operator must rename the node.
+//! Alternatively, the operator can configure the node with the current voter set and its epoch
+//! (version number).
 //!
 //! Each voter set has at most one successor. If a proposer fails after voters have accepted its
 //! change, the next proposer completes that change. If there is no next proposer, one of the

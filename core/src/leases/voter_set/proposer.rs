@@ -14,8 +14,7 @@ use crate::wire::message::{Proposal, Vote, VoteAnswer};
 /// The interval at which a proposal is repeated to voters that have not answered.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// The time limit for one attempt to complete a voter set change that another node has left
-/// unfinished.
+/// The time limit for one attempt to complete another node's unfinished change of the voter set.
 const COMPLETION_ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
 /// How many times the delay between attempts to change the voter set can double.

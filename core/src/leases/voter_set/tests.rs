@@ -202,8 +202,8 @@ impl Model {
 
     /// Finds the voter sets that can currently grant leases, and checks that any two of them have
     /// overlapping majorities. A voter can grant leases under its current voter set. After a
-    /// restart, the voter could also use the older set on its disk, or any set with an epoch
-    /// between those two.
+    /// restart, the voter could also use any set from the epoch on its disk up to its current
+    /// epoch.
     fn check_grants(&self) {
         let live = |voter_set: &&VoterSet| {
             let goes_by = |member: &&Member| {

@@ -392,8 +392,8 @@ fn slow_node_extends_its_own_timeouts() {
     cluster.run_for(ms(20_000));
     assert_eq!(cluster.all_downs(), [], "late heartbeats count");
 
-    // The slow node n3 detects a failure later than the other nodes, but within three times the
-    // timeout.
+    // The slow node n3 detects a failure later than the other nodes, but within three failure
+    // timeouts.
     let stopped = cluster.member_id(2);
     let at = cluster.now;
     cluster.unplug(2);

@@ -212,9 +212,9 @@ fn each_peer_can_force_one_new_incarnation() {
     assert_eq!(cluster.live(3).len(), 3);
 }
 
-/// If a peer reports a member with `Incarnation::NONE`, the node refuses the report. Such a member
-/// would never be marked as down. A faulty peer could otherwise invent members until the node has
-/// no room for more journals.
+/// If a peer reports a member with `Incarnation::NONE`, the node refuses the report. The node would
+/// never mark such a member as down. By inventing such members, a faulty peer could exhaust the
+/// node's room for journals.
 #[test]
 fn incarnation_that_never_joined_is_refused() {
     let mut cluster = TestCluster::converged(1, 2);

@@ -51,8 +51,8 @@ fn restart_retires_the_old_incarnation_at_once() {
 }
 
 /// A node restarts while its peers still consider the old process up. The new process listens at
-/// the same address, so the old process must have ended. The node can therefore place children at
-/// once, because the old process runs none.
+/// the same address, so the old process must have ended. Its children have ended with it, so the
+/// node can place children at once.
 #[test]
 fn restarted_node_may_place_children_at_once() {
     for seed in 0..20 {
@@ -145,8 +145,8 @@ fn node_exceeds_a_higher_incarnation_that_has_stopped() {
     );
 }
 
-/// A faulty peer keeps inventing higher incarnations of n2. In response, n2 may change its
-/// incarnation only a few times.
+/// A faulty peer keeps inventing higher incarnations of n2. In response, n2 must not change its
+/// incarnation more than a few times.
 #[test]
 fn invented_incarnations_rarely_replace_a_node() {
     let mut cluster = TestCluster::converged(1, 2);
@@ -174,7 +174,7 @@ fn higher_incarnation_that_is_alive_stops_the_node() {
     cluster.run_for(ms(1_000));
 
     // `higher` is a higher incarnation with the same node id as n3. The first heartbeat of `higher`
-    // was sent before n3 learned of that incarnation, so n3 ignores the heartbeat.
+    // dates from before n3 learned of `higher`, so it does not prove that `higher` still runs.
     let incarnation = cluster.of(1).incarnation();
     let row = |counter, age_ms| {
         let (member_id, link) = (higher.key(), Link::Open);
@@ -233,17 +233,17 @@ fn late_report_does_not_prove_a_rival_alive() {
     // n1 also knows of `higher`, a rival incarnation of n3, but has received no heartbeat from it.
     cluster.run_for(ms(2_040));
     cluster.replay(3, 1, incarnation, 50, row(0, 2_039));
-    // n1 then reports the last heartbeat of the rival. That heartbeat was sent before n3 knew of
-    // the rival. The heartbeat seems more recent than it is, because `age_ms` does not include the
-    // time that the report spent in transit.
+    // n1 then reports the last heartbeat of `higher`, the rival incarnation of n3. That heartbeat
+    // was sent before n3 knew of `higher`. The heartbeat seems more recent than it is, because
+    // `age_ms` does not include the time that the report spent in transit.
     cluster.run_for(ms(900));
     cluster.replay(3, 1, incarnation, 51, row(8, 2_930));
     cluster.run_for(ms(100));
     cluster.replay(3, 1, incarnation, 52, row(9, 3_030));
     assert!(cluster.of(3).is_joined(), "one delayed report proves nothing");
 
-    // n1 reports one more heartbeat of the rival. A single delayed report does not prove that the
-    // rival is alive, even if the heartbeat counter has jumped.
+    // n1 reports one more heartbeat of n3's rival, `higher`. A single delayed report does not prove
+    // that the rival is alive, even if the heartbeat counter has jumped.
     cluster.replay(3, 1, incarnation, 53, row(30, 200));
     assert!(cluster.of(3).is_joined());
     cluster.run_for(ms(3_500));
@@ -310,8 +310,8 @@ fn forgotten_member_is_not_learned_again() {
     let stopped = cluster.member_id(3);
     cluster.unplug(3);
     cluster.run_for(ms(4_500));
-    // A member is forgotten after a day of silence. A peer can reintroduce the member only by
-    // reporting a silence of less than half a day.
+    // A node deletes its record of a member after a day of silence. A peer can reintroduce the
+    // member only by reporting a silence of less than half a day.
     let day = Duration::from_secs(24 * 60 * 60);
     for number in [1, 2] {
         let machine = cluster.machines.get_mut(&number).unwrap();

@@ -66,8 +66,8 @@ fn node_with_seeds_waits_before_starting_a_cluster() {
 }
 
 /// Peers learn whether a node has finished joining only from the `MemberEntry` in its journal. A
-/// peer must not count the node towards a quorum before that entry arrives. If the entry then said
-/// "still joining", the peer could lose a quorum that it had just reached.
+/// peer must not count the node towards a quorum before that entry arrives. Otherwise, an entry
+/// that says "still joining" could cost the peer a quorum that it has just reached.
 #[test]
 fn joining_node_is_not_ready_before_its_entry_arrives() {
     for seed in 0..20 {

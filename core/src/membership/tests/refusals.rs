@@ -98,8 +98,8 @@ fn next_greeting(peer: &mut Membership, now: Time) -> Hello {
 }
 
 /// n2 joins through n1 and stops at once. The next incarnation of n2 joins through another member,
-/// which does not know of the stopped incarnation. Both incarnations therefore get the same
-/// incarnation counter.
+/// which does not know of the stopped incarnation. The new incarnation therefore reuses the counter
+/// of the stopped incarnation.
 #[test]
 fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
     let mut cluster = TestCluster::converged(1, 1);
@@ -140,8 +140,8 @@ fn older_of_two_nodes_with_one_id_stops() {
 }
 
 /// When a new node replaces an older node with the same id, it waits so that the older node has
-/// time to stop its children. The new node does not wait if both have the same address: only one
-/// process can listen there, so the older node has already stopped.
+/// time to stop its children. Only one process can listen on an address. If both nodes have the
+/// same address, the older one has therefore stopped, and the new one does not wait.
 #[test]
 fn node_waits_for_older_one_at_another_address() {
     for (older, waits) in [(1, false), (9, true)] {

@@ -107,7 +107,7 @@ fn hostile_frames_change_nothing() {
     for frame in [reply, ended] {
         assert_eq!(a.handle_frame(key(0), &frame), Ok(Arrival::Nothing));
     }
-    // The peer reuses the key of an open call for a monitor.
+    // The peer sends a monitor request with the same key as an open call.
     let monitor = Header::Monitor { to: key(1), key: call.key, number: 1 };
     let frame = a.encode(&monitor, &[]);
     assert_eq!(b.handle_frame(key(1), &frame), Err(WireError::Malformed));

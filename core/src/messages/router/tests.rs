@@ -176,7 +176,7 @@ fn calls_fail_when_their_process_or_session_ends() {
         [reply(5, Err(CallError::Unreachable { node: node(1) }))]
     );
     assert_eq!(net.connect(), []);
-    // A reply to a call from the previous session reaches no caller.
+    // The call was made in the previous session, so its reply reaches no caller.
     let result = Ok(Blob::from("late"));
     assert_eq!(net.handle(1, RouterInput::Answer { call: id, result }), []);
 

@@ -16,7 +16,8 @@ const ABSTENTION: Duration = Duration::from_secs(6);
 /// A lease that is not renewed expires within this time.
 const LEASE: Duration = Duration::from_secs(10);
 
-/// A cluster of one node, which is the only voter. Records replies and stopped processes.
+/// A cluster of one node, which is the only voter. It records the node's replies and the processes
+/// that the node stops.
 struct SingleNode {
     node: Node,
     now: Time,
@@ -149,9 +150,8 @@ fn name_with_expired_lease_cannot_be_unregistered() {
     assert_eq!(cluster.stops, [(number, StopReason::NameLeaseExpired)]);
 }
 
-/// A process holds a lease on one name, and loses a conflict over another name. The process stops.
-/// Its state then waits to be merged into the winning process, but the winner's node is
-/// unreachable.
+/// A process holds a lease on one name, loses a conflict over another name, and stops. The winning
+/// process cannot merge the loser's state yet, because the winner's node is unreachable.
 #[test]
 fn conflict_loser_gets_and_keeps_no_leased_names() {
     let mut cluster = SingleNode::new();

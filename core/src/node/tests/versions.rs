@@ -34,7 +34,7 @@ fn number(name: &str) -> usize {
     name[1..].parse().unwrap()
 }
 
-/// Nodes on a network without delay.
+/// A test cluster in which messages arrive without delay.
 #[derive(Default)]
 struct Cluster {
     now: Time,
@@ -42,7 +42,7 @@ struct Cluster {
     /// The protocol versions that each node announces.
     ranges: Vec<ProtocolRange>,
     sessions: BTreeSet<[usize; 2]>,
-    /// Two nodes that cannot connect.
+    /// Two nodes that cannot connect to each other.
     cut: Option<[usize; 2]>,
     /// A node that forges its outgoing frames: it replaces the text `"right"` with `"wrong"`.
     forger: Option<usize>,

@@ -14,8 +14,8 @@ type WriteId = (SharedKey, Dot);
 
 type Entries = BTreeMap<Blob, (Version, Blob)>;
 
-/// A simulated node. Stores the history of the node's own journal, and the version up to which the
-/// node has copied each journal.
+/// A simulated node. `history` holds each version of the node's own journal. `copies` holds the
+/// version of the node's copy of each journal.
 struct Site {
     me: MemberId,
     entries: SharedEntries,
@@ -192,7 +192,7 @@ impl Simulation {
         self.carry_out(at);
     }
 
-    /// Returns the latest value that no write superseded.
+    /// Returns the latest value of `key` among the writes that are not superseded.
     fn expected(&self, key: &SharedKey) -> Option<&Blob> {
         let of_key = || self.written.iter().filter(|((of, _), _)| of == key);
         let is_current = |write| !of_key().any(|(_, (_, superseded))| superseded.contains(write));
@@ -201,8 +201,9 @@ impl Simulation {
         values.max().map(|(_, value)| value)
     }
 
-    /// Checks that the node `at` shows no value that a received write supersedes. Key 0 is never
-    /// deleted, so it must have a value once any write to that key has arrived.
+    /// Checks that the node `at` hides a value once it has received a write that supersedes the
+    /// value. Key 0 is never deleted, so it must have a value once any write to that key has
+    /// arrived.
     fn check(&self, at: usize, seed: u64) {
         let site = &self.sites[at];
         for (key, value) in site.entries.values() {

@@ -147,8 +147,8 @@ fn writes_forged_by_relay_are_removed() {
     }
 }
 
-/// The cost of one write. Each pair counts the deltas that one node sends, and their total bytes.
-/// `busiest` is the relay that sends the most deltas.
+/// The cost of one write. Each tuple holds the number and the total bytes of the deltas that one
+/// node sends. `busiest` is the relay that sends the most deltas.
 #[derive(Debug, Eq, PartialEq)]
 struct Cost {
     writer: (usize, usize),

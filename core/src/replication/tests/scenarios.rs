@@ -115,9 +115,9 @@ fn bootstrap_resumes_after_broken_session() {
         assert_eq!(world.nodes[2].closed_head(&member_id(0)), 2_000);
         let missing = usize::try_from(2_000 - need).expect("at most 2,000") / SMALL_BUDGET.entries;
         let again = world.deltas_sent - sent;
-        // The joining node, n2, acknowledges no entries until the transfer is complete. After the
-        // session breaks, the journal's owner therefore resends entries that n2 already has, until
-        // n2 requests the missing ones.
+        // The joining node, n2, acknowledges no entries until the transfer is complete. In the new
+        // session, the journal's owner therefore resends entries that n2 already has. The resending
+        // ends when n2 requests the missing entries.
         let window = if owner_returns { 256 } else { 0 };
         assert!(again <= missing + window + 10, "{again} deltas for {missing} missing ones");
         world.check();
@@ -146,7 +146,7 @@ fn next_push_repairs_lost_push() {
     world.flush(0);
     world.in_flight.clear();
 
-    // The next delta shows n1 that an earlier delta is missing, so no timeout is needed.
+    // n1 detects the lost delta when the next delta arrives, so no timeout is needed.
     world.put(0, &blob("cask"), &blob("1"));
     world.run_until_idle();
     world.assert_converged();
