@@ -132,11 +132,13 @@ impl Supervisor {
         // Another process holds the child's name. Wait before ending the child, because this node's
         // information may be stale. The child may already run elsewhere, or the other process may
         // have released the name. Skip the wait only if this node sees all members and runs the
-        // name's holder. The child must also be younger than the failure timeout. An older child
-        // may run in another cluster that this node is just discovering.
+        // name's holder. The child must also be younger than the failure timeout, and younger than
+        // the last membership change. An older child may run in another cluster that this node is
+        // just discovering.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
-        let is_certain = u128::from(age_ms) < self.detection_time.as_millis()
+        let stable_for = context.now.since(context.membership.changed_at());
+        let is_certain = u128::from(age_ms) < self.detection_time.min(stable_for).as_millis()
             && context.candidate_set.cluster_health().is_complete
             && is_held_here(context, name);
         let wait = if is_certain { Duration::ZERO } else { self.detection_time };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu_core::{ChildSpec, Command, Config, MemberStatus, Replicas, Reply, Restart};
+use ordu_core::{ChildSpec, Command, Config, MemberStatus, Replicas, Reply, Restart, StopReason};
 use ordu_sim::{Host, N1, N2, N3, N4, Network, World, name, named, scope, seeds};
 
 use crate::{CONVERGENCE, LONG, SHORT, all_seeds, home, others, start_children};
@@ -109,6 +109,28 @@ fn long_partition_heals_as_union_of_clusters() {
             assert_eq!(world.running_child(child).len(), 1, "{child} runs once; seed {seed}");
         }
         assert_eq!(world.running_name("worker").len(), 1, "seed {seed}");
+    }
+}
+
+/// After a heal, a node can learn of a new child before it sees the node that runs the child. If
+/// the child's name is taken, the node must not conclude that the child has never started.
+#[test]
+fn new_child_of_a_forgotten_node_is_not_terminated() {
+    for seed in seeds(10) {
+        let forget = |_, config: &mut Config| config.forget_after = Duration::from_secs(30);
+        let mut world = World::builder(seed, 4).configure(forget).joined();
+        world.partition(&[N1, N2], &[N3, N4]);
+        world.run_for(Duration::from_secs(90));
+        for number in 0..40 {
+            for host in [N1, N3] {
+                world.start_child(host, named("counter", &format!("name/{number}"))).unwrap();
+            }
+        }
+        world.heal();
+        world.run_for(LONG * 2);
+        world.run_until_converged(CONVERGENCE);
+        let mut stops = world.runs().iter().map(|run| &run.stop);
+        assert!(stops.all(|stop| *stop != Some(StopReason::Terminated)), "seed {seed}");
     }
 }
 
