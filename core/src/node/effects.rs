@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use crate::api::{Event, Output, ProcessEvent, StopReason};
+use crate::api::{Event, ExitReason, Output, ProcessEvent, StopReason};
 use crate::conflicts::Conflicts;
 use crate::effect::Effect;
 use crate::membership::MembershipOutput;
@@ -276,6 +276,9 @@ impl Node {
                 }
                 self.begin(member_id);
             }
+            // A node that still copies the journals may have only an old member list.
+            // `check_bootstrap` checks the list again.
+            MembershipOutput::Leave(ExitReason::NotListed) if !self.is_ready() => {}
             MembershipOutput::Leave(reason) => self.leave_with_reason(reason),
             MembershipOutput::Exit(reason) => self.exit(reason),
             MembershipOutput::Up { member_id } => {

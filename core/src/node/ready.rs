@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::mem;
 
-use crate::api::{Event, Output};
+use crate::api::{Event, ExitReason, Output};
 use crate::crdt::Version;
 use crate::membership::bootstrap::Bootstrap;
 use crate::node::Node;
@@ -39,6 +39,9 @@ impl Node {
     pub(super) fn check_bootstrap(&mut self) {
         if !self.is_bootstrapped() {
             return;
+        }
+        if self.membership.listed().is_some_and(|listed| !listed.contains(&self.config.id)) {
+            return self.leave_with_reason(ExitReason::NotListed);
         }
         if !self.own.reported_ready
             && let Err(reason) = self.check_room_to_restore()

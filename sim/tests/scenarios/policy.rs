@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::{
     Config, EvictError, ExitReason, MemberStatus, NodeId, Replicas, WaitError, WriteError,
 };
-use ordu_sim::{Host, N1, N2, N3, N4, World, seeds};
+use ordu_sim::{Host, N1, N2, N3, N4, Network, World, seeds};
 
 use crate::{CONVERGENCE, LONG, SHORT, start_children};
 
@@ -209,11 +209,16 @@ fn unlisted_node_leaves_until_list_is_lifted() {
 }
 
 /// One member has only an old list. A node on the newer list joins through the other members, and
-/// brings that list along.
+/// brings that list along. With even seeds, the node receives the old list before the new one.
 #[test]
 fn outdated_list_does_not_keep_nodes_out() {
     for seed in seeds(20) {
         let mut world = World::builder(seed, 4).absent(N4).joined();
+        if seed % 2 == 0 {
+            let distant = Network { delay: Duration::from_millis(20), ..Network::lan() };
+            world.set_link(N4, N1, &distant);
+            world.set_link(N4, N2, &distant);
+        }
         assert_eq!(world.set_members(N1, Some(&[N1, N2, N3])), Ok(()));
         world.run_until_converged(CONVERGENCE);
         world.cut_link(N3, N1);
@@ -226,6 +231,20 @@ fn outdated_list_does_not_keep_nodes_out() {
         world.heal();
         world.run_until_converged(CONVERGENCE);
         assert_members(&world, &[N1, N2, N3, N4], &[N1, N2, N3, N4]);
+    }
+}
+
+/// A member with an old list welcomes a node that the newer list omits. The node leaves when it has
+/// copied the newer list.
+#[test]
+fn node_welcomed_by_an_outdated_list_leaves() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3).absent(N3).joined();
+        world.cut_link(N1, N2);
+        assert_eq!(world.set_members(N1, Some(&[N1, N2])), Ok(()));
+        world.start(N3);
+        world.run_for(CONVERGENCE);
+        assert_eq!(world.exited(N3), Some(&ExitReason::NotListed), "seed {seed}");
     }
 }
 
