@@ -29,6 +29,11 @@ impl Node {
         self.membership.is_alone
     }
 
+    /// Returns whether the cluster has a member list that omits this node.
+    pub(super) fn is_delisted(&self) -> bool {
+        self.membership.listed().is_some_and(|listed| !listed.contains(&self.config.id))
+    }
+
     /// Completes the current bootstrap phase if this node has copied the state of the other
     /// members, or if the copying has stalled.
     ///
@@ -40,7 +45,7 @@ impl Node {
         if !self.is_bootstrapped() {
             return;
         }
-        if self.membership.listed().is_some_and(|listed| !listed.contains(&self.config.id)) {
+        if self.is_delisted() {
             return self.leave_with_reason(ExitReason::NotListed);
         }
         if !self.own.reported_ready

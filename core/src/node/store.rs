@@ -151,7 +151,8 @@ impl Node {
         let is_other = |node: &NodeId| *node != self.config.id;
         let mut live = self.membership.live();
         let has_worker = live.any(|(node, entry)| is_other(node) && entry.role.runs_children());
-        if has_worker && self.is_same_run(loaded) || self.store.awaits_until <= self.now {
+        let is_late = self.store.awaits_until <= self.now;
+        if has_worker && self.is_same_run(loaded) || is_late || self.is_delisted() {
             return false;
         }
         !self.missing_workers(loaded).is_empty()
