@@ -102,7 +102,7 @@ impl Voter {
         }
     }
 
-    /// Records that the incarnation `session` has deleted its claim on `key`. The voter then no
+    /// Records that the lease holder `session` has deleted its claim on `key`. The voter then no
     /// longer reserves that lease for `session`. If `session` is marked as stopped, the lease stays
     /// reserved until the promise expires.
     pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ClaimKey) {

@@ -165,7 +165,8 @@ impl Requests {
         ids.map(|(_, request_id)| *request_id).collect()
     }
 
-    /// Returns the requests that wait for an entry of any `journal`, up to version `held(journal)`.
+    /// Returns the requests that wait for a journal entry with a low enough version. For each
+    /// journal, `held` returns the highest version to include.
     pub(crate) fn of_journals(&self, held: impl Fn(&MemberId) -> Version) -> Vec<u64> {
         let journals = self.by_journal.iter();
         let waiting = journals.flat_map(|(of, waiting)| waiting.range(..=(held(of), u64::MAX)));

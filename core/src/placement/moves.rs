@@ -23,8 +23,8 @@ pub enum Rebalance {
         /// moves. The limit is at least 100 while the node is being drained, or during a rollout of
         /// newer code.
         at_once: usize,
-        /// How long the set of members must be unchanged before children move. A member that was
-        /// full receives children only after it has had free capacity for this long.
+        /// How long the set of members must be unchanged before children move. If a member was
+        /// full, rebalancing also waits until that member has had free capacity for this long.
         stable_for: Duration,
     },
 }

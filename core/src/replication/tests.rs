@@ -65,12 +65,12 @@ struct World {
 }
 
 impl World {
-    /// Creates `count` nodes without sessions.
+    /// Creates `count` nodes that are not connected yet.
     fn new(seed: u64, count: usize, budget: DeltaLimits) -> Self {
         Self::relaying(seed, count, budget, 16)
     }
 
-    /// Creates `count` nodes without sessions. With more than `push_to_all_max` nodes, a writer
+    /// Creates `count` unconnected nodes. With more than `push_to_all_max` nodes, a writer
     /// sends its writes to only some nodes, which relay them to the others.
     fn relaying(seed: u64, count: usize, budget: DeltaLimits, push_to_all_max: usize) -> Self {
         let mut world = Self {

@@ -276,9 +276,9 @@ impl Supervisor {
         }
     }
 
-    /// Starts to fetch a state for a child's process `number`. Members announce the final
-    /// states of the child's earlier processes. This function picks the latest state that no
-    /// process has received yet. Returns `false` if there is no such state.
+    /// Starts to fetch a state for a child's process `number`. Other members keep the final states
+    /// of the child's earlier processes. This function picks the latest state that no process has
+    /// received yet. Returns `false` if there is no such state.
     fn fetch(&mut self, now: Time, number: u64) -> bool {
         let instance = &self.instances[&number];
         let Some(child) = self.children.child(&instance.key) else { return false };

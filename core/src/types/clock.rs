@@ -51,7 +51,7 @@ impl fmt::Display for Stamp {
 /// The field `last` is the highest timestamp (`Stamp`) that the clock has created or accepted.
 /// Invariant: a peer's stamp can advance `last` at most to the local wall time plus
 /// [`AHEAD_MAX`](Self::AHEAD_MAX). Creating a stamp always increases `last`, even past this bound.
-/// No safety guarantee depends on `AHEAD_MAX`, because nodes use stamps only to break ties.
+/// No safety guarantee depends on `AHEAD_MAX`, because stamps only break ties and shorten waits.
 ///
 /// Source: Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
 /// Distributed Databases", OPODIS 2014. Unlike in the paper, the time and the counter share one

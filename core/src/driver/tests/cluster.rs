@@ -190,8 +190,8 @@ impl Cluster {
         self.seen.messages.iter().filter(|message| counts(message)).count()
     }
 
-    /// Records the state of node `a`, and clears `seen`. A test calls this method before it attacks
-    /// `a`.
+    /// Records the state of node `a`, and clears `seen`. A test calls this method before it sends
+    /// bad input to `a`.
     pub(super) fn mark(&mut self) {
         (self.marked, self.seen) = (self.state(), Seen::default());
     }

@@ -19,8 +19,8 @@ fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {
     c.push();
 }
 
-/// Returns a claim on both a child and the name `text`. The claim loses the conflict over that name
-/// to a process on the attacked node `a`.
+/// Returns a claim on a child. The child has the name in the argument `text`, and loses the
+/// conflict over that name to a process on node `a`.
 fn losing_claim(number: u64, text: &str) -> (Key, Blob) {
     let rank_inputs = name_entry(number, u64::MAX >> 1, bytes(0)).rank_inputs;
     let (name, value, includes) = (Some((scope(), name(text))), bytes(0), vec![]);
