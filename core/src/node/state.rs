@@ -47,7 +47,7 @@ pub(super) struct OwnStatus {
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     pub(super) exit_reason: Option<ExitReason>,
     pub(super) has_stopped: bool,
-    /// How many steps the node has taken for the current input, at most `STEPS_MAX`. A step applies
+    /// How many steps the node has made in the current input, at most `STEPS_MAX`. A step applies
     /// one journal entry, or chooses a node for one child.
     pub(super) steps: usize,
 }

@@ -64,7 +64,7 @@ pub(super) struct Store {
     messages: VecDeque<(u64, MemberId, Message)>,
     replies: VecDeque<(u64, u64, Reply)>,
     /// How many heartbeats this node has waited without any write confirmation from the store. A
-    /// long pause of the whole node counts as only one heartbeat, so it is not mistaken for a hung
+    /// long pause of the whole node counts as only one heartbeat, so it does not look like a hung
     /// store.
     stalled_heartbeats: u64,
 }
