@@ -96,6 +96,7 @@ async fn built_in_and_custom_strategies_place_children() {
     let idlest = ChildSpec::new::<Scout>(&()).placement(Placement::User("idlest/1".into()));
     let idlest = c.supervisor("default").start_child(idlest).await.unwrap();
     assert_ne!(hosting_node(&idlest).await, "c");
+    a.wait_converged().await.unwrap();
     let explained = a.supervisor("default").explain(idlest.id()).await.unwrap();
     assert_eq!(explained.strategy, "idlest/1");
     let without: Vec<_> = explained.candidates.iter().filter(|by| by.exclusion.is_some()).collect();
