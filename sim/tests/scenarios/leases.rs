@@ -362,7 +362,9 @@ fn split_votes_are_resolved() {
         world.shape(&Topology::MajoritiesRing);
         let victim = home(&world, children[0]);
         world.kill(victim);
-        assert!(world.run_until(2 * TAKEOVER, all_run(&children)), "seed {seed}: {}", world.tail());
+        // The victim's neighbours lose their majority, but run their children until leases expire.
+        world.run_for(TAKEOVER);
+        assert!(world.run_until(TAKEOVER, all_run(&children)), "seed {seed}: {}", world.tail());
         children.extend(start(&mut world, 10));
         assert!(all_run(&children)(&world), "seed {seed}: {}", world.tail());
     }
