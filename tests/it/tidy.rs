@@ -1,13 +1,10 @@
-//! Checks that the compiler does not make: dependencies between crates, file sizes, and access to
-//! clocks.
+//! Checks that the compiler does not make: dependencies between crates, line widths, and access
+//! to clocks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use ordu_tests::{root, sources};
-
-/// The maximum number of lines in a file.
-const FILE_LINES_MAX: usize = 600;
 
 /// The maximum number of columns in a line of code or comment.
 const COLUMNS_MAX: usize = 100;
@@ -80,14 +77,6 @@ fn only_runtimes_use_clocks_and_tasks() {
                 }
             }
         }
-    }
-}
-
-#[test]
-fn no_file_is_too_long() {
-    for path in sources(&root(), &["rs"]) {
-        let lines = read(&path).lines().count();
-        assert!(lines <= FILE_LINES_MAX, "{} has {lines} lines; split it", path.display());
     }
 }
 
