@@ -340,7 +340,7 @@ fn unknown_messages_are_skipped_or_rejected() {
 #[test]
 fn greeting_encoding_is_stable() {
     let greeting = Greeting::new("shop", NodeId::new("a").unwrap());
-    assert_eq!(hex(&encode(&greeting)), "0473686f7001610102");
+    assert_eq!(hex(&encode(&greeting)), "0473686f7001610202");
     assert_eq!(decode::<Greeting>(&encode(&greeting)), Ok(greeting));
 }
 
@@ -348,7 +348,7 @@ fn greeting_encoding_is_stable() {
 fn greetings_agree_on_the_newest_common_version() {
     let ours = Greeting::new("shop", NodeId::new("b").unwrap());
     for (protocol_min, protocol_max, version) in
-        [(1, 1, Some(1)), (1, 2, Some(2)), (2, 3, Some(2)), (3, 4, None), (2, 1, None)]
+        [(1, 1, None), (1, 2, Some(2)), (2, 3, Some(2)), (3, 4, None), (2, 1, None)]
     {
         let theirs = Greeting::new("shop", NodeId::new("a").unwrap());
         let theirs = Greeting { protocol_min, protocol_max, ..theirs };
@@ -360,7 +360,6 @@ fn greetings_agree_on_the_newest_common_version() {
 fn fingerprints_are_stable() {
     let mut journal = Journal::new();
     journal.put(Blob::from("ordu"), Blob::from("xyz"));
-    assert_eq!(journal.key_fingerprint(), 0x01b5_8f9f_eb31_7d51);
     assert_eq!(journal.fingerprint(), hash64_seeded(b"xyz", 0x01b5_8f9f_eb31_7d51));
 }
 

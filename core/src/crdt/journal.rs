@@ -23,14 +23,12 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most half of the
 /// slots are empty. `places` maps the hash of each key to the index of its entry in `slots`.
 /// `tombstones` contains the versions of the entries without a value. The versions in `tombstones`
-/// are above `floor`. The pair (`key_fingerprint`, `fingerprint`) is the sum of `entry_hashes` over
-/// all entries that have a value.
+/// are above `floor`. `fingerprint` is the sum of `entry_hash` over all entries that have a value.
 #[derive(Clone, Default)]
 pub struct Journal {
     head: Version,
     floor: Version,
     fingerprint: u64,
-    key_fingerprint: u64,
     size: usize,
     slots: Vec<Slot>,
     places: HashTable<u32>,
@@ -76,13 +74,6 @@ impl Journal {
     /// time.
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
-    }
-
-    /// Returns the checksum that protocol version 1 uses. The checksum is the sum of
-    /// `hash64_seeded(key, version)` over the entries that are not deleted, modulo 2⁶⁴. The
-    /// checksum ignores values. Takes O(1) time.
-    pub const fn key_fingerprint(&self) -> u64 {
-        self.key_fingerprint
     }
 
     /// Returns the number of entries, including tombstones.
@@ -238,8 +229,7 @@ impl Journal {
         let hash = self.secret.hash_bytes(&key);
         let replaced = self.remove(&key, hash);
         if let Some(value) = written.value() {
-            let (of_key, of_entry) = entry_hashes(&key, version, value);
-            self.key_fingerprint = self.key_fingerprint.wrapping_add(of_key);
+            let of_entry = entry_hash(&key, version, value);
             self.fingerprint = self.fingerprint.wrapping_add(of_entry);
         } else {
             assert!(self.tombstones.insert(version), "each version belongs to one write");
@@ -274,8 +264,7 @@ impl Journal {
         self.size -= written.size(&key);
         let value = written.value().cloned();
         if let Some(value) = &value {
-            let (of_key, of_entry) = entry_hashes(&key, version, value);
-            self.key_fingerprint = self.key_fingerprint.wrapping_sub(of_key);
+            let of_entry = entry_hash(&key, version, value);
             self.fingerprint = self.fingerprint.wrapping_sub(of_entry);
         } else {
             assert!(self.tombstones.remove(&version), "every tombstone is indexed");
@@ -322,11 +311,8 @@ impl Journal {
             assert_eq!(self.tombstones.contains(&version), value.is_none());
             assert!(value.is_some() || self.floor < version, "no tombstone below the floor");
         }
-        let hashes = self.iter().map(|(key, version, value)| entry_hashes(key, version, value));
-        let sums = hashes.fold((0, 0), |sums: (u64, u64), (of_key, of_entry)| {
-            (sums.0.wrapping_add(of_key), sums.1.wrapping_add(of_entry))
-        });
-        assert_eq!((self.key_fingerprint, self.fingerprint), sums, "the hashes are up to date");
+        let hashes = self.iter().map(|(key, version, value)| entry_hash(key, version, value));
+        assert_eq!(self.fingerprint, hashes.fold(0, u64::wrapping_add), "the hash is up to date");
         let sizes = self.entries().map(|(_, key, written)| written.size(key));
         assert_eq!(self.size, sizes.sum::<usize>(), "the size is up to date");
         assert_eq!(self.entries().count(), self.len(), "every entry has a place");
@@ -386,9 +372,8 @@ fn entry_at(slots: &[Slot], place: u32) -> (Version, &Blob, &Written) {
     (*version, key, written)
 }
 
-/// Returns the hashes that a live entry adds to [`Journal::key_fingerprint`] and to
-/// [`Journal::fingerprint`].
-fn entry_hashes(key: &[u8], version: Version, value: &[u8]) -> (u64, u64) {
+/// Returns the hash that a live entry adds to [`Journal::fingerprint`].
+fn entry_hash(key: &[u8], version: Version, value: &[u8]) -> u64 {
     let of_key = hash64_seeded(key, version);
-    (of_key, hash64_seeded(value, of_key))
+    hash64_seeded(value, of_key)
 }

@@ -9,7 +9,6 @@ use crate::crdt::Delta;
 use crate::membership::SenderStatus;
 use crate::node::Node;
 use crate::types::{MemberId, NodeId};
-use crate::wire::ProtocolRange;
 use crate::wire::message::{
     Ack, Digest, DigestRow, Envelope, Forwarded, Heartbeat, Hello, Message, Refusal,
 };
@@ -58,8 +57,6 @@ impl Node {
         }
     }
 
-    /// Handles a greeting. If the greeting opens the session, also sets the session's protocol
-    /// version.
     fn handle_hello(&mut self, from: &NodeId, hello: Hello) {
         let was_open = self.membership.is_open(from);
         self.membership.handle_hello(from, &hello);
@@ -69,9 +66,6 @@ impl Node {
         }
         if !is_open {
             return;
-        }
-        if !was_open && let Ok(protocol) = ProtocolRange::OURS.agree(from, hello.protocols) {
-            self.replication.set_protocol(from, protocol);
         }
         if let Some(voter_set) = hello.shared_settings.voter_set {
             self.handle_voter_set(from, voter_set);

@@ -115,8 +115,6 @@ pub struct Replication {
     held: Map<MemberId, CopyState>,
     keys: Map<MemberKey, MemberId>,
     peers: Map<NodeId, PeerState>,
-    /// The protocol version of each open session.
-    protocols: Map<NodeId, u16>,
     /// The highest acknowledged version, keyed first by the acknowledging member and then by the
     /// owner of the journal.
     acks: Map<MemberId, Map<MemberId, Version>>,
@@ -195,7 +193,6 @@ impl Replication {
             held: Map::new(),
             keys: Map::new(),
             peers: Map::new(),
-            protocols: Map::new(),
             acks: Map::new(),
             listed: Map::new(),
             members: Set::new(),
@@ -279,11 +276,6 @@ impl Replication {
     /// and more tombstones than values.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
-    }
-
-    /// Sets the protocol version of the session with `peer`. The default is the newest version.
-    pub fn set_protocol(&mut self, peer: &NodeId, protocol: u16) {
-        self.protocols.insert(peer.clone(), protocol);
     }
 
     /// Sets the time since the last direct or relayed heartbeat of `member_id`.
@@ -392,19 +384,9 @@ impl Replication {
         self.journal(member_id).map_or(0, Journal::head)
     }
 
-    /// Returns a hash of the keys and versions of the visible entries in `member_id`'s journal. The
-    /// hash does not depend on the node's protocol version.
+    /// Returns the [fingerprint](Journal::fingerprint) of `member_id`'s journal, or 0 without one.
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {
-        self.journal(member_id).map_or(0, Journal::key_fingerprint)
-    }
-
-    /// Returns the function that computes the fingerprints in digests to and from `peer`.
-    fn fingerprint_for(&self, peer: &NodeId) -> fn(&Journal) -> u64 {
-        if self.protocols.get(peer) == Some(&1) {
-            Journal::key_fingerprint
-        } else {
-            Journal::fingerprint
-        }
+        self.journal(member_id).map_or(0, Journal::fingerprint)
     }
 
     /// Returns the version up to which the member `by` has acknowledged a journal. `journal` is the

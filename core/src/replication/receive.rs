@@ -62,7 +62,6 @@ impl Replication {
     /// Handles the end of the session with `peer`.
     pub fn handle_disconnected(&mut self, _now: Time, peer: &NodeId) {
         self.peers.remove(peer);
-        self.protocols.remove(peer);
         self.acks_due.remove(peer);
         for held in self.held.values_mut() {
             held.request.take_if(|request| request.of == *peer);
@@ -379,9 +378,8 @@ impl Replication {
     fn compare_fingerprints(&mut self, now: Time, from: &MemberId, row: &DigestRow) {
         let of_owner = *from == row.member_id;
         let owner = self.peer_of(&row.member_id);
-        let fingerprint_of = self.fingerprint_for(from.node());
         let held = self.held.get_mut(&row.member_id).expect("the row was admitted");
-        let (head, fingerprint) = (held.copy.head(), fingerprint_of(held.copy.journal()));
+        let (head, fingerprint) = (held.copy.head(), held.copy.journal().fingerprint());
         let is_confirmed = !of_owner && held.confirmed == Some(head);
         if row.head != head || held.copy.refetching().is_some() || is_confirmed {
             return;

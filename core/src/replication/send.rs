@@ -169,11 +169,10 @@ impl Replication {
     /// Sends a peer a digest of all journals on this node. If `answer` is `true`, the digest asks
     /// the peer for a digest in return.
     pub fn send_digest(&mut self, to: &NodeId, answer: bool) {
-        let fingerprint_of = self.fingerprint_for(to);
         let row = |member_id: &MemberId| {
             let journal = self.journal(member_id).expect("every known incarnation has a journal");
             let (head, floor) = (journal.head(), journal.floor());
-            let (fingerprint, silence_ms) = (fingerprint_of(journal), self.silence_ms(member_id));
+            let (fingerprint, silence_ms) = (journal.fingerprint(), self.silence_ms(member_id));
             DigestRow { member_id: member_id.clone(), head, fingerprint, floor, silence_ms }
         };
         let rows = self.writers().map(row).collect();

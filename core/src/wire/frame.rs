@@ -165,8 +165,7 @@ fn decode_hello(flags: u8, body: &[u8]) -> Result<Envelope, WireError> {
 }
 
 /// Packs a range of protocol versions into the flags of a `Hello`. Bits 3 to 7 hold `max - 1`, and
-/// bits 1 and 2 hold `max - min`. A node that supports only protocol 1 ignores these bits, and
-/// sends zeros.
+/// bits 1 and 2 hold `max - min`.
 fn flags_of_range(ProtocolRange { min, max }: ProtocolRange) -> u8 {
     (max.saturating_sub(1).min(31) << 3 | max.saturating_sub(min).min(3) << 1) as u8
 }

@@ -7,13 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::types::NodeId;
 
 /// The oldest supported protocol version.
-pub const PROTOCOL_MIN: u16 = 1;
+pub const PROTOCOL_MIN: u16 = 2;
 /// The newest supported protocol version.
-///
-/// | version | change |
-/// |---|---|
-/// | 1 | The first protocol. |
-/// | 2 | [`DigestRow::fingerprint`](crate::message::DigestRow::fingerprint) covers the values. |
 pub const PROTOCOL_MAX: u16 = 2;
 
 /// The protocol versions that a node supports. A session uses the newest version that both of its

@@ -265,8 +265,7 @@ pub struct DigestRow {
     pub member_id: MemberId,
     /// The version up to which the sender's copy of the journal includes all changes.
     pub head: Version,
-    /// A hash of the keys, versions and values of all entries that are not deleted. In protocol
-    /// version 1, the hash does not cover the values.
+    /// A hash of the keys, versions and values of all entries that are not deleted.
     pub fingerprint: u64,
     /// All tombstones up to and including this version have been removed from the copy.
     pub floor: Version,

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{Command, Config, Event, ExitReason, Input, Output, Replicas, Reply};
-use crate::crdt::{Dot, Journal};
+use crate::crdt::Dot;
 use crate::node::Node;
 use crate::types::{
     Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NodeId, Scope, Stamp, Time,
@@ -22,7 +22,6 @@ use crate::wire::message::{Envelope, Message};
 use crate::wire::{PROTOCOL_MAX, ProtocolRange, decode_frame, encode_frame};
 
 const OURS: ProtocolRange = ProtocolRange::OURS;
-const OLDEST: ProtocolRange = ProtocolRange { min: 1, max: 1 };
 const NEXT: ProtocolRange = ProtocolRange { min: PROTOCOL_MAX, max: PROTOCOL_MAX + 1 };
 const DISTANT: ProtocolRange = ProtocolRange { min: PROTOCOL_MAX + 1, max: PROTOCOL_MAX + 2 };
 
@@ -107,9 +106,7 @@ impl Cluster {
             return;
         }
         if let Message::Hello(hello) = &mut envelope.message {
-            // A node that simulates an old protocol version must not see that its peer supports
-            // newer versions.
-            hello.protocols = if self.ranges[to] == OLDEST { OLDEST } else { self.ranges[from] };
+            hello.protocols = self.ranges[from];
         }
         let mut frame = encode_frame(&envelope);
         let place = frame.windows(5).position(|bytes| bytes == b"right");
@@ -208,48 +205,17 @@ impl Cluster {
 }
 
 #[test]
-fn each_session_uses_the_newest_common_version() {
-    let mut cluster = Cluster::new(&[OLDEST, OURS, OURS, OURS], None);
-    let mut newer = Cluster::new(&[NEXT, OURS], None);
-    for cluster in [&mut cluster, &mut newer] {
-        cluster.write_metadata(0);
-        cluster.assert_converged();
-        assert_eq!(cluster.metadata(1), Blob::from("right"));
+fn node_with_a_common_version_joins() {
+    let mut cluster = Cluster::new(&[NEXT, OURS], None);
+    cluster.write_metadata(0);
+    cluster.assert_converged();
+    assert_eq!(cluster.metadata(1), Blob::from("right"));
 
-        cluster.sent.clear();
-        cluster.run_for(10);
-        let mut receivers = BTreeSet::new();
-        for (from, to, Envelope { message, .. }) in &cluster.sent {
-            assert!(!matches!(message, Message::Need(_)), "n{from} distrusts a correct copy");
-            let Message::Digest(digest) = message else { continue };
-            let is_old = cluster.ranges[*from] == OLDEST || cluster.ranges[*to] == OLDEST;
-            let fingerprint = if is_old { Journal::key_fingerprint } else { Journal::fingerprint };
-            for row in &digest.rows {
-                let journal = cluster.nodes[from].journal(&row.member_id).unwrap();
-                assert_eq!(row.fingerprint, fingerprint(journal), "from n{from} to n{to}");
-            }
-            receivers.insert(to);
-        }
-        assert_eq!(receivers.len(), cluster.nodes.len());
-    }
-}
-
-#[test]
-fn new_session_negotiates_its_version_again() {
-    let mut cluster = Cluster::new(&[OLDEST, OURS], None);
-    for (range, covers_values) in [(OURS, true), (OLDEST, false)] {
-        cluster.disconnect(0, 1);
-        cluster.ranges[0] = range;
-        cluster.sent.clear();
-        cluster.run_for(3);
-        let mut digests = cluster.sent.iter().filter_map(|(from, _, envelope)| {
-            let Message::Digest(digest) = &envelope.message else { return None };
-            (*from == 1).then_some(&digest.rows[0])
-        });
-        let row = digests.next().unwrap();
-        let journal = cluster.nodes[&1].journal(&row.member_id).unwrap();
-        assert_eq!(row.fingerprint == journal.fingerprint(), covers_values);
-    }
+    cluster.sent.clear();
+    cluster.run_for(10);
+    let messages = || cluster.sent.iter().map(|(_, _, envelope)| &envelope.message);
+    assert!(messages().any(|message| matches!(message, Message::Digest(_))));
+    assert!(!messages().any(|message| matches!(message, Message::Need(_))), "a copy is distrusted");
 }
 
 #[test]

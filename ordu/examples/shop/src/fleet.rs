@@ -1,7 +1,6 @@
 //! Starts and stops the processes of the shop, and spreads requests over them like a load balancer.
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,8 +19,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The processes of the shop.
 pub(crate) struct Fleet {
     options: Options,
-    /// The program that the next processes run.
-    pub(crate) program: PathBuf,
     processes: Vec<Option<Child>>,
     pub(crate) balancer: Arc<Balancer>,
     /// The pause of each cart that has moved, as reported by its previous node.
@@ -58,18 +55,17 @@ async fn http(port: u16, request: &str) -> Result<String, Failure> {
 
 impl Fleet {
     pub(crate) fn new(options: Options) -> Result<Self, Failure> {
-        let program = options.previous.clone().map_or_else(std::env::current_exe, Ok)?;
         let numbers = 0..options.nodes;
         let ports = numbers.clone().map(|number| (options.http_port(number), RwLock::new(false)));
         let (balancer, pauses) = (Arc::new(Balancer(ports.collect())), Arc::default());
-        Ok(Self { processes: numbers.map(|_| None).collect(), program, balancer, pauses, options })
+        Ok(Self { processes: numbers.map(|_| None).collect(), balancer, pauses, options })
     }
 
     /// Starts the processes `numbers` with the given version of the code, and waits until each sees
     /// all members.
     pub(crate) async fn start(&mut self, numbers: &[u16], version: u8) -> Result<(), Failure> {
         for &number in numbers {
-            let mut child = Command::new(&self.program)
+            let mut child = Command::new(std::env::current_exe()?)
                 .args(self.options.arguments(number, version))
                 .stdout(Stdio::piped())
                 .kill_on_drop(true)
@@ -108,11 +104,6 @@ impl Fleet {
     pub(crate) async fn status(&self, number: u16) -> Result<String, Failure> {
         let status = http(self.options.http_port(number), "GET /");
         Ok(timeout(Duration::from_millis(500), status).await??.trim().to_owned())
-    }
-
-    /// Waits until the process `number` finds that all members have the same state.
-    pub(crate) async fn wait_converged(&self, number: u16) -> Result<(), Failure> {
-        http(self.options.http_port(number), "GET /converged").await.map(drop)
     }
 
     pub(crate) fn process_id(&self, number: u16) -> Option<u32> {

@@ -18,7 +18,7 @@ mod server;
 
 use std::ffi::OsString;
 use std::mem::take;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -38,8 +38,6 @@ Usage: shop [OPTIONS]
   --rate N      the requests per second (default: 500)
   --port N      the first of 100 ports on localhost (default: 7700)
   --no-store    keep no states on disk
-  --previous P  start with the program P, a shop with an older release of Ordu; then replace
-                each process by this program, and by P again
 ";
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -54,8 +52,6 @@ struct Options {
     /// The directory of the stores.
     directory: PathBuf,
     watches: bool,
-    /// The program of a shop with an older release of Ordu.
-    previous: Option<PathBuf>,
     /// The number of this process and the version of its code, if it is a process of the shop.
     serves: Option<(u16, u8)>,
 }
@@ -72,7 +68,6 @@ impl Options {
             has_store,
             directory,
             watches,
-            previous: None,
             serves,
         };
         let mut parser = lexopt::Parser::from_env();
@@ -84,7 +79,6 @@ impl Options {
                 Long("port") => options.port = parser.value()?.parse()?,
                 Long("no-store") => options.has_store = false,
                 Long("watch") => options.watches = true,
-                Long("previous") => options.previous = Some(parser.value()?.into()),
                 Long("serve") => {
                     options.serves = Some((parser.value()?.parse()?, parser.value()?.parse()?));
                     options.directory = parser.value()?.into();
@@ -163,44 +157,12 @@ async fn operate(options: &Options) -> Result<(), Failure> {
     }
 
     println!("act        requests  failed  lost  twice  request p99/max   moves   pause p99/max");
-    if let Some(previous) = &options.previous {
-        return replace_ordu(previous, &mut fleet, &customers, &all).await;
-    }
     let acts = [Act::Restart, Act::Upgrade, Act::Kill, Act::KillAll];
     for act in acts.into_iter().filter(|act| options.has_store || *act != Act::KillAll) {
         let load = customers.start();
         act.play(&mut fleet, &all).await?;
         load.stop().await?;
         report(&format!("{act:?}"), act, &fleet, &customers).await?;
-    }
-    Ok(())
-}
-
-/// Replaces the program `previous` by this program, and back, in one half of the processes at a
-/// time. While both programs run, they must agree on the state of the cluster.
-async fn replace_ordu(
-    previous: &Path,
-    fleet: &mut Fleet,
-    customers: &Customers,
-    all: &[u16],
-) -> Result<(), Failure> {
-    let (this, (first, second)) = (std::env::current_exe()?, all.split_at(all.len() / 2));
-    // The last field is a process that runs this program afterwards.
-    let steps = [
-        ("HalfNew", this.as_path(), first, first.first()),
-        ("AllNew", &this, second, None),
-        ("HalfOld", previous, first, second.first()),
-        ("AllOld", previous, second, None),
-    ];
-    for (name, program, numbers, witness) in steps {
-        fleet.program = program.to_owned();
-        let load = customers.start();
-        Act::Restart.play(fleet, numbers).await?;
-        load.stop().await?;
-        report(name, Act::Restart, fleet, customers).await?;
-        if let Some(&number) = witness {
-            fleet.wait_converged(number).await?;
-        }
     }
     Ok(())
 }

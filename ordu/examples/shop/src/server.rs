@@ -1,7 +1,6 @@
 //! One process of the shop: a node of the cluster, and an HTTP server.
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
@@ -40,7 +39,6 @@ where
     let routes = Router::new()
         .nest_service("/ordu", console)
         .route("/", get(status::<P>))
-        .route("/converged", get(converged))
         .route("/carts/{cart}", get(|node, Path(cart)| call::<P, I>(node, cart, None)))
         .route(
             "/carts/{cart}/{article}",
@@ -79,12 +77,6 @@ async fn status<P: Process>(State(node): State<Node>) -> Response {
     let processes = node.supervisor("default").children().into_iter().filter_map(|of| of.process);
     let carts = processes.filter(|process| process.node() == node.id()).count();
     Ok(format!("{up} members, {carts} of {}\n", P::KIND))
-}
-
-/// Responds when all members have the same state.
-async fn converged(State(node): State<Node>) -> Response {
-    node.wait_converged().timeout(Duration::from_secs(55)).await.map_err(unavailable)?;
-    Ok("converged\n".into())
 }
 
 fn unavailable(error: impl ToString) -> (StatusCode, String) {
