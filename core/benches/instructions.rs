@@ -3,8 +3,8 @@
 //! `cargo bench -p ordu-core --bench instructions`. Prints a line for each operation. The node that
 //! is measured belongs to a cluster of three, with 1,000 names and 1,000 children.
 //!
-//! Unlike times, these counts are the same in each run. `.ci/run instructions` fails if one of them
-//! has grown.
+//! Unlike times, these counts are the same in each run. `.ci/long instructions` fails if one of
+//! them has grown.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 

@@ -50,6 +50,8 @@ fn core_dependencies_are_allowed() {
         assert!(!name.starts_with("ordu"), "the core must not depend on {name}");
     }
     assert!(!metadata.tree("ordu-core").contains("tokio"), "the core must not depend on a runtime");
+    let face = fs::read_to_string(root().join("core/src/lib.rs")).unwrap();
+    assert!(face.lines().any(|line| line == "#![no_std]"), "the core must not depend on std");
 }
 
 #[test]

@@ -7,8 +7,6 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::processes::examples;
-
 /// The limit of every wait, sized for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,7 +33,7 @@ impl Process {
         seed: Option<&str>,
         replies: &Sender<Reply>,
     ) -> (Self, String) {
-        let mut command = Command::new(examples().join(example));
+        let mut command = Command::new(ordu_tests::example(example));
         command.args([caller, "127.0.0.1:0"]).args(seed);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();

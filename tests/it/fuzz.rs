@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
+use std::fs;
 use std::path::PathBuf;
-use std::{env, fs};
 
 use ordu_core::limits::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use ordu_core::message::{ClaimKey, Envelope, LoserState, Message};
@@ -15,7 +15,7 @@ use ordu_core::{Blob, ChildId, Incarnation, MemberKey, Random, Scope};
 use ordu_sim::fuzz::{self, ConfigRun, DeltaRun, MessageRun, MessagesRun, SpecRun};
 use ordu_tests::root;
 
-/// The default number of runs of each target. `ORDU_FUZZ_RUNS` overrides it.
+/// The number of random inputs for the slowest target.
 const RUNS: u64 = 200;
 
 #[test]
@@ -196,8 +196,6 @@ fn corpus_starts_nodes_and_children() {
 
 /// Runs `target` on random inputs of up to `length_max` bytes, and prints the seed of a failure.
 fn for_random_bytes(runs: u64, length_max: u64, target: impl Fn(&[u8])) {
-    let asked = env::var("ORDU_FUZZ_RUNS").ok().and_then(|runs| runs.parse().ok());
-    let runs = asked.map_or(runs, |asked: u64| runs / RUNS * asked);
     for seed in 0..runs {
         let mut random = Random::new(seed);
         let length = random.below(length_max);

@@ -1,4 +1,4 @@
-//! All integration tests of the workspace, in one binary.
+//! The integration tests of the workspace, except for those of real processes under faults.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 #![allow(clippy::disallowed_methods, reason = "real processes and sockets take real time")]
@@ -11,10 +11,6 @@ mod embedding;
 mod fuzz;
 mod leases;
 mod mutants;
-#[cfg(target_os = "linux")]
-mod networks;
-mod processes;
-mod promises;
 mod sockets;
 mod structure;
 mod tidy;

@@ -27,6 +27,21 @@ pub fn cargo() -> Command {
     command
 }
 
+/// Builds the example `name` of the workspace, and returns the path of its program. Only a test
+/// may call it.
+///
+/// # Panics
+///
+/// Panics if the example cannot be built.
+pub fn example(name: &str) -> PathBuf {
+    let arguments = ["build", "--workspace", "--locked", "--example", name];
+    let output = cargo().args(arguments).current_dir(root()).output().expect("cargo runs");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "cannot build the example {name}: {errors}");
+    let test = env::current_exe().expect("the test has a path");
+    test.ancestors().nth(2).expect("a test is in `debug/deps`").join("examples").join(name)
+}
+
 /// Returns the files below `directory` with one of `extensions`, sorted. Skips hidden directories,
 /// build output and the packages of npm.
 ///

@@ -39,6 +39,10 @@ fn recorded_failures_pass_now() {
     let mut count = 0;
     for entry in fs::read_dir(REGRESSIONS).unwrap() {
         let path = entry.unwrap().path();
+        // The module `kept_seeds` of the scenarios replays these files.
+        if path.extension().is_some_and(|extension| extension == "seed") {
+            continue;
+        }
         let bytes = fs::read(&path).unwrap();
         if let Ok(dump) = Dump::decode(&bytes) {
             dump.replay().unwrap_or_else(|error| panic!("{}: {error}", path.display()));

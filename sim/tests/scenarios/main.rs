@@ -18,6 +18,7 @@ mod faults;
 mod groups;
 mod handovers;
 mod joins;
+mod kept_seeds;
 mod leased_names;
 mod leases;
 mod leaves;

@@ -10,6 +10,8 @@ mod discovery;
 #[allow(dead_code, reason = "a real process needs no encoding of its own")]
 #[path = "../kit/cart.rs"]
 mod items;
+#[path = "../scenarios/kept_seeds.rs"]
+mod kept_seeds;
 mod plans;
 mod replays;
 mod rules;

@@ -12,8 +12,7 @@ use ordu_tests::{root, sources};
 const BEHAVIOURS: u16 = 155;
 
 /// The directories that contain tests.
-const TESTS: [&str; 6] =
-    ["core/src", "core/tests", "ordu/src", "ordu/tests", "sim/tests", "tests/it"];
+const TESTS: [&str; 6] = ["core/src", "core/tests", "ordu/src", "ordu/tests", "sim/tests", "tests"];
 
 #[test]
 fn behaviour_table_matches_tests() {

@@ -1,14 +1,14 @@
 //! Runs the fuzz targets on the committed corpus and on random bytes.
 
+use std::fs;
 use std::path::Path;
-use std::{env, fs};
 
 use ordu_core::Random;
 use ordu_core::wire::decode_frame;
 
 use super::*;
 
-/// The default number of runs for each target. `ORDU_FUZZ_RUNS` overrides it.
+/// The number of random inputs for the slowest target.
 const RUNS: u64 = 200;
 
 #[test]
@@ -67,8 +67,6 @@ fn regression_inputs_pass() {
 
 /// Runs `target` on random inputs of fewer than `length_max` bytes. Prints the seed of a failure.
 fn run_on_random_inputs(runs: u64, length_max: u64, target: impl Fn(&[u8])) {
-    let requested = env::var("ORDU_FUZZ_RUNS").ok().and_then(|runs| runs.parse().ok());
-    let runs = requested.map_or(runs, |requested: u64| runs / RUNS * requested);
     for seed in 0..runs {
         let mut random = Random::new(seed);
         let length = random.below(length_max);

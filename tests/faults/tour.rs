@@ -6,38 +6,13 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ordu_tests::{cargo, root};
+use ordu_tests::example;
 use serde_json::Value;
 
-/// Builds the examples once, and returns their directory.
-pub(crate) fn examples() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    let build = || {
-        let names = ["tour", "promises", "exclusive", "udp", "smol"];
-        let mut command = cargo();
-        command.args(["build", "--workspace", "--locked"]).current_dir(root());
-        command.args(names.map(|name| format!("--example={name}")));
-        let output = command.output().unwrap();
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "cannot build the examples: {errors}");
-        // This test is `target/debug/deps/it-…`.
-        let debug = env::current_exe().unwrap();
-        debug.parent().unwrap().parent().unwrap().join("examples")
-    };
-    BUILT.get_or_init(build).clone()
-}
-
-/// Runs the example `name` until it exits.
-pub(crate) fn run_example(name: &str, arguments: &[&str]) -> Output {
-    let example = examples().join(name);
-    Command::new(example).args(arguments).stdin(Stdio::null()).output().unwrap()
-}
-
 fn run(arguments: &[&str]) -> Output {
-    run_example("tour", arguments)
+    Command::new(example("tour")).args(arguments).stdin(Stdio::null()).output().unwrap()
 }
 
 /// A temporary file that contains `names`, removed on drop.
@@ -64,7 +39,6 @@ impl Drop for NamesFile {
 }
 
 /// No child is lost or duplicated through a kill, a restart, a freeze, a partition and a leave.
-#[cfg(unix)]
 #[test]
 fn tour_loses_and_duplicates_no_children() {
     let names: Vec<String> = (0..200).map(|number| format!("child/{number}")).collect();

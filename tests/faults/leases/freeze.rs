@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::processes::examples;
+use ordu_tests::example;
 
 /// The limit of every wait, sized for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -36,7 +36,7 @@ struct Process(Child);
 impl Process {
     /// Starts node number `node` as `name`, and returns the address that it listens on.
     fn start(node: usize, name: &str, seed: Option<&str>, polls: &Polls) -> (Self, String) {
-        let mut command = Command::new(examples().join("exclusive"));
+        let mut command = Command::new(example("exclusive"));
         command.arg(name).arg(LEASE.as_millis().to_string()).args(seed);
         let mut child = command
             .stdin(Stdio::piped())

@@ -1,0 +1,4 @@
+//! Tests of leases with real processes.
+
+mod expiry;
+mod freeze;

@@ -1,0 +1,11 @@
+//! Real processes under faults. These tests take real time, so `cargo test` leaves them out, and
+//! `.ci/long processes networks` runs them.
+
+#![cfg(unix)]
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+#![allow(clippy::disallowed_methods, reason = "real processes and sockets take real time")]
+
+mod leases;
+#[cfg(target_os = "linux")]
+mod networks;
+mod tour;
