@@ -110,7 +110,7 @@ impl Cluster {
                 self.plan(node, Work::Input(Input::Process { number, event }));
             }
             DriverOutput::Node(Output::Stop { number, .. }) => {
-                let event = ProcessEvent::Stopped { state: None };
+                let event = ProcessEvent::Stopped { state: None, is_state_lost: false };
                 self.plan(node, Work::Input(Input::Process { number, event }));
             }
             DriverOutput::Node(Output::Reply { request_id, reply }) => {

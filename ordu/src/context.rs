@@ -60,6 +60,7 @@ impl<P> Context<P> {
     ///
     /// Fails if the state is of another type.
     pub fn take_state<S: DeserializeOwned>(&self) -> Result<Option<S>, WrongType> {
+        self.instance.declare_state();
         self.instance.take_initial_state().map(|state| state.decode()).transpose()
     }
 

@@ -146,8 +146,9 @@ impl Effects {
             }
             Output::Merge { number, state } => {
                 let winner = self.node.shared.processes.get(number);
+                let child = winner.as_ref().and_then(|instance| instance.child());
                 if !winner.is_some_and(|instance| instance.merge(state)) {
-                    tracing::warn!(number, "dropped a loser's state: the winner has ended");
+                    self.node.record_unmerged_state(child.map(|(_, child)| child), number);
                 }
             }
             Output::Reply { request_id, reply } => self.reply(request_id, reply),

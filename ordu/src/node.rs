@@ -15,8 +15,8 @@ use std::time::Duration;
 use ordu_core::message::CallFailure;
 use ordu_core::transport::Runtime;
 use ordu_core::{
-    Address, Command, Conflict, Event, ExitReason, Export, MemberView, NodeId, Reply, RequestError,
-    Time,
+    Address, ChildId, Command, Conflict, Event, ExitReason, Export, MemberView, NodeId, Reply,
+    RequestError, StateLoss, Time,
 };
 use ordu_transport_tcp::{Tcp, TokioNet};
 use tokio::select;
@@ -212,6 +212,13 @@ impl Node {
             tracing::warn!(number, ?failure, dropped, "dropped messages to processes");
         }
         self.publish(Event::MessageDropped { number, failure });
+    }
+
+    /// Counts a state that the process `number` has not merged, and reports it in an event.
+    pub(crate) fn record_unmerged_state(&self, child: Option<ChildId>, number: u64) {
+        let event = Event::StateLost { child, number, reason: StateLoss::NotMerged };
+        self.shared.counters.count_event(&event);
+        self.publish(event);
     }
 
     /// Logs `event`, and sends it to all subscribers.

@@ -73,6 +73,9 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
         let reason = "the state of the child is of another type than expected".into();
         return ProcessEvent::StartFailed { reason };
     }
+    if process.state().is_declared() {
+        instance.declare_state();
+    }
     instance.accept_questions();
     instance.report_started().await;
 
@@ -107,9 +110,8 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
                 handle(&mut *process, &instance, &mut context, request, saves).await;
             }
             Ok(Incoming::Merge(state)) => {
-                if process.state().merge(&state).is_err() {
-                    let (process, kind) = (&instance.process, P::KIND);
-                    tracing::error!(%process, kind, "cannot merge a state of another type");
+                if !process.state().merge(&state) {
+                    instance.report_unmerged();
                 }
             }
             Ok(Incoming::Stop(reason)) => {
@@ -124,7 +126,10 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
                     instance.save_state(instance.pack(process.state()));
                 }
                 run_as(caller(), pin!(process.stop(reason, &mut context))).await;
-                return ProcessEvent::Stopped { state: instance.pack(process.state()) };
+                return ProcessEvent::Stopped {
+                    state: instance.pack(process.state()),
+                    is_state_lost: false,
+                };
             }
             Err(end) => {
                 if instance.is_moving() {

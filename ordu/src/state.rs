@@ -22,9 +22,10 @@ impl<'a> State<'a> {
     pub const NONE: Self = Self(None);
 
     /// Declares `field` as the state. If two processes ran the child, the winner of the conflict
-    /// keeps its own state, and the other state is discarded.
+    /// keeps its own state. Its node discards the other state, and reports
+    /// [`Event::StateLost`](crate::Event::StateLost).
     pub fn new<S: Serialize + DeserializeOwned>(field: &'a mut S) -> Self {
-        Self::with_merge(field, |_, _| ())
+        Self(Some(Box::new(Field { field, merge: None::<fn(&mut S, S)> })))
     }
 
     /// Declares `field` as the state. If two processes ran the child, `merge` adds the state of the
@@ -37,7 +38,11 @@ impl<'a> State<'a> {
         field: &'a mut S,
         merge: impl FnOnce(&mut S, S) + 'a,
     ) -> Self {
-        Self(Some(Box::new(Field { field, merge })))
+        Self(Some(Box::new(Field { field, merge: Some(merge) })))
+    }
+
+    pub(crate) fn is_declared(&self) -> bool {
+        self.0.is_some()
     }
 
     pub(crate) fn encode(self) -> Option<Blob> {
@@ -48,8 +53,9 @@ impl<'a> State<'a> {
         self.0.map_or(Ok(()), |field| field.replace(state))
     }
 
-    pub(crate) fn merge(self, state: &SavedState) -> Result<(), WrongType> {
-        self.0.map_or(Ok(()), |field| field.merge(state))
+    /// Returns `false` if there is no merge function, or if `state` is of another type.
+    pub(crate) fn merge(self, state: &SavedState) -> bool {
+        self.0.is_some_and(|field| field.merge(state))
     }
 }
 
@@ -61,14 +67,14 @@ impl fmt::Debug for State<'_> {
 
 struct Field<'a, S, M> {
     field: &'a mut S,
-    merge: M,
+    merge: Option<M>,
 }
 
 /// A [`Field`] without its type parameters.
 trait ErasedField {
     fn encode(&self) -> Blob;
     fn replace(self: Box<Self>, state: &SavedState) -> Result<(), WrongType>;
-    fn merge(self: Box<Self>, state: &SavedState) -> Result<(), WrongType>;
+    fn merge(self: Box<Self>, state: &SavedState) -> bool;
 }
 
 impl<S: Serialize + DeserializeOwned, M: FnOnce(&mut S, S)> ErasedField for Field<'_, S, M> {
@@ -81,9 +87,9 @@ impl<S: Serialize + DeserializeOwned, M: FnOnce(&mut S, S)> ErasedField for Fiel
         Ok(())
     }
 
-    fn merge(self: Box<Self>, state: &SavedState) -> Result<(), WrongType> {
-        (self.merge)(self.field, state.decode()?);
-        Ok(())
+    fn merge(self: Box<Self>, state: &SavedState) -> bool {
+        let Some(merge) = self.merge else { return false };
+        state.decode().map(|other| merge(self.field, other)).is_ok()
     }
 }
 

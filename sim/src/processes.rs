@@ -317,8 +317,9 @@ impl Processes {
             }
             ProcessStep::Stopped { forced } => {
                 let (process, plans) = self.remove(key, now, random);
-                let state = if forced { None } else { process.state() };
-                (Some(ProcessEvent::Stopped { state }), plans)
+                let mut state = process.state();
+                let is_state_lost = state.take_if(|_| forced).is_some();
+                (Some(ProcessEvent::Stopped { state, is_state_lost }), plans)
             }
         }
     }
@@ -338,7 +339,7 @@ impl Processes {
         }
         let plans = self.remove((host, number), now, random).1;
         let event = if matches!(process_step, ProcessStep::Stopped { .. }) {
-            ProcessEvent::Stopped { state: None }
+            ProcessEvent::Stopped { state: None, is_state_lost: false }
         } else {
             ProcessEvent::Exited { failure: Some("the lease expired".to_owned()) }
         };

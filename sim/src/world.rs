@@ -342,7 +342,7 @@ impl World {
                 self.plan_all(host, plans);
                 if let Some(event) = event {
                     self.oracle.handle_process((host, number), child, &event);
-                    if let (Some(child), ProcessEvent::Stopped { state: Some(state) }) =
+                    if let (Some(child), ProcessEvent::Stopped { state: Some(state), .. }) =
                         (child, &event)
                     {
                         self.copies.record_final_state(child, state);

@@ -133,7 +133,7 @@ impl Member {
                 self.driver.handle(self.now, Input::Process { number, event });
             }
             DriverOutput::Node(Output::Stop { number, .. }) => {
-                let event = ProcessEvent::Stopped { state: None };
+                let event = ProcessEvent::Stopped { state: None, is_state_lost: false };
                 self.driver.handle(self.now, Input::Process { number, event });
             }
             DriverOutput::Node(Output::Exit(reason)) => panic!("the node has stopped: {reason}"),

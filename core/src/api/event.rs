@@ -232,6 +232,16 @@ pub enum StateLoss {
         /// The limit.
         max: usize,
     },
+    /// The process failed, or outlasted its grace period, before it handed over its state.
+    #[error("the process failed or was still busy when it had to stop; see its grace period")]
+    Failed,
+    /// Two processes ran the child or held the name, and the winner did not merge the state. The
+    /// winner has no merge function, cannot decode the state, or has ended.
+    #[error("the winner of a conflict did not merge the state")]
+    NotMerged,
+    /// The node stopped, or lost its right to run the child, before the state was handed over.
+    #[error("the node stopped or lost the child before it handed over the state")]
+    Interrupted,
     /// The child ended while it was moving to another node.
     #[error("the child has ended")]
     ChildEnded,

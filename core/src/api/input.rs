@@ -354,6 +354,10 @@ pub enum ProcessEvent {
         /// process receives the state. If the process lost a conflict, the winner receives the
         /// state. After any other stop, the node ignores the state.
         state: Option<Blob>,
+        /// Whether the process had a state, but failed or outlasted its grace period before it
+        /// handed that state over. If another process was to receive the state, the node reports
+        /// [`Event::StateLost`](crate::Event::StateLost).
+        is_state_lost: bool,
     },
 }
 

@@ -108,7 +108,7 @@ impl Message {
 impl ProcessEvent {
     fn payload_mut(&mut self) -> Option<&mut Blob> {
         match self {
-            Self::Stopped { state } => state.as_mut(),
+            Self::Stopped { state, .. } => state.as_mut(),
             Self::Started | Self::StartFailed { .. } | Self::Ignored | Self::Exited { .. } => None,
         }
     }

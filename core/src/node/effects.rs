@@ -231,7 +231,7 @@ impl Node {
             self.with_supervisor(|supervisor, context| {
                 supervisor.handle_process(context, number, event);
             });
-        } else if let ProcessEvent::Stopped { state } = event
+        } else if let ProcessEvent::Stopped { state, .. } = event
             && self.conflicts.frozen.contains_key(&number)
         {
             self.registry.handle_stopped(number);

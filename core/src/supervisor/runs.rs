@@ -171,7 +171,7 @@ impl Supervisor {
             // The process started just before it was told to stop.
             (RunPhase::Stopping { .. }, ProcessEvent::Started) => {}
             (RunPhase::Stopping { then: AfterStop::Removed(reason) }, event) => {
-                if let ProcessEvent::Stopped { state: Some(state) } = event
+                if let ProcessEvent::Stopped { state: Some(state), .. } = event
                     && matches!(reason, DeletionReason::Moved | DeletionReason::Left)
                 {
                     self.keep_state(context, number, state);
@@ -183,7 +183,7 @@ impl Supervisor {
                 self.handle_run_end(context, number, Outcome::Failed { reason });
             }
             (RunPhase::Stopping { then: AfterStop::Restarted }, event) => {
-                if let ProcessEvent::Stopped { state: Some(state) } = event {
+                if let ProcessEvent::Stopped { state: Some(state), .. } = event {
                     self.save_final_state(context, number, state);
                 }
                 self.restart_now(number);
@@ -191,7 +191,8 @@ impl Supervisor {
                 self.effects.push_back(Effect::Removed { number });
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
-                let state = if let ProcessEvent::Stopped { state } = event { state } else { None };
+                let state =
+                    if let ProcessEvent::Stopped { state, .. } = event { state } else { None };
                 // The process has lost a conflict. The winner will merge the loser's final state,
                 // which builds on any handed-over state that the loser started from. List the
                 // handed-over state in the loser's claim, so that the winner does not merge it

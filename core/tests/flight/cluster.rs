@@ -125,7 +125,7 @@ impl Cluster {
         cluster.run_for(Duration::from_secs(240));
         assert_eq!(cluster.request("a", Command::Converged), Reply::Converged(Ok(())));
         let is_left = |input: &Input| {
-            let Input::Process { event: ProcessEvent::Stopped { state }, .. } = input else {
+            let Input::Process { event: ProcessEvent::Stopped { state, .. }, .. } = input else {
                 return false;
             };
             state.is_some()
@@ -247,7 +247,8 @@ impl Cluster {
                 self.inputs.push_back((at, node.clone(), Input::Process { number, event }));
             }
             Output::Stop { number, .. } => {
-                let event = ProcessEvent::Stopped { state: Some(Blob::from(SECRET)) };
+                let event =
+                    ProcessEvent::Stopped { state: Some(Blob::from(SECRET)), is_state_lost: false };
                 self.inputs.push_back((at, node.clone(), Input::Process { number, event }));
             }
             Output::Reply { request_id, reply } => {

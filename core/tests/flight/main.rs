@@ -470,7 +470,8 @@ fn placeholder_has_the_length_of_its_payload() {
     let mut recorder = Recorder::new(config.clone(), 1, Time::ZERO, RecorderSettings::default());
     let node = Node::new(config, 1, Time::ZERO);
     let input_with_payload = |byte: u8, length: usize| {
-        let event = ProcessEvent::Stopped { state: Some(vec![byte; length].into()) };
+        let event =
+            ProcessEvent::Stopped { state: Some(vec![byte; length].into()), is_state_lost: false };
         Input::Process { number: 1, event }
     };
     let lengths = [0, 1, 7, 8, 9, 4_096, 1 << 20];
@@ -495,7 +496,8 @@ fn placeholder_has_the_length_of_its_payload() {
 }
 
 fn payload_of(input: &Input) -> Vec<u8> {
-    let Input::Process { event: ProcessEvent::Stopped { state: Some(state) }, .. } = input else {
+    let Input::Process { event: ProcessEvent::Stopped { state: Some(state), .. }, .. } = input
+    else {
         panic!("expected a stopped process, not {input:?}")
     };
     state.to_vec()

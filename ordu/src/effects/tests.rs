@@ -250,7 +250,10 @@ async fn process_answers_calls_and_hands_over_state() {
     assert_eq!(harness.answer().await, (2, Ok(42)));
 
     harness.stop();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(42) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state(42), is_state_lost: false }
+    );
     harness.assert_silent().await;
 }
 
@@ -300,12 +303,18 @@ async fn process_stopped_during_start_keeps_its_state() {
     harness.start_kind("puppet", encode(&StartBehavior::Hangs), state(7));
     tokio::time::sleep(Duration::from_secs(1)).await;
     harness.stop();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(7) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state(7), is_state_lost: false }
+    );
 
     // The process also returns its state if it is told to stop directly after the start request.
     harness.start_kind("puppet", encode(&StartBehavior::Succeeds), state(8));
     harness.stop();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(8) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state(8), is_state_lost: false }
+    );
     harness.assert_silent().await;
 }
 
@@ -322,7 +331,7 @@ async fn hanging_process_is_dropped_after_grace_period() {
     // The process has read only the first call.
     assert_eq!(harness.answer().await, (1, Err(CallFailure::Ended)));
     assert_eq!(harness.answer().await, (2, Err(CallFailure::NoProcess)));
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None });
+    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None, is_state_lost: true });
     let took = harness.test_node.node.shared.runtime.now().since(begin);
     assert!((5_000..5_100).contains(&took.as_millis()), "after {took:?}");
     harness.assert_silent().await;
@@ -340,7 +349,7 @@ async fn later_stop_can_only_shorten_grace_period() {
         let (reason, grace) = (StopReason::NodeDown, Duration::from_secs(secs));
         harness.handle_output(Output::Stop { number: 1, reason, grace });
     }
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None });
+    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None, is_state_lost: true });
     assert!(harness.test_node.node.shared.runtime.now().since(begin) < Duration::from_secs(2));
 }
 
@@ -393,7 +402,7 @@ async fn winner_merges_loser_state_before_it_stops() {
     assert_eq!(harness.answer().await, (1, Ok(42)));
     harness.handle_output(Output::Merge { number: 1, state: state(8).unwrap() });
     harness.handle_output(Output::Stop { number: 1, reason, grace });
-    let ProcessEvent::Stopped { state } = harness.process().await else {
+    let ProcessEvent::Stopped { state, .. } = harness.process().await else {
         panic!("the process was told to stop")
     };
 

@@ -77,12 +77,16 @@ struct InstanceState {
     stop: Option<StopReason>,
     /// The end of the grace period, if the process was told to stop.
     stop_by: Option<Time>,
+    /// When the process was told to stop and hand over its state, if it has not been polled since.
+    told_at: Option<Time>,
     /// The final event that the process has requested, or that a panic of one of its tasks has
     /// caused.
     end: Option<ProcessEvent>,
     /// The state that the process hands over when it is stopped. Before the process has started,
     /// this is the state that it received from an earlier process.
     saved_state: Option<Blob>,
+    /// Whether the process has declared a state, or has asked for that of an earlier process.
+    has_state: bool,
     /// The state from an earlier process, until this process takes it.
     initial_state: Option<Blob>,
     /// Until this time, a moving process handles its unread one-way messages before it stops.
@@ -170,10 +174,7 @@ impl Instance {
         let outcome = self.guarded(body).await;
         let mut last = self.close();
         let process = &self.process;
-        if !last.loser_states.is_empty() {
-            let states = last.loser_states.len();
-            tracing::warn!(%process, states, "states of losers were not merged");
-        }
+        last.loser_states.drain(..).for_each(|_| self.report_unmerged());
         // This fails the calls that the process has not read.
         let one_way = last.messages.drain(..).filter(|unread| unread.reply.is_none()).count();
         for _ in 0..last.drains_until.map_or(0, |_| one_way) {
@@ -229,10 +230,12 @@ impl Instance {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
+        let (state, mut is_state_lost) = (last.saved_state.or(last.initial_state), false);
         if let ProcessEvent::Exited { failure: Some(reason) } = event {
             tracing::warn!(%process, reason, "a process failed while it stopped");
+            is_state_lost = last.has_state && state.is_none();
         }
-        ProcessEvent::Stopped { state: last.saved_state }
+        ProcessEvent::Stopped { state, is_state_lost }
     }
 
     /// Records that the process has started, which cancels the deadline for the start. If the
@@ -331,6 +334,7 @@ impl Instance {
             state.lease = Expiry::PASSED;
         }
         state.rejects_messages |= reason.rejects_messages();
+        state.record_stop(&reason, self.runtime());
         let is_move = matches!(reason, StopReason::Leaving | StopReason::Moving);
         if state.drains_until.is_some() {
             state.drains_until = Some(Time::ZERO);
@@ -363,6 +367,16 @@ impl Instance {
         drop(state);
         reader.into_iter().for_each(Waker::wake);
         self.instructed.notify_waiters();
+    }
+
+    /// Records that the process has a state, so that a stop without one counts as a loss.
+    pub(crate) fn declare_state(&self) {
+        lock(&self.state).has_state = true;
+    }
+
+    /// Reports that the process has not merged the state of a loser.
+    pub(crate) fn report_unmerged(&self) {
+        self.node.record_unmerged_state(self.child().map(|(_, child)| child), self.process.number);
     }
 
     /// Saves the state that the process hands over when it is told to stop.

@@ -29,7 +29,7 @@ impl Invariant for WinnersMergeLoserState {
     }
 
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
-        let Input::Process { number, event: ProcessEvent::Stopped { state } } = input else {
+        let Input::Process { number, event: ProcessEvent::Stopped { state, .. } } = input else {
             return Ok(());
         };
         let key = (context.host, context.incarnation, *number);

@@ -34,7 +34,7 @@ impl Invariant for MovedStatesArrive {
         {
             self.left.insert((*child, hash64(state)));
         } else if let Input::Process { number, event } = input
-            && let ProcessEvent::Stopped { state: Some(state) } = event
+            && let ProcessEvent::Stopped { state: Some(state), .. } = event
             && let Some((child, left)) =
                 self.processes.get_mut(&((context.host, context.incarnation), *number))
         {

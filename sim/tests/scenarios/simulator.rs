@@ -319,7 +319,7 @@ fn model_processes_follow_their_kind() {
     world.terminate(N1, slow.child).unwrap();
     let took = world.now().since(before);
     assert!(took >= Duration::from_millis(500) && took < Duration::from_millis(600), "{took:?}");
-    let stopped = ProcessEvent::Stopped { state: None };
+    let stopped = ProcessEvent::Stopped { state: None, is_state_lost: false };
     let number = slow.process.number;
     assert!(take_inputs(&input_log, N1).contains(&Input::Process { number, event: stopped }));
 
@@ -327,7 +327,7 @@ fn model_processes_follow_their_kind() {
     let spec = ordu_core::ChildSpec { args: "42".into(), ..spec("counter") };
     let counter = world.start_child(N1, spec).unwrap();
     world.terminate(N1, counter.child).unwrap();
-    let stopped = ProcessEvent::Stopped { state: Some("42".into()) };
+    let stopped = ProcessEvent::Stopped { state: Some("42".into()), is_state_lost: false };
     let number = counter.process.number;
     assert!(take_inputs(&input_log, N1).contains(&Input::Process { number, event: stopped }));
 

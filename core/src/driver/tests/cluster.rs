@@ -507,7 +507,7 @@ impl Cluster {
                 report(start.number, ProcessEvent::Exited { failure: Some("it fails".into()) });
             }
         } else if let Output::Stop { number, .. } = output {
-            report(number, ProcessEvent::Stopped { state: None });
+            report(number, ProcessEvent::Stopped { state: None, is_state_lost: false });
         } else if let Output::Reply { request_id, reply } = output {
             let text = format!("{reply:?}");
             self.seen.errors.extend(text.contains("(Err(").then_some(text));

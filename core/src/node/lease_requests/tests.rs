@@ -179,7 +179,8 @@ fn conflict_loser_gets_and_keeps_no_leased_names() {
     };
     assert!(held(&cluster).is_some(), "the loser keeps the name until it has stopped");
 
-    let (number, event) = (process.number, ProcessEvent::Stopped { state: None });
+    let (number, event) =
+        (process.number, ProcessEvent::Stopped { state: None, is_state_lost: false });
     cluster.feed(Input::Process { number, event });
     assert!(cluster.node.conflicts.frozen.contains_key(&number), "the loser is not merged yet");
     assert!(held(&cluster).is_none());
@@ -201,6 +202,9 @@ fn conflict_loser_can_unregister_the_contested_name() {
 
     let request_id = cluster.request(Command::Unregister { scope, name, process });
     assert!(matches!(cluster.replies.get(&request_id), Some(Reply::Write(Ok(_)))));
-    cluster.feed(Input::Process { number, event: ProcessEvent::Stopped { state: None } });
+    cluster.feed(Input::Process {
+        number,
+        event: ProcessEvent::Stopped { state: None, is_state_lost: false },
+    });
     assert!(cluster.node.conflicts.frozen.is_empty(), "the loser still waits");
 }

@@ -38,7 +38,7 @@ async fn function_runs_as_a_process() {
     harness.stop();
     assert_eq!(
         harness.process().await,
-        ProcessEvent::Stopped { state: state_of("counter", &99_u64) }
+        ProcessEvent::Stopped { state: state_of("counter", &99_u64), is_state_lost: false }
     );
 
     // The error that the function returns is reported as the reason of the exit.
@@ -63,7 +63,7 @@ async fn failure_while_stopping_keeps_the_saved_state() {
     harness.stop();
     assert_eq!(
         harness.process().await,
-        ProcessEvent::Stopped { state: state_of("keeper", &7_u64) }
+        ProcessEvent::Stopped { state: state_of("keeper", &7_u64), is_state_lost: false }
     );
 }
 
@@ -104,7 +104,10 @@ async fn tasks_end_with_their_process() {
     assert_eq!(TICKS.load(Ordering::SeqCst), 3);
 
     harness.stop();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: None, is_state_lost: false }
+    );
     harness.assert_silent().await;
     assert_eq!(TICKS.load(Ordering::SeqCst), 3);
 }

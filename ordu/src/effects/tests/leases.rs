@@ -186,6 +186,6 @@ async fn late_name_renewal_stops_the_process() {
     let Some(Mail::Input(Input::Process { number: 1, event })) = mail else {
         panic!("the process was not told to stop")
     };
-    assert_eq!(event, ProcessEvent::Stopped { state: state(0) });
+    assert_eq!(event, ProcessEvent::Stopped { state: state(0), is_state_lost: false });
     harness.assert_silent().await;
 }

@@ -27,7 +27,7 @@ async fn panic_while_stopping_loses_the_state() {
     harness.call(1, Do::Add(13));
     assert_eq!(harness.answer().await, (1, Ok(13)));
     harness.stop();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None });
+    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None, is_state_lost: true });
 }
 
 /// Panics when it is dropped.
@@ -103,7 +103,10 @@ async fn second_panic_in_destructor_does_not_abort() {
 
     let mut harness = Harness::ledger().await;
     harness.stop();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: None, is_state_lost: false }
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -26,7 +26,10 @@ async fn moving_process_handles_unread_one_way_messages() {
     assert_eq!(harness.process().await, ProcessEvent::Started);
     harness.send_one_way(&Do::Add(2));
     harness.stop_for_move();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(42) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state(42), is_state_lost: false }
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -37,7 +40,10 @@ async fn state_survives_an_unread_message_that_hangs() {
     harness.send_one_way(&Do::Add(2));
     harness.send_one_way(&Do::Hang);
     harness.stop_for_move();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(42) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state(42), is_state_lost: false }
+    );
 }
 
 /// The method `stop` of a [`Puppet`] panics if its total is 13.
@@ -47,7 +53,10 @@ async fn state_survives_a_panic_in_stop() {
     harness.start_puppet(state(13));
     assert_eq!(harness.process().await, ProcessEvent::Started);
     harness.stop_for_move();
-    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: state(13) });
+    assert_eq!(
+        harness.process().await,
+        ProcessEvent::Stopped { state: state(13), is_state_lost: false }
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -73,6 +82,49 @@ async fn function_takes_a_state_that_exceeds_a_frame() {
     harness.stop_for_move();
     assert_eq!(
         harness.process().await,
-        ProcessEvent::Stopped { state: state_of("lister", &(1_u64 << 17)) }
+        ProcessEvent::Stopped { state: state_of("lister", &(1_u64 << 17)), is_state_lost: false }
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn grace_period_of_a_move_begins_with_the_next_poll() {
+    let mut harness = Harness::new();
+    harness.start_puppet(state(40));
+    assert_eq!(harness.process().await, ProcessEvent::Started);
+    harness.stop_for_move();
+    // The clock advances before any task runs, as if other tasks occupied all threads.
+    tokio::time::advance(Duration::from_secs(2)).await;
+    let stopped = ProcessEvent::Stopped { state: state(40), is_state_lost: false };
+    assert_eq!(harness.process().await, stopped);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_function_passes_on_an_untaken_state_and_reports_a_taken_one() {
+    for takes in [false, true] {
+        let code = function_code(move |context: Context| async move {
+            assert!(!takes || context.take_state::<u64>() == Ok(Some(7)));
+            pending::<()>().await;
+        });
+        let (mut harness, state) = (Harness::with("sleeper", code, 1), state_of("sleeper", &7_u64));
+        harness.start_kind("sleeper", Vec::new(), state.clone());
+        assert_eq!(harness.process().await, ProcessEvent::Started);
+        harness.advance(Duration::from_millis(1)).await;
+        harness.stop_for_move();
+        let stopped =
+            ProcessEvent::Stopped { state: state.filter(|_| !takes), is_state_lost: takes };
+        assert_eq!(harness.process().await, stopped);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn states_that_are_not_merged_are_counted() {
+    let mut harness = Harness::new();
+    harness.start_puppet(None);
+    assert_eq!(harness.process().await, ProcessEvent::Started);
+    // The first state is of another type, and the second is for a process that has ended.
+    for number in [1, 2] {
+        harness.handle_output(Output::Merge { number, state: Blob::from(encode(&"seven")) });
+    }
+    harness.advance(Duration::from_millis(1)).await;
+    assert_eq!(harness.test_node.node.stats().totals.lost_states, 2);
 }

@@ -54,6 +54,15 @@ impl InstanceState {
             || self.lease.has_passed(runtime)
     }
 
+    /// Records a request to stop. If it is the first one, and the process must hand over its state,
+    /// the grace period begins with the next poll. So an idle process does not lose its state
+    /// because other processes occupy all threads.
+    pub(super) fn record_stop(&mut self, reason: &StopReason, runtime: &dyn Runtime) {
+        let hands_over =
+            matches!(reason, StopReason::Leaving | StopReason::Moving | StopReason::Conflict(_));
+        self.told_at = (hands_over && self.stop_by.is_none()).then(|| runtime.now());
+    }
+
     /// Returns whether a running process has a deadline or a lease.
     pub(super) fn has_limit(&self) -> bool {
         [self.stop_by, self.lease.0, self.name_lease.0].iter().any(Option::is_some)
@@ -145,6 +154,9 @@ impl Instance {
     /// process receives this request before any message, even after a pause of the whole program.
     pub(crate) fn begin_poll(&self) -> Option<RwLockReadGuard<'_, ()>> {
         let mut state = lock(&self.state);
+        if let Some(told_at) = state.told_at.take() {
+            state.stop_by = state.stop_by.map(|at| at + self.runtime().now().since(told_at));
+        }
         if state.is_closed(self.runtime()) {
             return None;
         }

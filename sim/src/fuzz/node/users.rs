@@ -116,9 +116,10 @@ impl FuzzCluster {
             ProcessStatus::Running => {
                 ProcessEvent::Exited { failure: fails.then(|| "process failed".into()) }
             }
-            ProcessStatus::Stopping => {
-                ProcessEvent::Stopped { state: fails.then(|| Blob::from("final state")) }
-            }
+            ProcessStatus::Stopping => ProcessEvent::Stopped {
+                state: fails.then(|| Blob::from("final state")),
+                is_state_lost: false,
+            },
         };
         if event == ProcessEvent::Started {
             processes.insert(number, ProcessStatus::Running);
