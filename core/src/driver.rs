@@ -94,6 +94,7 @@ impl<T: Clone + Ord> Driver<T> {
             | Input::Persisted { .. }
             | Input::Load { .. }
             | Input::Stored { .. }
+            | Input::HoldLeave(_)
             | Input::Seeds(_) => RouterInput::Tick,
         };
         self.route(now, routed);

@@ -490,6 +490,7 @@ impl NodeBuilder {
                 tcp: self.parts.first.clone(),
                 me: AtomicU64::new(0),
                 timeouts: Timeouts::new(Arc::clone(&own_runtime)),
+                open_calls: Arc::default(),
                 events: Broadcast::new(),
                 conflicts: Mutex::default(),
                 lifecycle: Lifecycle::default(),

@@ -25,6 +25,7 @@ use crate::current::{Waiting, current_call, path_to};
 use crate::links::{Link, Sent};
 use crate::node::Node;
 use crate::node::instance::delivery::{Delivery, ReplyCell};
+use crate::open_calls::OpenCall;
 use crate::operation::{Code, Operation, TIMEOUT};
 use crate::process::Process;
 use crate::recipient::Recipient;
@@ -50,6 +51,7 @@ impl Node {
     /// A call to a child, or to the name of a child, waits while the child moves, fails over or
     /// restarts ([`Call::fail_fast`]). The node repeats only a call that no process has received,
     /// so a call is never handled twice. Concurrent calls that wait can arrive in another order.
+    /// After an error, [`CallError::is_safe_to_retry`] tells whether the outcome is unknown.
     ///
     /// If a process calls another one while it handles a call, the inner call belongs to the same
     /// [trace](Call::trace). Its default timeout ends at the latest at the
@@ -77,7 +79,8 @@ impl Node {
     /// arrived, and [`Node::call`] that it was handled.
     ///
     /// Like a call, the operation waits while the receiving child has no process
-    /// ([`SendMessage::fail_fast`]). A message that is in transit when the process stops is lost.
+    /// ([`SendMessage::fail_fast`]). Unread messages move with a child, in their order. If the
+    /// process ends for another reason, or before the message arrives, its node drops the message.
     ///
     /// # Panics
     ///
@@ -113,8 +116,8 @@ impl Node {
         timeout: Duration,
         read: fn(&[u8]) -> Option<R>,
     ) -> Call<R> {
-        let (node, attempt) = (self.clone(), None);
-        let code = Calling { node, to, message, settings, timeout, attempt, read };
+        let (node, attempt, open) = (self.clone(), None, None);
+        let code = Calling { node, to, message, settings, timeout, attempt, open, read };
         Call::with_code(settings, timeout, Box::new(code))
     }
 
@@ -155,7 +158,17 @@ impl Node {
         let (answer, answered) = oneshot::channel();
         let task = async move { drop(answer.send(operation.await)) };
         self.shared.runtime.spawn(Box::pin(task));
-        Either::Right(async { answered.await.unwrap_or(Err(RequestError::NotReady.into())) })
+        Either::Right(async { answered.await.unwrap_or(Err(RequestError::Interrupted.into())) })
+    }
+
+    /// Counts a call or send until the returned value is dropped, so that a leave waits for it.
+    ///
+    /// At the end of a leave, the node admits only messages to its own processes, and returns
+    /// `None` for them. These processes can still call each other while they stop.
+    fn admit(&self, to: &Recipient) -> Result<Option<OpenCall>, RequestError> {
+        let open = self.shared.open_calls.open();
+        let is_local = || self.resolve(to).is_some_and(|process| process.node() == self.id());
+        if open.is_some() || is_local() { Ok(open) } else { Err(RequestError::NotReady) }
     }
 
     /// Sends a call without waiting, and returns the future of the answer. The timeout starts at
@@ -243,6 +256,7 @@ impl Node {
     ) -> Result<(), CallError> {
         let began = self.shared.runtime.now();
         let deadline = began + timeout;
+        let _open = self.admit(&to)?;
         self.ready_for(&message, deadline).await?;
         let message = Payload::from(Blob::from(message));
         loop {
@@ -390,6 +404,7 @@ struct Calling<R> {
     timeout: Duration,
     /// The time of the first poll, and the pending answer.
     attempt: Option<(Time, PendingAnswer)>,
+    open: Option<OpenCall>,
     read: fn(&[u8]) -> Option<R>,
 }
 
@@ -410,6 +425,7 @@ impl<R> Future for Calling<R> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         let result = ready!(this.poll_result(context));
+        this.open = None;
         let (shared, began) = (&this.node.shared, this.attempt.as_ref().map(|(began, _)| *began));
         let latency = || began.map_or(Duration::ZERO, |began| shared.runtime.now().since(began));
         shared.counters.count_call(result.as_ref().err(), latency);
@@ -419,8 +435,11 @@ impl<R> Future for Calling<R> {
 
 impl<R> Calling<R> {
     fn poll_result(&mut self, context: &mut Context<'_>) -> Poll<Result<R, CallError>> {
-        let Self { node, to, message, settings, timeout, attempt, read } = self;
+        let Self { node, to, message, settings, timeout, attempt, open, read } = self;
         let to = to.as_ref().map_err(RequestError::clone)?;
+        if attempt.is_none() {
+            *open = node.admit(to)?;
+        }
         let (began, answer) = attempt.get_or_insert_with(|| {
             let is_last = settings.fails_fast || matches!(to, Recipient::Process(_));
             let sent = if is_last { mem::take(message) } else { message.clone() };
@@ -480,7 +499,7 @@ fn result_of(
 ) -> Result<Message, CallError> {
     match answer {
         Some(Ok(answer)) => answer.map_err(|failure| failure.at(process.clone())),
-        Some(Err(_)) => Err(RequestError::NotReady.into()),
+        Some(Err(_)) => Err(RequestError::Interrupted.into()),
         None => Err(CallError::TimedOut { timeout }),
     }
 }

@@ -123,8 +123,9 @@ impl<P> Context<P> {
         }));
     }
 
-    /// Ends the process normally after the current message. Callers of unread messages receive an
-    /// error. A process that is an `async fn` is not polled again.
+    /// Ends the process normally after the current message. Unread calls return to their callers
+    /// as not handled, and [`Node::dropped_messages`] counts the other unread messages. A process
+    /// that is an `async fn` is not polled again.
     pub fn stop(&self) {
         self.instance.end(None);
     }
@@ -159,7 +160,7 @@ impl Context {
     }
 
     /// Waits until the process is told to stop. Use this in a process that reads no messages.
-    /// [`Context::next`] returns the reason to stop, in a move after any unread one-way messages.
+    /// [`Context::next`] returns the reason to stop.
     pub async fn stopped(&self) {
         self.instance.stop_requested().await;
     }

@@ -63,6 +63,9 @@ impl Instance {
         let answer = self.node.submit(command, timeout).await;
         *last = state;
         drop(last);
-        if timeout.is_zero() { Ok(0) } else { RequestResult::from_reply(answer.await.ok()) }
+        if timeout.is_zero() {
+            return Ok(0);
+        }
+        RequestResult::from_reply(answer.await.map_err(|_| RequestError::Interrupted))
     }
 }

@@ -55,7 +55,7 @@ impl Node {
                 runtime.sleep_until(deadline.min(runtime.now() + DRAIN_POLL_INTERVAL)).await;
                 let cordons = this.inspect(ordu_core::Node::cordons).await;
                 let mut cordons =
-                    cordons.ok_or(WriteError::from(RequestError::NotReady))?.into_iter();
+                    cordons.ok_or(WriteError::from(RequestError::Interrupted))?.into_iter();
                 let drain =
                     cordons.find(|view| view.node == node && view.cordon == Cordon::Drained);
                 let remaining = drain.ok_or(DrainError::Cancelled)?.children;

@@ -22,6 +22,7 @@ use crate::lifecycle::Phase;
 use crate::locks::lock;
 use crate::node::Node;
 use crate::node::instance::Instance;
+use crate::node::instance::luggage::Luggage;
 use crate::node::mail::ProcessFnOnce;
 use crate::runner::Kinds;
 use crate::spans;
@@ -41,6 +42,8 @@ pub(crate) struct Effects {
     leased: BTreeSet<u64>,
     /// The enabled spans of the processes that stop for a move.
     moves: BTreeMap<u64, Span>,
+    /// For each stopped process, how many of its unread messages are on their way to the next one.
+    moving_messages: BTreeMap<u64, u64>,
     /// Watches the processes of supervisors with `OnLeaseExpiry::Abort`.
     watchdog: Option<Watchdog>,
     /// Grace period of a process that has lost a name.
@@ -80,6 +83,7 @@ impl Effects {
             kinds,
             leased: BTreeSet::new(),
             moves: BTreeMap::new(),
+            moving_messages: BTreeMap::new(),
             watchdog,
             conflict_grace,
             pending: BTreeMap::new(),
@@ -113,6 +117,11 @@ impl Effects {
             assert!(is_first, "process {number} has not ended before");
             self.leased.remove(&number);
             self.moves.remove(&number);
+        }
+        if let ProcessEvent::Stopped { state: Some(state), .. } = event
+            && let count @ 1.. = Luggage::count_messages(state)
+        {
+            self.moving_messages.insert(number, count);
         }
     }
 
@@ -269,6 +278,14 @@ impl Effects {
         if let Event::Joined { member_id } = &event {
             self.node.shared.me.store(member_id.key().0, Ordering::Release);
             self.member_id = Some(member_id.clone());
+        }
+        if let Event::StateMoved { number, .. } = &event {
+            self.moving_messages.remove(number);
+        }
+        if let Event::StateLost { number, .. } = &event
+            && let Some(count) = self.moving_messages.remove(number)
+        {
+            self.node.record_dropped_messages(*number, count);
         }
         if let Event::Conflict(conflict) = &event {
             add_conflict(&mut lock(&self.node.shared.conflicts), conflict.clone());

@@ -226,6 +226,11 @@ impl<M> Engine<M> {
         drop(mails);
     }
 
+    /// Returns whether the engine rejects all mails, because the node has stopped.
+    pub(crate) fn is_closed(&self) -> bool {
+        lock(&self.queue).is_none()
+    }
+
     /// Waits until the node has stopped.
     pub(crate) async fn closed(&self) {
         let is_closed = |queue: &mut Option<VecDeque<M>>| queue.is_none().then_some(());

@@ -122,6 +122,7 @@ mod machine;
 mod membership;
 mod monitor;
 mod node;
+mod open_calls;
 mod operation;
 mod panics;
 mod problem;

@@ -47,6 +47,7 @@ impl Machine {
         let now = node.shared.runtime.now();
         let (wall, is_unflushed, is_aborted) = (None, false, false);
         let longest_input = Peak::default();
+        node.shared.engine.post(Mail::Input(Input::HoldLeave(true)));
         Self { node, core, flight, effects, now, wall, is_unflushed, is_aborted, longest_input }
     }
 
@@ -120,7 +121,22 @@ impl Machine {
         shared.counters.longest_input.store(longest.as_micros() as u64, Ordering::Relaxed);
     }
 
+    /// Once a leaving node has handed over its children, refuses new calls. Lets the leave continue
+    /// when the open calls have ended.
+    fn end_calls_for_leave(&self) {
+        let node = &self.node;
+        let Some(until) = self.core.held_leave() else { return };
+        if node.shared.open_calls.close() {
+            let node = node.clone();
+            self.node.shared.runtime.spawn(Box::pin(async move {
+                node.until(until, node.shared.open_calls.ended()).await;
+                node.shared.engine.send(Mail::Input(Input::HoldLeave(false))).await;
+            }));
+        }
+    }
+
     fn update_phase(&self) {
+        self.end_calls_for_leave();
         if !self.has_ended() {
             let is_alone = self.core.is_alone();
             let is_ready = self.core.is_ready();

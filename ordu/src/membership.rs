@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use ordu_core::{
     ChangeVotersError, Command, EvictError, ExitReason, LeaveError, LinkView, NodeId, Replicas,
-    Reply, VoterChange, VoterSet,
+    Reply, RequestError, VoterChange, VoterSet,
 };
 use tokio::select;
 
@@ -30,15 +30,23 @@ impl Node {
     /// connected members know that it leaves, and until another member has a copy of all data that
     /// this node stores for stopped nodes. The states of the last member of a cluster are lost.
     ///
+    /// The node serves calls and sends until its children have moved. It then refuses new ones to
+    /// other nodes with [`RequestError::NotReady`], and waits for the open ones. This wait takes at
+    /// most half of the remaining timeout.
+    ///
     /// The operation completes when the node has stopped. Leaving has no effect if the node had
     /// already stopped. Dropping the future does not cancel the leave.
     pub fn leave(&self) -> Operation<Result<(), LeaveError>> {
         let node = self.clone();
         Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
             let reply = node.execute(Command::Leave, None, timeout).await;
-            node.stopped().await;
-            // There is no reply if the node had already stopped.
-            if let Some(Reply::Leave(result)) = reply { result } else { Ok(()) }
+            let is_aborted = node.stopped().await.is_none();
+            match reply {
+                Ok(Reply::Leave(result)) => result,
+                Err(RequestError::Interrupted) if is_aborted => Err(LeaveError::Aborted),
+                // The node had already stopped.
+                Ok(_) | Err(_) => Ok(()),
+            }
         })
     }
 

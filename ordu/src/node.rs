@@ -35,6 +35,7 @@ use crate::locks::lock;
 use crate::log;
 use crate::node::mail::{Mail, ProcessFnOnce};
 use crate::node::processes::Processes;
+use crate::open_calls::OpenCalls;
 use crate::request::RequestResult;
 use crate::scopes::{Domains, Scopes};
 use crate::spans;
@@ -47,7 +48,8 @@ use crate::view::View;
 /// A node runs until it leaves ([`Node::leave`]), is aborted, or is replaced by another node with
 /// the same name. Dropping all handles does not stop the node or its children.
 ///
-/// After the node has stopped, most operations fail at once with [`RequestError::NotReady`].
+/// After the node has stopped, most operations fail at once with [`RequestError::NotReady`]. An
+/// operation that was in progress can fail with [`RequestError::Interrupted`].
 #[derive(Clone)]
 pub struct Node {
     pub(crate) shared: Arc<Shared>,
@@ -69,6 +71,7 @@ pub(crate) struct Shared {
     /// joined.
     pub(crate) me: AtomicU64,
     pub(crate) timeouts: Arc<Timeouts>,
+    pub(crate) open_calls: Arc<OpenCalls>,
     pub(crate) events: Broadcast<Event>,
     /// The latest conflicts that processes of this node won or lost, oldest first.
     pub(crate) conflicts: Mutex<VecDeque<Conflict>>,
@@ -175,8 +178,10 @@ impl Node {
     }
 
     /// Returns how many messages to its processes this node has dropped without an error for the
-    /// sender. A message is dropped if the mailbox is full, or if the process has ended, is of
-    /// another kind, or cannot decode the message. [`Event::MessageDropped`] contains the reason.
+    /// sender. A message is dropped if the mailbox is full, if the process is of another kind or
+    /// cannot decode the message, or if the process ends before it has read the message. Unread
+    /// messages of a moving child are not dropped, but move with its state.
+    /// [`Event::MessageDropped`] contains the reason.
     pub fn dropped_messages(&self) -> u64 {
         self.shared.dropped.load(Ordering::Relaxed)
     }
@@ -214,6 +219,11 @@ impl Node {
         self.publish(Event::MessageDropped { number, failure });
     }
 
+    /// Counts `count` messages that the process `number` will never read.
+    pub(crate) fn record_dropped_messages(&self, number: u64, count: u64) {
+        (0..count).for_each(|_| self.record_dropped_message(number, CallFailure::NoProcess));
+    }
+
     /// Counts a state that the process `number` has not merged, and reports it in an event.
     pub(crate) fn record_unmerged_state(&self, child: Option<ChildId>, number: u64) {
         let event = Event::StateLost { child, number, reason: StateLoss::NotMerged };
@@ -233,21 +243,25 @@ impl Node {
         T::from_reply(self.execute(command, None, timeout).await)
     }
 
-    /// Like [`request`](Self::request), but returns `None` if the node has stopped, or was not
-    /// ready in time. `code` is the code of the process if the command is a spawn.
+    /// Like [`request`](Self::request), but returns the reply itself. `code` is the code of the
+    /// process if the command is a spawn.
     pub(crate) async fn execute(
         &self,
         command: Command,
         code: Option<ProcessFnOnce>,
         timeout: Duration,
-    ) -> Option<Reply> {
+    ) -> Result<Reply, RequestError> {
         let deadline = self.shared.runtime.now() + timeout;
         let span = spans::request(self.id(), &command);
         let request = async move {
             if !works_while_joining(&command) {
-                self.ready_by(deadline).await?;
+                self.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
             }
-            self.send_mail(|answer| Mail::Request { command, deadline, code, answer }).await
+            if self.shared.engine.is_closed() {
+                return Err(RequestError::NotReady);
+            }
+            let reply = self.send_mail(|answer| Mail::Request { command, deadline, code, answer });
+            reply.await.ok_or(RequestError::Interrupted)
         };
         request.instrument(span).await
     }

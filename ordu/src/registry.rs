@@ -165,6 +165,9 @@ impl Registry {
                     Ok(_) => freed.push(name),
                     // Another caller removed the name first, or the process has ended.
                     Err(WriteError::NotHolder { .. } | WriteError::NoProcess { .. }) => (),
+                    Err(WriteError::Request(RequestError::NotReady)) if !freed.is_empty() => {
+                        return Err(RequestError::Interrupted.into());
+                    }
                     Err(error) => return Err(error),
                 }
             }

@@ -8,18 +8,15 @@ use ordu_core::{
 /// The result of a request, which the state machine returns in a variant of [`Reply`].
 pub(crate) trait RequestResult: Sized {
     /// Returns the result that `reply` contains. Panics if `reply` belongs to another command.
-    ///
-    /// There is no reply if the node has stopped, or was not ready in time. In this case, the
-    /// result is [`RequestError::NotReady`].
-    fn from_reply(reply: Option<Reply>) -> Self;
+    fn from_reply(reply: Result<Reply, RequestError>) -> Self;
 }
 
 /// Implements [`RequestResult`] for the content of each variant of [`Reply`].
 macro_rules! request_results {
     ($($($variant:ident)|+ ($result:ty);)*) => {
         $(impl RequestResult for $result {
-            fn from_reply(reply: Option<Reply>) -> Self {
-                let Some(reply) = reply else { return Err(RequestError::NotReady.into()) };
+            fn from_reply(reply: Result<Reply, RequestError>) -> Self {
+                let reply = reply?;
                 if let $(Reply::$variant(result))|+ = reply {
                     result
                 } else {

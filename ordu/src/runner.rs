@@ -80,6 +80,7 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
     instance.report_started().await;
 
     let trigger = instance.start.as_ref().and_then(|start| start.copies).map(|of| of.trigger);
+    let saves = trigger == Some(CopyTrigger::BeforeEachReply);
     // The time at which the state must be saved in its copies, if it may have changed.
     let mut save_at = None;
     loop {
@@ -102,11 +103,6 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
                 show_state(request, || process.inspect());
             }
             Ok(Incoming::Message(request)) => {
-                if instance.is_moving() {
-                    // The node passes on this state if the message outlasts the grace period.
-                    instance.save_state(instance.pack(process.state()));
-                }
-                let saves = trigger == Some(CopyTrigger::BeforeEachReply);
                 handle(&mut *process, &instance, &mut context, request, saves).await;
             }
             Ok(Incoming::Merge(state)) => {
@@ -120,10 +116,15 @@ pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob)
                     StopReason::Leaving | StopReason::Moving | StopReason::Conflict(_)
                 );
                 if is_used {
-                    // The process reads no more messages, so senders must wait for its successor.
-                    instance.reject_messages();
+                    // The process reads no more messages, so callers must wait for its successor.
+                    instance.reject_calls();
                     // The node passes on this state if `stop` does not return.
                     instance.save_state(instance.pack(process.state()));
+                    while let Some(request) = instance.take_excess_message() {
+                        Box::pin(handle(&mut *process, &instance, &mut context, request, saves))
+                            .await;
+                        instance.save_state(instance.pack(process.state()));
+                    }
                 }
                 run_as(caller(), pin!(process.stop(reason, &mut context))).await;
                 return ProcessEvent::Stopped {

@@ -222,6 +222,7 @@ fn test_node_on(
             processes: Processes::default(),
             links: Links::new(&transport, None),
             me: AtomicU64::new(0),
+            open_calls: Arc::default(),
             events: Broadcast::new(),
             conflicts: Mutex::default(),
             lifecycle: Lifecycle::default(),

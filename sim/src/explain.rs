@@ -181,6 +181,7 @@ impl DiagramWriter {
             | Input::Load { .. }
             | Input::Stored { .. }
             | Input::Tick
+            | Input::HoldLeave(_)
             | Input::Seeds(_) => None,
         }
     }

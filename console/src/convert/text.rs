@@ -72,8 +72,13 @@ pub(crate) fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
 
 impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
-        let is_early = error == RequestError::NotReady;
-        Self::new(if is_early { ErrorCode::Unavailable } else { ErrorCode::Refused }, error)
+        let code = match error {
+            RequestError::NotReady => ErrorCode::Unavailable,
+            // The outcome is unknown, as after a timeout.
+            RequestError::Interrupted => ErrorCode::TimedOut,
+            RequestError::TooLarge { .. } | _ => ErrorCode::Refused,
+        };
+        Self::new(code, error)
     }
 }
 

@@ -30,11 +30,14 @@ pub struct UnknownRegistry {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// This node is joining or leaving, or has stopped. Ask another node, or wait until this node
-    /// has joined. If the node stopped while it handled the request, the request may still take
-    /// effect.
+    /// This node is joining or leaving, or has stopped. The request has no effect. Ask another
+    /// node, or wait until this node has joined.
     #[error("the node is not ready: it is joining or leaving, or has stopped")]
     NotReady,
+    /// This node stopped or began to leave after it had accepted the request. The request may have
+    /// taken effect, or may still do so. Ask another node for the outcome.
+    #[error("the node has stopped during the request, which may have taken effect")]
+    Interrupted,
     /// A part of the request exceeds its limit. Shorten that part, or send a reference to the data.
     #[error("the {what} has {bytes} bytes, over the limit of {max}")]
     TooLarge {
@@ -215,7 +218,8 @@ pub enum WriteError {
     Request(#[from] RequestError),
 }
 
-/// Why a message was not delivered, or got no reply.
+/// Why a message was not delivered, or got no reply. [`CallError::is_safe_to_retry`] tells whether
+/// a process may have handled the message.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
@@ -258,6 +262,31 @@ pub enum CallError {
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
+}
+
+impl CallError {
+    /// Returns `true` if no process has handled the message, and none will. A second attempt then
+    /// cannot take effect twice, although it can fail for the same reason.
+    ///
+    /// Returns `false` if the outcome is unknown: the message may have taken effect, or may still
+    /// do so.
+    pub fn is_safe_to_retry(&self) -> bool {
+        match self {
+            Self::NotFound | Self::Unreachable { .. } | Self::WouldDeadlock { .. } => true,
+            Self::TimedOut { .. } | Self::MalformedReply => false,
+            Self::Request(error) => *error != RequestError::Interrupted,
+            Self::Failed { failure, .. } => match failure {
+                CallFailure::NoProcess
+                | CallFailure::Overloaded
+                | CallFailure::Malformed
+                | CallFailure::OtherKind { .. } => true,
+                CallFailure::Ended
+                | CallFailure::NoReply
+                | CallFailure::ReplyTooLarge { .. }
+                | CallFailure::NotCopied => false,
+            },
+        }
+    }
 }
 
 impl CallFailure {

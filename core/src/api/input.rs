@@ -98,6 +98,11 @@ pub enum Input {
         /// error, the node stops.
         result: Result<(), String>,
     },
+    /// Sets whether a leaving node waits after it has handed over its children, and before it
+    /// announces its departure. Peers close their sessions when they learn of the departure, so
+    /// open calls must end first. See [`Node::held_leave`](crate::Node::held_leave). Default:
+    /// `false`.
+    HoldLeave(bool),
 }
 
 /// A request of a user. The reply reflects only what this node knows.

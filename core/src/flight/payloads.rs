@@ -66,6 +66,7 @@ impl Input {
             | Self::Tick
             | Self::Persisted { .. }
             | Self::Stored { .. }
+            | Self::HoldLeave(_)
             | Self::Seeds(_) => None,
         }
     }

@@ -136,7 +136,12 @@ pub enum Arrival<T> {
     /// This node refuses a call or monitor. Either the request is addressed to another incarnation,
     /// or the peer has too many open requests. Send the contained frame to the peer.
     Refuse(Blob),
-    /// The frame is late, repeated, of an unknown type, or addressed to another incarnation.
+    /// A one-way message to a process of another incarnation. Count it as dropped.
+    Misaddressed {
+        /// The local id that the process had.
+        number: u64,
+    },
+    /// The frame is late, repeated, of an unknown type, or for a group of another incarnation.
     Nothing,
 }
 
@@ -318,7 +323,8 @@ impl<T> Peer<T> {
                 Err(_) if to != me => Arrival::Refuse(self.encode_ended(key, EndReason::NodeDown)),
                 Err(_) => Arrival::Refuse(self.encode_ended(key, EndReason::Unknown)),
             },
-            Header::Send { to, .. } | Header::Publish { to, .. } if to != me => Arrival::Nothing,
+            Header::Send { to, number } if to != me => Arrival::Misaddressed { number },
+            Header::Publish { to, .. } if to != me => Arrival::Nothing,
             Header::Send { number, .. } => Arrival::Message { number, payload, call: None },
             Header::Publish { scope, group, .. } => Arrival::Group { scope, group, payload },
             Header::Forget { key } => match self.served.remove(&key) {

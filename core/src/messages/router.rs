@@ -392,6 +392,10 @@ impl<T: Clone + Ord> Router<T> {
             }
             Arrival::Reply { tag, result } => self.finish_call(tag, result),
             Arrival::Ended { tag, reason } => self.finish_monitor(tag, reason),
+            Arrival::Misaddressed { number } => {
+                let failure = CallFailure::NoProcess;
+                self.outputs.push_back(RouterOutput::Dropped { number, failure });
+            }
             Arrival::Refuse(frame) => self.send_frames(from, [frame]),
             Arrival::Nothing => (),
         }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::api::{ExitReason, LeaveError, Output, Reply};
 use crate::node::Node;
 use crate::node::requests::Wait;
-use crate::types::{MemberId, NodeId};
+use crate::types::{MemberId, NodeId, Time};
 use crate::wire::entry::{Key, Presence};
 
 impl Node {
@@ -30,7 +30,7 @@ impl Node {
     /// announces that it has left. The node exits once two conditions hold: its connected peers
     /// have acknowledged the announcement, and the exit would lose no journal entries.
     pub(super) fn check_leave(&mut self) {
-        if self.own.presence == Presence::Leaving && self.remaining_children() == 0 {
+        if self.has_handed_over() && !self.own.is_leave_held {
             self.write_member(Presence::Left);
         }
         let is_acknowledged = || {
@@ -39,6 +39,20 @@ impl Node {
         if self.own.presence == Presence::Left && (self.me.is_none() || is_acknowledged()) {
             self.exit(self.own.exit_reason.clone().unwrap_or(ExitReason::Left));
         }
+    }
+
+    /// Returns `Some` if only [`Input::HoldLeave`](crate::Input::HoldLeave) delays the departure
+    /// of this node. The value is the time by which the caller should release the hold. It leaves
+    /// half of the remaining time of the request to leave for the announcement.
+    pub fn held_leave(&self) -> Option<Time> {
+        (self.own.is_leave_held && self.has_handed_over()).then(|| {
+            let left = self.requests.open.deadline_of(&Wait::Leave).map(|at| at.since(self.now));
+            self.now + left.map_or(self.config.start_timeout, |left| left / 2)
+        })
+    }
+
+    fn has_handed_over(&self) -> bool {
+        self.own.presence == Presence::Leaving && self.remaining_children() == 0
     }
 
     /// Returns how many children this node still has to hand over. Includes stopped children for
@@ -147,7 +161,7 @@ mod tests {
     use super::*;
     use crate::api::{Command, Config, Input};
     use crate::spec::ChildSpec;
-    use crate::types::{Address, Blob, Incarnation, Scope, Time};
+    use crate::types::{Address, Blob, Incarnation, Scope};
     use crate::wire::entry::{Entry as _, MemberEntry};
 
     fn joined_node(kinds: &[&str]) -> Node {

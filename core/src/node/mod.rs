@@ -260,6 +260,7 @@ impl Node {
             Input::Tick | Input::Load { .. } => (),
             Input::Stored { number, result } => self.handle_stored(number, result),
             Input::Persisted { number, is_stored } => self.handle_persisted(number, is_stored),
+            Input::HoldLeave(is_held) => self.own.is_leave_held = is_held,
             Input::Seeds(addresses) => self.membership.handle_seeds(&addresses),
         }
         // A timer that fires can make other timers due.

@@ -123,6 +123,11 @@ impl Requests {
         assert!(twin.is_none(), "duplicate request id");
     }
 
+    /// Returns the earliest deadline of the requests that wait for `wait`.
+    pub(crate) fn deadline_of(&self, wait: &Wait) -> Option<Time> {
+        self.pending.values().filter(|of| of.wait == *wait).map(|of| of.deadline).min()
+    }
+
     pub(crate) fn wait_for(&mut self, request_id: u64, wait: Wait) {
         if let Some(pending) = self.remove(request_id) {
             self.insert(request_id, Pending { wait, ..pending });

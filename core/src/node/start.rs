@@ -78,7 +78,7 @@ impl Node {
             let wait = if self.own.presence == Presence::Active {
                 self.find_or_start(key.0, spec.as_ref().clone())
             } else {
-                Err(RequestError::NotReady.into())
+                Err(RequestError::Interrupted.into())
             };
             match wait {
                 Ok(wait) => {

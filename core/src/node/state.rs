@@ -46,6 +46,8 @@ pub(super) struct OwnStatus {
     pub(super) is_full: bool,
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     pub(super) exit_reason: Option<ExitReason>,
+    /// The value of the last [`Input::HoldLeave`](crate::Input::HoldLeave).
+    pub(super) is_leave_held: bool,
     pub(super) has_stopped: bool,
     /// How many steps the node has made in the current input, at most `STEPS_MAX`. A step applies
     /// one journal entry, or chooses a node for one child.

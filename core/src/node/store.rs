@@ -103,7 +103,7 @@ fn is_temporary_child(key: &Blob, value: &Blob) -> bool {
 /// Returns the error that replaces `reply` when the node cannot persist the requested change.
 /// Returns `None` if `reply` does not confirm a change to a persistent journal entry.
 fn error_if_unstored(reply: &Reply) -> Option<Reply> {
-    let error = RequestError::NotReady;
+    let error = RequestError::Interrupted;
     match reply {
         Reply::Start(result) => result.is_ok().then(|| Reply::Start(Err(error.into()))),
         Reply::Terminate(result) => result.is_ok().then(|| Reply::Terminate(Err(error.into()))),

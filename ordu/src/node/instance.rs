@@ -4,6 +4,7 @@ pub(crate) mod delivery;
 mod incoming;
 pub(crate) mod inspection;
 mod lease_guard;
+pub(crate) mod luggage;
 pub(crate) mod watchers;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -13,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::message::CallFailure;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{
@@ -23,8 +25,9 @@ use tokio::sync::Notify;
 use crate::kind::Kind;
 use crate::locks::{lock, wait_for};
 use crate::node::Node;
-use crate::node::instance::delivery::{Delivery, Progress, Rejected};
+use crate::node::instance::delivery::{Delivery, Rejected};
 use crate::node::instance::lease_guard::Expiry;
+use crate::node::instance::luggage::Luggage;
 use crate::node::instance::watchers::Watcher;
 use crate::node::mail::Mail;
 use crate::state::{SavedState, State};
@@ -87,10 +90,11 @@ struct InstanceState {
     saved_state: Option<Blob>,
     /// Whether the process has declared a state, or has asked for that of an earlier process.
     has_state: bool,
-    /// The state from an earlier process, until this process takes it.
-    initial_state: Option<Blob>,
-    /// Until this time, a moving process handles its unread one-way messages before it stops.
-    drains_until: Option<Time>,
+    /// What an earlier process has passed on. This process takes the state, and receives the
+    /// messages once it has started.
+    luggage: Luggage,
+    /// Whether the last request to stop was for a move.
+    is_moving: bool,
     /// States of losers of conflicts, which this process has not merged yet.
     loser_states: VecDeque<Blob>,
     messages: VecDeque<Delivery>,
@@ -98,9 +102,11 @@ struct InstanceState {
     questions: Option<VecDeque<Delivery>>,
     /// The task that waits for the next message or instruction.
     reader: Option<Waker>,
-    /// Whether the process must not receive further messages, because it reads no more of them, or
-    /// because another process may have taken over its child or a name.
+    /// Whether the process must not receive further messages, for example because another process
+    /// may have taken over its child or a name.
     rejects_messages: bool,
+    /// Whether the process reads no more messages. One-way messages can still move with its child.
+    rejects_calls: bool,
     /// The tasks that wait for the end of the process.
     watchers: Vec<Watcher>,
 }
@@ -133,7 +139,7 @@ impl Instance {
             state.start_by = Some(node.shared.runtime.now() + start.timeout);
             state.lease = Expiry(start.lease.map(|lease| lease.until));
             state.saved_state.clone_from(&start.state);
-            state.initial_state = start.state.take();
+            state.luggage = start.state.take().map(Luggage::decode).unwrap_or_default();
         }
         let is_limited = AtomicBool::new(start.is_some());
         Arc::new(Self {
@@ -175,13 +181,18 @@ impl Instance {
         let mut last = self.close();
         let process = &self.process;
         last.loser_states.drain(..).for_each(|_| self.report_unmerged());
+        let mut unread = std::mem::take(&mut last.messages);
         // This fails the calls that the process has not read.
-        let one_way = last.messages.drain(..).filter(|unread| unread.reply.is_none()).count();
-        for _ in 0..last.drains_until.map_or(0, |_| one_way) {
-            self.node.record_dropped_message(process.number, CallFailure::NoProcess);
-        }
+        unread.retain(Delivery::outlives_process);
         let watchers = std::mem::take(&mut last.watchers);
-        let event = self.final_event(last, outcome);
+        let has_luggage = last.is_moving && last.phase == ProcessPhase::Running;
+        let mut event = self.final_event(last, outcome);
+        if has_luggage && let ProcessEvent::Stopped { state, .. } = &mut event {
+            *state = Luggage::new(&self.kind, state.take(), unread.iter()).encode();
+        } else {
+            self.node.record_dropped_messages(process.number, unread.len() as u64);
+        }
+        drop(unread);
         let reason = event.end_reason().expect("the last event of a process is its end");
         self.report(event).await;
         if !watchers.is_empty() {
@@ -195,7 +206,7 @@ impl Instance {
     /// process, and `outcome` the result of [`Instance::guarded`].
     fn final_event(
         &self,
-        last: InstanceState,
+        mut last: InstanceState,
         outcome: Option<Result<ProcessEvent, String>>,
     ) -> ProcessEvent {
         let (process, has_started) = (&self.process, last.phase == ProcessPhase::Running);
@@ -230,7 +241,7 @@ impl Instance {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
-        let (state, mut is_state_lost) = (last.saved_state.or(last.initial_state), false);
+        let (state, mut is_state_lost) = (last.saved_state.or(last.luggage.take_state()), false);
         if let ProcessEvent::Exited { failure: Some(reason) } = event {
             tracing::warn!(%process, reason, "a process failed while it stopped");
             is_state_lost = last.has_state && state.is_none();
@@ -241,12 +252,25 @@ impl Instance {
     /// Records that the process has started, which cancels the deadline for the start. If the
     /// process was told to stop during the last poll of its start, its grace period applies.
     pub(crate) async fn report_started(&self) {
+        let mut refused = Vec::new();
         {
             let mut state = lock(&self.state);
             let is_first = state.phase == ProcessPhase::Starting;
             assert!(is_first, "a process starts once, and before it ends");
             (state.phase, state.saved_state) = (ProcessPhase::Running, None);
             self.is_limited.store(state.has_limit(), Ordering::Release);
+            // An earlier process has already received the messages in a copy.
+            let is_copy = self.start.as_ref().is_some_and(|start| start.copy_age.is_some());
+            let moved = state.luggage.take_messages(&self.kind).into_iter().filter(|_| !is_copy);
+            for message in moved.rev() {
+                match message {
+                    Ok(delivery) => state.messages.push_front(delivery.since(self.runtime().now())),
+                    Err(failure) => refused.push(failure),
+                }
+            }
+        }
+        for failure in refused {
+            self.node.record_dropped_message(self.process.number, failure);
         }
         if self.start.is_some() {
             self.report(ProcessEvent::Started).await;
@@ -257,7 +281,7 @@ impl Instance {
     /// `false` if an earlier state is about to replace `copy`, because the process is starting.
     pub(crate) fn record_copy(&self, copy: &Blob) -> bool {
         let mut state = lock(&self.state);
-        if state.phase == ProcessPhase::Starting && state.initial_state.is_some() {
+        if state.phase == ProcessPhase::Starting && state.luggage.has_state() {
             return false;
         }
         state.saved_state.iter_mut().for_each(|saved| saved.clone_from(copy));
@@ -286,7 +310,8 @@ impl Instance {
                 delivery.offset = offset;
                 delivery.since.get_or_insert_with(|| self.runtime().now());
                 let mut state = lock(&self.state);
-                if state.phase == ProcessPhase::Ended || state.rejects_messages {
+                let is_rejected = state.rejects_calls && delivery.reply.is_some();
+                if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
                 } else if self.node.shared.messages_max <= state.messages.len() {
                     CallFailure::Overloaded
@@ -306,6 +331,11 @@ impl Instance {
     /// Adds to the inbox the state of a process that lost a conflict. Returns `false` if this
     /// process has ended.
     pub(crate) fn merge(&self, loser: Blob) -> bool {
+        let mut luggage = Luggage::decode(loser);
+        // Messages that come with a late state would arrive out of order.
+        let late = luggage.take_messages(&self.kind).len();
+        self.node.record_dropped_messages(self.process.number, late as u64);
+        let Some(loser) = luggage.take_state() else { return true };
         let mut state = lock(&self.state);
         if state.phase == ProcessPhase::Ended {
             return false;
@@ -335,13 +365,7 @@ impl Instance {
         }
         state.rejects_messages |= reason.rejects_messages();
         state.record_stop(&reason, self.runtime());
-        let is_move = matches!(reason, StopReason::Leaving | StopReason::Moving);
-        if state.drains_until.is_some() {
-            state.drains_until = Some(Time::ZERO);
-        } else if is_move && state.stop_by.is_none() {
-            let now = self.runtime().now();
-            state.drains_until = Some(now + stop_by.since(now) / 2);
-        }
+        state.is_moving = matches!(reason, StopReason::Leaving | StopReason::Moving);
         if state.stop_by.is_none() {
             state.drops_on_name_expiry = reason != StopReason::NameLeaseExpired;
             state.stop = Some(reason);
@@ -386,16 +410,31 @@ impl Instance {
 
     /// Returns whether the process was told to stop because its child moves.
     pub(crate) fn is_moving(&self) -> bool {
-        self.is_limited.load(Ordering::Acquire) && lock(&self.state).drains_until.is_some()
+        self.is_limited.load(Ordering::Acquire) && lock(&self.state).is_moving
     }
 
-    pub(crate) fn reject_messages(&self) {
-        lock(&self.state).rejects_messages = true;
+    pub(crate) fn reject_calls(&self) {
+        lock(&self.state).rejects_calls = true;
+    }
+
+    /// Takes the next message of a moving process if the unread messages do not fit into its
+    /// luggage, beside the saved state. The inbox then accepts no more messages.
+    pub(crate) fn take_excess_message(&self) -> Option<Request> {
+        let mut state = lock(&self.state);
+        let saved = state.saved_state.as_ref().map_or(0, |saved| saved.len());
+        let room = STATE_BYTES_MAX.checked_sub(saved)?;
+        let unread = state.messages.iter().filter(|unread| unread.outlives_process());
+        let bytes: usize = unread.map(|unread| Luggage::bytes_of(&self.kind, unread)).sum();
+        if bytes <= room || !state.is_moving || state.is_closed(self.runtime()) {
+            return None;
+        }
+        state.rejects_messages = true;
+        state.messages.pop_front().map(Request::taken)
     }
 
     /// Takes the state that an earlier process of the child has passed on.
     pub(crate) fn take_initial_state(&self) -> Option<SavedState> {
-        let state = lock(&self.state).initial_state.take();
+        let state = lock(&self.state).luggage.take_state();
         state.map(|state| self.kind.unpack(&state))
     }
 
@@ -409,9 +448,7 @@ impl Instance {
     /// the current poll.
     ///
     /// Returns the states of losers first, so that the final state of the process includes them.
-    /// Returns a request to stop before all messages, with one exception. Senders do not repeat
-    /// one-way messages, so a moving process handles them first, for at most half of its grace
-    /// period.
+    /// Returns a request to stop before all messages.
     ///
     /// # Errors
     ///
@@ -449,19 +486,14 @@ impl Instance {
         if let Some(end) = &state.end {
             return Some(Err(end.clone()));
         }
-        let is_draining = state.drains_until.is_some_and(|until| self.runtime().now() < until)
-            && state.messages.iter().any(|unread| unread.reply.is_none());
         let incoming = if let Some(loser) = state.loser_states.pop_front() {
             Incoming::Merge(SavedState(Some(loser)))
-        } else if let Some(reason) = state.stop.take_if(|_| !is_draining) {
+        } else if let Some(reason) = state.stop.take() {
             Incoming::Stop(reason)
         } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
             Incoming::Message(Request(question))
-        } else if let Some(mut delivery) = state.messages.pop_front() {
-            if let Some(reply) = &mut delivery.reply {
-                reply.progress = Progress::Taken;
-            }
-            Incoming::Message(Request(delivery))
+        } else if let Some(delivery) = state.messages.pop_front() {
+            Incoming::Message(Request::taken(delivery))
         } else {
             self.streak.store(0, Ordering::Relaxed);
             state.messages.shrink_to(Self::SPARE_MAX);

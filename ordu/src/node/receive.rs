@@ -76,6 +76,9 @@ impl Node {
             }
             Arrival::Ended { tag: Waiter::Monitor(owner), reason } => drop(owner.send(reason)),
             Arrival::Reply { tag, .. } | Arrival::Ended { tag, .. } => tag.end(),
+            Arrival::Misaddressed { number } => {
+                self.record_dropped_message(number, CallFailure::NoProcess);
+            }
             Arrival::Refuse(_) | Arrival::Nothing => (),
         }
         Ok(is_filling)

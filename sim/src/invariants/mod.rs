@@ -243,7 +243,7 @@ pub fn promises() -> Vec<Promise> {
 }
 
 /// The promises that the world checks itself, while it carries out outputs.
-const CHECKED_BY_WORLD: [Promise; 22] = [
+const CHECKED_BY_WORLD: [Promise; 23] = [
     Promise {
         id: "S7",
         statement: "peers can decode every message of a node",
@@ -368,6 +368,12 @@ const CHECKED_BY_WORLD: [Promise; 22] = [
         id: "S50",
         statement: "a state is applied at most once, unless the cluster has split",
         documented_in: "ordu_core::Output::Merge",
+        class: Class::Safety,
+    },
+    Promise {
+        id: "S53",
+        statement: "no process handles a message that has failed as safe to retry",
+        documented_in: "ordu_core::CallError::is_safe_to_retry",
         class: Class::Safety,
     },
     Promise {

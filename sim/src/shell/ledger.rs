@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use madsim::time::TimeHandle;
 use ordu::{
-    ChildId, EndReason, Event, Holder, MemberStatus, Name, NameEvent, ProcessEnd, ProcessId,
-    StartError, StartReason, StopReason, Time,
+    CallError, ChildId, EndReason, Event, Holder, MemberStatus, Name, NameEvent, ProcessEnd,
+    ProcessId, StartError, StartReason, StopReason, Time,
 };
 use ordu_core::{Command, MemberView, ProcessEvent, Reply, ViewChange};
 
@@ -64,6 +64,10 @@ pub(crate) struct Records {
     last_request_id: u64,
     /// The messages of users to processes.
     messages: MessagesArriveOnceInOrder,
+    /// The messages that a process has received.
+    handled: BTreeSet<u64>,
+    /// The messages that have failed with an error that is safe to retry, each with this error.
+    unhandled: BTreeMap<u64, String>,
     /// When each host was last frozen, thawed, killed or stopped. An earlier request may be
     /// answered late.
     disturbed: BTreeMap<Host, Time>,
@@ -217,9 +221,16 @@ impl Ledger {
     }
 
     /// Records the result of a message.
-    pub(crate) fn answer_message(&self, message: u64, result: &impl fmt::Debug) {
+    pub(crate) fn answer_message(&self, message: u64, result: &Result<impl fmt::Debug, CallError>) {
         self.log.note(format_args!("message {message} has the result {result:?}"));
-        self.records().finish_request(message);
+        let mut records = self.records();
+        records.finish_request(message);
+        if let Err(error) = result
+            && error.is_safe_to_retry()
+        {
+            records.unhandled.insert(message, error.to_string());
+            records.check_error_of(message);
+        }
     }
 
     /// Records the end of a process, as a monitor reports it.
@@ -264,6 +275,15 @@ impl Records {
     pub(crate) fn record_violation(&mut self, class: Class, promise: &str, reason: String) {
         let (promise, at_us) = (promise.to_owned(), self.now.as_micros());
         self.violation.get_or_insert(Violation { class, promise, reason, at_us });
+    }
+
+    /// Checks that the message `number` was not both handled and reported as not handled.
+    fn check_error_of(&mut self, number: u64) {
+        if let Some(error) = self.unhandled.get(&number).filter(|_| self.handled.contains(&number))
+        {
+            let reason = format!("message {number} was handled, but has failed with: {error}");
+            self.record_violation(Class::Safety, "S53", reason);
+        }
     }
 
     /// Removes an open request, and checks its deadline. Also returns whether the node was
@@ -425,6 +445,8 @@ impl ProcessRecorder {
         ledger.log.note(format_args!("{process} receives message {number} of {sender}"));
         let mut records = ledger.records();
         records.tally.messages += 1;
+        records.handled.insert(number);
+        records.check_error_of(number);
         if let Err(reason) = records.messages.handle_arrival(sender, process, number) {
             records.record_violation(Class::Safety, "S45", reason);
         }

@@ -25,6 +25,7 @@
 //! | S31 | two runs of one plan have the same history |
 //! | S45 | users number their messages, and processes record the numbers |
 //! | S47 | monitors report the end of a running process only if its node seems down |
+//! | S53 | processes record no message that has failed as safe to retry |
 //!
 //! On [`Medium::Tcp`] each monitor must also end after its process (L11). On [`Medium::Mem`] the
 //! frame that reports the end can be lost.

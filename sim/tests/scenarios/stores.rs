@@ -147,7 +147,7 @@ fn node_with_a_full_disk_stops_and_acknowledges_nothing() {
         let (key, value, replicas) = (name("key"), Some(Blob::default()), Replicas::One);
         let write =
             world.request(full, Command::WriteMeta { scope: scope(), key, value, replicas });
-        assert_eq!(world.answer(write), Reply::Write(Err(RequestError::NotReady.into())));
+        assert_eq!(world.answer(write), Reply::Write(Err(RequestError::Interrupted.into())));
         assert!(matches!(world.exited(full), Some(ExitReason::StoreFailed { .. })));
         world.run_for(LONG);
         world.run_until_converged(CONVERGENCE);

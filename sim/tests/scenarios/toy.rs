@@ -295,6 +295,7 @@ impl Machine for Toy {
             | Input::Message { .. }
             | Input::WallTime(_)
             | Input::Flush
+            | Input::HoldLeave(_)
             | Input::Seeds(_) => {}
         }
     }

@@ -7,11 +7,13 @@ mod clusters;
 mod counter;
 mod deploys;
 mod discovery;
+mod errors;
 #[allow(dead_code, reason = "a real process needs no encoding of its own")]
 #[path = "../kit/cart.rs"]
 mod items;
 #[path = "../scenarios/kept_seeds.rs"]
 mod kept_seeds;
+mod mail;
 mod plans;
 mod replays;
 mod rules;

@@ -38,6 +38,10 @@ pub enum LeaveError {
         /// Number of children that lost their state.
         children: usize,
     },
+    /// The node was aborted or has panicked before it had left. The other members treat this as a
+    /// crash.
+    #[error("the node was aborted before it had left; its remaining children lost their states")]
+    Aborted,
 }
 
 /// Why the voter set was not changed.

@@ -66,9 +66,9 @@ fn messages_for_other_incarnations_are_refused() {
 
     let group = (Scope::named("rooms"), Name::new("lobby").unwrap());
     let [a, b] = &mut peers;
-    for frame in [a.send(&process(1), b"x"), a.publish(key(1), &group, b"x")] {
-        assert_eq!(b.handle_frame(other, &frame), Ok(Arrival::Nothing));
-    }
+    let (sent, number) = (a.send(&process(1), b"x"), process(1).number);
+    assert_eq!(b.handle_frame(other, &sent), Ok(Arrival::Misaddressed { number }));
+    assert_eq!(b.handle_frame(other, &a.publish(key(1), &group, b"x")), Ok(Arrival::Nothing));
     assert!(b.served.is_empty() && a.open.is_empty());
 }
 
@@ -285,7 +285,9 @@ impl Side {
                 self.close(tag);
             }
             Arrival::Nothing => (),
-            Arrival::Refuse(_) | Arrival::Group { .. } => panic!("unexpected {arrival:?}"),
+            Arrival::Refuse(_) | Arrival::Group { .. } | Arrival::Misaddressed { .. } => {
+                panic!("unexpected {arrival:?}")
+            }
         }
     }
 

@@ -32,6 +32,22 @@ async fn send_to_full_inbox_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unread_message_is_counted_however_the_process_ends() {
+    for last in [Do::Stop, Do::Fail, Do::Panic, Do::Hang] {
+        let mut harness = Harness::new();
+        harness.started().await;
+        assert_eq!(harness.send(&("puppet", &last)), Ok(()));
+        assert_eq!(harness.send(&("puppet", Do::Add(1))), Ok(()));
+        if matches!(last, Do::Hang) {
+            harness.advance(Duration::from_secs(1)).await;
+            harness.stop();
+        }
+        harness.process().await;
+        assert_eq!(harness.test_node.node.dropped_messages(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn message_for_another_kind_is_refused() {
     let mut harness = Harness::new();
     harness.started().await;

@@ -19,31 +19,56 @@ impl Harness {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn moving_process_handles_unread_one_way_messages() {
-    let mut harness = Harness::new();
-    harness.start_puppet(state(40));
+/// Starts a puppet from `state`, and returns the reply to its first call.
+async fn total_of_successor(state: Option<Blob>) -> Result<u64, CallFailure> {
+    let mut harness = Harness::with("parrot", process_code::<Puppet>(), 10);
+    harness.start_puppet(state);
     assert_eq!(harness.process().await, ProcessEvent::Started);
-    harness.send_one_way(&Do::Add(2));
-    harness.stop_for_move();
-    assert_eq!(
-        harness.process().await,
-        ProcessEvent::Stopped { state: state(42), is_state_lost: false }
-    );
+    harness.call(1, Do::Add(0));
+    harness.answer().await.1
 }
 
 #[tokio::test(start_paused = true)]
-async fn state_survives_an_unread_message_that_hangs() {
+async fn unread_one_way_messages_move_and_calls_return() {
     let mut harness = Harness::new();
     harness.start_puppet(state(40));
     assert_eq!(harness.process().await, ProcessEvent::Started);
     harness.send_one_way(&Do::Add(2));
-    harness.send_one_way(&Do::Hang);
+    harness.call(1, Do::Add(100));
     harness.stop_for_move();
-    assert_eq!(
-        harness.process().await,
-        ProcessEvent::Stopped { state: state(42), is_state_lost: false }
-    );
+    let ProcessEvent::Stopped { state, .. } = harness.process().await else { panic!("no stop") };
+    assert_eq!(harness.answer().await, (1, Err(CallFailure::NoProcess)));
+    assert_eq!(harness.test_node.node.dropped_messages(), 0);
+    assert_eq!(total_of_successor(state).await, Ok(42));
+}
+
+#[tokio::test(start_paused = true)]
+async fn process_that_stops_during_its_start_passes_the_messages_on() {
+    let mut first = Harness::new();
+    first.started().await;
+    first.send_one_way(&Do::Add(2));
+    first.stop_for_move();
+    let ProcessEvent::Stopped { state, .. } = first.process().await else { panic!("no stop") };
+
+    let mut second = Harness::new();
+    second.start_kind("puppet", encode(&StartBehavior::Hangs), state);
+    second.stop_for_move();
+    let ProcessEvent::Stopped { state, .. } = second.process().await else { panic!("no stop") };
+    assert_eq!(second.test_node.node.dropped_messages(), 0);
+    assert_eq!(total_of_successor(state).await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_of_a_lost_state_are_counted() {
+    let mut harness = Harness::new();
+    harness.started().await;
+    harness.send_one_way(&Do::Add(1));
+    harness.send_one_way(&Do::Add(2));
+    harness.stop_for_move();
+    harness.process().await;
+    let reason = ordu_core::StateLoss::ChildEnded;
+    harness.handle_output(Output::Event(Event::StateLost { child: None, number: 1, reason }));
+    assert_eq!(harness.test_node.node.dropped_messages(), 2);
 }
 
 /// The method `stop` of a [`Puppet`] panics if its total is 13.

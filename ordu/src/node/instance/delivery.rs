@@ -40,6 +40,12 @@ impl Delivery {
     pub(crate) fn since(self, time: Time) -> Self {
         Self { since: Some(time), ..self }
     }
+
+    /// Returns whether the message must be passed on or counted if its process ends first. A call
+    /// returns to its caller, and the tick of a periodic timer ends with the timer.
+    pub(super) fn outlives_process(&self) -> bool {
+        self.reply.is_none() && self.handled.is_none()
+    }
 }
 
 /// A message that a mailbox has rejected, and the reason. It is boxed, because it is much larger

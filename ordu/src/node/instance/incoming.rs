@@ -8,7 +8,7 @@ use ordu_core::{StopReason, Time};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::node::instance::delivery::Delivery;
+use crate::node::instance::delivery::{Delivery, Progress};
 use crate::state::{SavedState, WrongType};
 
 /// A message or an instruction to a process that is an `async fn`, from
@@ -30,6 +30,14 @@ pub enum Incoming {
 pub struct Request(pub(crate) Delivery);
 
 impl Request {
+    /// Marks `delivery` as received by its process.
+    pub(super) fn taken(mut delivery: Delivery) -> Self {
+        if let Some(reply) = &mut delivery.reply {
+            reply.progress = Progress::Taken;
+        }
+        Self(delivery)
+    }
+
     /// Returns the message.
     ///
     /// # Errors

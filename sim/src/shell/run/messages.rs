@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use ordu::{Node, Recipient};
+use ordu::{CallError, Node, Recipient};
 
 use crate::Host;
 use crate::requests::{REQUEST_TIMEOUT, name};
@@ -45,7 +45,7 @@ impl ShellRun<'_> {
 
     /// Sends a message of the user on `host` with `operation`, after all earlier ones, and records
     /// its result.
-    fn message<O>(
+    fn message<O, T: fmt::Debug, E: Into<CallError>>(
         &self,
         host: Host,
         node: &Node,
@@ -53,7 +53,7 @@ impl ShellRun<'_> {
         payload: &[u8],
         operation: impl FnOnce(&Node, &Message) -> O + Send + 'static,
     ) where
-        O: IntoFuture<Output: fmt::Debug, IntoFuture: Send> + 'static,
+        O: IntoFuture<Output = Result<T, E>, IntoFuture: Send> + 'static,
     {
         let user = self.users.get(&host).expect("the plan names only existing machines");
         let (user, node, ledger) = (Arc::clone(user), node.clone(), self.ledger.clone());
@@ -62,7 +62,7 @@ impl ShellRun<'_> {
             let _turn = user.lock().await;
             let number = ledger.client_message(host, &description, REQUEST_TIMEOUT);
             let message = Message::Add { sender: host, number, payload };
-            let result = operation(&node, &message).await;
+            let result = operation(&node, &message).await.map_err(Into::into);
             ledger.answer_message(number, &result);
         });
     }

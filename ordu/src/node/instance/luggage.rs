@@ -1,0 +1,102 @@
+//! What a moving child takes to its next process: its state, and its unread one-way messages.
+//!
+//! The state machine carries both as one state. Calls do not travel, because their callers repeat
+//! them.
+
+use std::iter::once;
+
+use ordu_core::Blob;
+use ordu_core::message::CallFailure;
+use ordu_core::wire::{decode_state, encode_onto};
+
+use crate::kind::Kind;
+use crate::node::instance::delivery::Delivery;
+use crate::typed_message::{Message, message_offset};
+
+/// The first byte of luggage with messages. No [packed state](Kind::pack) begins with it.
+const WITH_MESSAGES: u8 = 255;
+
+/// Covers the length of one message, and its share of the other lengths.
+const OVERHEAD_BYTES: usize = 32;
+
+/// The state and the unread messages of a process.
+#[derive(Debug, Default)]
+pub(crate) struct Luggage {
+    state: Option<Blob>,
+    /// Each message as it was sent, and converted for the kinds that its kind replaces.
+    messages: Vec<Vec<Blob>>,
+}
+
+impl Luggage {
+    /// `state` is a packed state of `kind`, and `unread` are messages to a process of `kind`.
+    pub(super) fn new<'a>(
+        kind: &Kind,
+        state: Option<Blob>,
+        unread: impl Iterator<Item = &'a Delivery>,
+    ) -> Self {
+        let versions = |Delivery { payload, .. }: &Delivery| {
+            let is_current = kind.prefix.as_ref().is_some_and(|prefix| payload.starts_with(prefix));
+            let older = kind.replaced.iter().filter(|_| is_current);
+            let older = older.filter_map(|old| old.convert_message(payload)).map(Blob::from);
+            once(Blob::from(&**payload)).chain(older).collect()
+        };
+        Self { state, messages: unread.map(versions).collect() }
+    }
+
+    /// Returns an upper bound for the bytes that `message` adds to the luggage of `kind`, unless a
+    /// conversion makes it longer.
+    pub(super) fn bytes_of(kind: &Kind, message: &Delivery) -> usize {
+        (1 + kind.replaced.len()) * (message.payload.len() + OVERHEAD_BYTES)
+    }
+
+    /// Returns `None` if there is neither a state nor a message.
+    pub(super) fn encode(self) -> Option<Blob> {
+        if self.messages.is_empty() {
+            return self.state;
+        }
+        let mut bytes = vec![WITH_MESSAGES];
+        bytes.extend((self.messages.len() as u64).to_le_bytes());
+        encode_onto(&(self.state, self.messages), &mut bytes);
+        Some(Blob::from(bytes))
+    }
+
+    /// Bytes that are no valid luggage count as a state, which the process then refuses.
+    pub(super) fn decode(bytes: Blob) -> Self {
+        let parts = split(&bytes).and_then(|(_, rest)| decode_state(rest).ok());
+        let (state, messages) = parts.unwrap_or((Some(bytes), Vec::new()));
+        Self { state, messages }
+    }
+
+    /// Returns the number of messages in encoded luggage. Takes O(1) time.
+    pub(crate) fn count_messages(bytes: &[u8]) -> u64 {
+        split(bytes).map_or(0, |(count, _)| count)
+    }
+
+    pub(super) fn take_state(&mut self) -> Option<Blob> {
+        self.state.take()
+    }
+
+    pub(super) fn has_state(&self) -> bool {
+        self.state.is_some()
+    }
+
+    /// Takes the messages in their order, each for a process of `kind` or with the reason why that
+    /// kind refuses it.
+    pub(super) fn take_messages(&mut self, kind: &Kind) -> Vec<Result<Delivery, CallFailure>> {
+        let accept = |message: &Blob| {
+            let offset = message_offset(kind, message)?;
+            Ok(Delivery { offset, ..Delivery::new(Message::Shared(message.clone().into()), None) })
+        };
+        let first_accepted = |versions: Vec<Blob>| {
+            let results = versions.iter().map(accept);
+            results.reduce(Result::or).unwrap_or(Err(CallFailure::Malformed))
+        };
+        std::mem::take(&mut self.messages).into_iter().map(first_accepted).collect()
+    }
+}
+
+/// Returns the number of messages and the remaining bytes, if `bytes` are luggage with messages.
+fn split(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (count, rest) = bytes.strip_prefix(&[WITH_MESSAGES])?.split_first_chunk()?;
+    Some((u64::from_le_bytes(*count), rest))
+}

@@ -1,0 +1,139 @@
+//! An error that is safe to retry means that no process has handled the call.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ordu::{CallError, ChildSpec, Context, Node, Process, RequestError, StartError};
+use ordu_sim::shell::{Cluster, Log, Medium, simulate};
+use ordu_sim::{Host, N1, N2, N3, seeds};
+
+use crate::counter::CONVERGENCE_TIMEOUT;
+
+const CHILDREN: u64 = 6;
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+#[derive(Default)]
+struct History {
+    last_call: u64,
+    handled: BTreeSet<u64>,
+    errors: BTreeMap<u64, CallError>,
+}
+
+thread_local! {
+    /// Each simulation has its own thread.
+    static HISTORY: RefCell<History> = RefCell::default();
+}
+
+/// Records the number of each call, and replies 30 ms later.
+struct Clerk;
+
+impl Process for Clerk {
+    const KIND: &'static str = "clerk";
+    type Args = ();
+    type Message = u64;
+    type Reply = ();
+
+    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self)
+    }
+
+    async fn handle(&mut self, call: u64, context: &mut Context<Self>) {
+        let is_first = HISTORY.with_borrow_mut(|history| history.handled.insert(call));
+        assert!(is_first, "call {call} is handled twice");
+        context.sleep(30 * MILLISECOND).await;
+    }
+}
+
+/// Calls the clerk `number` until `node` refuses a call.
+async fn keep_calling(node: Node, number: u64) {
+    loop {
+        let call = HISTORY.with_borrow_mut(|history| {
+            history.last_call += 1;
+            history.last_call
+        });
+        let result = node.registry("default").call::<Clerk>(format!("clerk/{number}"), &call).await;
+        let Err(error) = result else { continue };
+        HISTORY.with_borrow_mut(|history| history.errors.insert(call, error.clone()));
+        if matches!(error, CallError::Request(_)) {
+            return;
+        }
+        madsim::time::sleep(10 * MILLISECOND).await;
+    }
+}
+
+fn add_load(cluster: &Cluster, host: Host) {
+    for number in 0..CHILDREN {
+        madsim::task::spawn(keep_calling(cluster.node(host), number));
+    }
+}
+
+async fn boot_under_load(log: &Log, medium: Medium) -> Cluster {
+    let cluster = Cluster::boot(log, medium, 3, |_, builder| builder.kind::<Clerk>());
+    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+    for number in 0..CHILDREN {
+        let spec = ChildSpec::new::<Clerk>(&()).named(format!("clerk/{number}"));
+        cluster.node(N1).supervisor("default").start_child(spec).await.unwrap();
+    }
+    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+    [N1, N2, N3].into_iter().for_each(|host| add_load(&cluster, host));
+    cluster.pass(200 * MILLISECOND).await;
+    cluster
+}
+
+async fn restart_under_load(cluster: &mut Cluster, host: Host) {
+    cluster.restart(host);
+    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+    add_load(cluster, host);
+    cluster.pass(200 * MILLISECOND).await;
+}
+
+/// Returns all errors, after it has checked those that are safe to retry.
+fn checked_errors() -> Vec<CallError> {
+    HISTORY.with_borrow(|history| {
+        for (call, error) in &history.errors {
+            let is_lie = error.is_safe_to_retry() && history.handled.contains(call);
+            assert!(!is_lie, "call {call} was handled, but has failed with: {error}");
+        }
+        history.errors.values().cloned().collect()
+    })
+}
+
+#[test]
+fn leave_waits_for_its_open_calls_and_refuses_new_ones() {
+    for medium in Medium::ALL {
+        for seed in seeds(4) {
+            simulate(seed, async move |log| {
+                let mut cluster = boot_under_load(&log, medium).await;
+                for host in [N1, N2, N3] {
+                    cluster.leave(host).await;
+                    restart_under_load(&mut cluster, host).await;
+                }
+                let refused = CallError::from(RequestError::NotReady);
+                assert_eq!(checked_errors(), vec![refused; 3 * CHILDREN as usize]);
+            });
+        }
+    }
+}
+
+#[test]
+fn errors_tell_the_truth_under_aborts_kills_and_splits() {
+    for medium in Medium::ALL {
+        for seed in seeds(4) {
+            simulate(seed, async move |log| {
+                let mut cluster = boot_under_load(&log, medium).await;
+                cluster.node(N1).abort().await;
+                restart_under_load(&mut cluster, N1).await;
+
+                cluster.kill(N2);
+                restart_under_load(&mut cluster, N2).await;
+
+                cluster.partition(&[N1, N2], &[N3]);
+                cluster.pass(Duration::from_secs(6)).await;
+                cluster.heal();
+                cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+                assert!(checked_errors().contains(&RequestError::Interrupted.into()));
+            });
+        }
+    }
+}
