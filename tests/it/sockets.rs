@@ -189,3 +189,14 @@ async fn children_of_aborted_node_restart_elsewhere() {
     let alive = members.iter().filter(|member| member.status == MemberStatus::Alive);
     assert_eq!(alive.count(), 1, "{members:?}");
 }
+
+/// B136.
+#[tokio::test]
+async fn node_that_has_left_closes_its_port() {
+    let node = describe("shop", "a", secret(1)).start().await.unwrap();
+    let address = node.local_addr().to_string();
+    node.wait_ready().timeout(TIMEOUT).await.unwrap();
+    node.leave().await.unwrap();
+    node.wait_stopped().await.unwrap();
+    assert!(TcpStream::connect(address).await.is_err());
+}

@@ -1,44 +1,10 @@
-//! Metadata of registries.
+//! The limits of metadata. `tests/it/behaviours` tests its replication.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu::{Blob, Name, NameError, Replicas, RequestError, UnknownRegistry, WriteError};
+use ordu::{Blob, NameError, Replicas, RequestError, UnknownRegistry, WriteError};
 
-use crate::cluster::{three_nodes, wait_until};
 use crate::names::ready;
-
-/// B91, B92. Metadata can be read in the registry where it was written, and in no other. A missing
-/// key has no value.
-#[tokio::test(start_paused = true)]
-async fn metadata_can_be_read_until_deleted() {
-    let node = ready().await;
-    let (carts, other) = (node.registry("carts"), node.registry("default"));
-    assert_eq!(carts.meta("schema"), None);
-    assert_eq!(carts.metadata(), Ok(BTreeMap::new()));
-
-    carts.put_meta("schema", "3").await.unwrap();
-    carts.put_meta(b"\x00\xff", vec![1, 2]).await.unwrap();
-    assert_eq!(carts.meta("schema"), Some(Blob::from("3")));
-    assert_eq!(other.meta("schema"), None);
-    carts.put_meta("schema", "4").await.unwrap();
-    let keys = [Name::new(b"\x00\xff").unwrap(), Name::new("schema").unwrap()];
-    let values = [Blob::from(vec![1, 2]), Blob::from("4")];
-    assert_eq!(carts.metadata(), Ok(keys.into_iter().zip(values).collect()));
-    assert_eq!(
-        (carts.count(), carts.lookup("schema")),
-        (0, None),
-        "metadata does not count as a name"
-    );
-
-    // Deleting a missing key succeeds.
-    carts.delete_meta("schema").await.unwrap();
-    carts.delete_meta("schema").await.unwrap();
-    carts.delete_meta("nothing").await.unwrap();
-    assert_eq!(carts.meta("schema"), None);
-    node.abort().await;
-    assert_eq!(carts.meta(b"\x00\xff"), None, "the view of a stopped node is empty");
-}
 
 /// Each error names its reason, and the metadata is unchanged.
 #[tokio::test(start_paused = true)]
@@ -99,33 +65,4 @@ async fn full_registry_refuses_new_metadata() {
     carts.put_meta("one more", "1").await.unwrap();
     assert_eq!(carts.metadata().unwrap().len(), max);
     node.abort().await;
-}
-
-/// B93, B94. Metadata is the same on every node, and remains when the node that wrote it is gone.
-#[tokio::test]
-async fn metadata_is_replicated_and_outlives_its_writer() {
-    let [a, b, c] = three_nodes().await;
-    let [on_a, on_b, on_c] = [&a, &b, &c].map(|node| node.registry("default"));
-    let token = on_a.put_meta("kept", "1").replicated(Replicas::All).await.unwrap();
-    b.wait_for(&token).await.unwrap();
-    assert_eq!(on_b.meta("kept"), Some(Blob::from("1")));
-    let token = on_b.put_meta("deleted", "1").await.unwrap();
-    c.wait_for(&token).await.unwrap();
-    assert_eq!(on_c.meta("deleted"), Some(Blob::from("1")));
-    on_c.delete_meta("deleted").await.unwrap();
-    wait_until("the deletion on every node", async || {
-        on_a.meta("deleted").is_none() && on_b.meta("deleted").is_none()
-    })
-    .await;
-
-    a.abort().await;
-    assert_eq!(on_c.meta("kept"), Some(Blob::from("1")));
-    on_c.put_meta("kept", "2").await.unwrap();
-    wait_until("the new value on b", async || on_b.meta("kept") == Some(Blob::from("2"))).await;
-
-    // An aborted node has sent the writes of all completed requests.
-    on_b.put_meta("last", "3").await.unwrap();
-    b.abort().await;
-    wait_until("the last write of b", async || on_c.meta("last") == Some(Blob::from("3"))).await;
-    c.abort().await;
 }

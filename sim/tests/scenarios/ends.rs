@@ -113,7 +113,7 @@ fn any_member_can_terminate_a_child() {
     }
 }
 
-/// A process that does not stop within its grace period is killed. The reply waits for that.
+/// B136. A process that does not stop within its grace period is killed. The reply waits for that.
 #[test]
 fn slow_process_is_killed_after_grace_period() {
     for seed in seeds(3) {

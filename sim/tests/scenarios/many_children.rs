@@ -33,7 +33,7 @@ fn thousand_short_tasks_run_once_each() {
     }
 }
 
-/// B8. All children are started through one member.
+/// B8, B131. All children are started through one member.
 #[test]
 fn two_thousand_children_run_on_all_members() {
     for seed in seeds(2) {
@@ -59,6 +59,35 @@ fn two_thousand_children_run_on_all_members() {
         for &child in &children {
             assert_ne!(home(&world, child), victim, "seed {seed}");
         }
+    }
+}
+
+/// B137. The members answer requests while a node copies their journals. The new node is ready with
+/// all names, no child restarts, and only children for the new node are due to move.
+#[test]
+fn join_of_a_large_cluster_disturbs_no_request_and_no_child() {
+    for seed in seeds(2) {
+        let mut world = World::builder(seed, 4).absent(N4).joined();
+        let specs = (0..2_000).map(|number| (N1, named("counter", &format!("cart/{number}"))));
+        let children = start_at_once(&mut world, specs);
+        world.run_until_converged(CONVERGENCE);
+
+        world.start(N4);
+        for round in 0..60 {
+            let (host, began) = ([N1, N2, N3][round % 3], world.now());
+            assert_eq!(world.count(host, &format!("cart/{round}"), 1), Ok(1), "seed {seed}");
+            assert!(world.explain(host, children[round]).is_ok(), "seed {seed}");
+            let job = world.start_child(host, spec("ok")).expect("the child starts");
+            world.terminate(host, job.child).expect("the child runs");
+            let took = world.now().since(began);
+            assert!(took < Duration::from_secs(1), "round {round} took {took:?}; seed {seed}");
+        }
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.view(N4).names.len(), children.len(), "seed {seed}");
+        assert!(children.iter().all(|&child| world.runs_of(child).len() == 1), "seed {seed}");
+        let moves = world.plan_moves(N1, None);
+        assert!((1..children.len() / 2).contains(&moves.len()), "{}; seed {seed}", moves.len());
+        assert!(moves.iter().all(|one| one.to == N4.id()), "seed {seed}");
     }
 }
 

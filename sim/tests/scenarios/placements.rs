@@ -9,7 +9,7 @@ use ordu_core::{
 };
 use ordu_sim::{Host, N1, N2, N3, N4, Network, World, WorldBuilder, named, scope, seeds, spec};
 
-use crate::{CONVERGENCE, LONG, home, start_children};
+use crate::{CONVERGENCE, LONG, home, start_at_once, start_children};
 
 /// Machines 1 and 2 are in zone `a`, all others in zone `b`.
 fn zones(seed: u64, hosts: u16) -> WorldBuilder {
@@ -184,6 +184,44 @@ fn full_node_leaves_children_to_next_one() {
         world.run_until_converged(CONVERGENCE);
         assert_eq!(home(&world, extra), at, "the child did not use the free place; seed {seed}");
         assert_eq!(loads(&world), [20, 20, 20, 0], "seed {seed}");
+    }
+}
+
+/// B132. The children that do not fit stay listed, and start when a node with room joins.
+#[test]
+fn failover_to_full_nodes_loses_no_child() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 4)
+            .configure(|_, config| config.max_children = Some(10))
+            .absent(N4)
+            .joined();
+        let children = start_children(&mut world, "ok", 26);
+        world.run_until_converged(CONVERGENCE);
+        world.kill(N3);
+        world.run_for(LONG);
+        assert_eq!([N1, N2].map(|host| world.load(host)), [10, 10], "seed {seed}");
+        assert_eq!(world.children(N1).len(), 26, "seed {seed}");
+        for &child in children.iter().filter(|&&child| world.running_child(child).is_empty()) {
+            let candidates = world.explain(N1, child).unwrap().candidates;
+            let exclusions = Vec::from_iter(candidates.into_iter().map(|by| by.exclusion));
+            assert_eq!(exclusions, [Some(Exclusion::Full), Some(Exclusion::Full)], "seed {seed}");
+        }
+
+        world.start(N4);
+        world.run_for(LONG);
+        assert_eq!(world.load(N4), 6, "seed {seed}");
+        assert_eq!(homes(&world, &children).len(), 3, "seed {seed}");
+    }
+}
+
+/// B131.
+#[test]
+fn children_with_one_placement_key_run_on_one_node() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let spec = ChildSpec { placement_key: Some("tenant/7".into()), ..spec("ok") };
+        let children = start_at_once(&mut world, (0..30).map(|_| (N1, spec.clone())));
+        assert_eq!(homes(&world, &children).len(), 1, "seed {seed}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::{Blob, ChildId, Command, Outcome, Reply, Restart, StartChildError};
+use ordu_core::{Blob, ChildId, Command, Outcome, Reply, Restart, StartChildError, StartReason};
 use ordu_sim::{Host, N1, N2, N3, World, named, scope, seeds, spec};
 
 use crate::{CONVERGENCE, LONG, home};
@@ -116,6 +116,36 @@ fn start_repeated_after_node_death_runs_once() {
         world.run_until_converged(CONVERGENCE);
         assert_ne!(home(&world, started.child), N1, "seed {seed}");
         assert_eq!(world.children(N3).len(), 1);
+    }
+}
+
+/// B130. The node that starts the children stops. Their callers get an answer in time, and a
+/// repeated start finds the same child.
+#[test]
+fn starts_are_answered_although_their_target_stops() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 3);
+        let keys = Vec::from_iter((0..24).map(|number| format!("order/{number}")));
+        let start = |key: &String| {
+            let (key, spec) = (Blob::from(key.as_str()), spec("slow-start"));
+            world.request_within(N1, Command::StartOnce { scope: scope(), key, spec }, LONG)
+        };
+        let requests = Vec::from_iter(keys.iter().map(start));
+        world.run_for(Duration::from_secs(1));
+        world.kill(N3);
+        for (key, request) in keys.iter().zip(requests) {
+            let reply = world.answer(request);
+            let Reply::Start(Ok(first)) = reply else { panic!("{reply:?}; seed {seed}") };
+            let again = world.start_once(N2, key, spec("slow-start")).unwrap();
+            assert_eq!((again.child, &again.process), (first.child, &first.process), "seed {seed}");
+            assert_ne!(home(&world, first.child), N3, "seed {seed}");
+        }
+        let children = world.children(N2);
+        assert_eq!(children.len(), keys.len(), "seed {seed}");
+        let failed_over = |&child: &ChildId| {
+            world.runs_of(child).iter().any(|run| run.reason == Some(StartReason::FailedOver))
+        };
+        assert!(children.keys().any(failed_over), "no child was starting on n3; seed {seed}");
     }
 }
 

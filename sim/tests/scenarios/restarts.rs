@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use ordu_core::{ChildError, ChildSpec, Command, Reply, StartReason, StopReason, Target};
+use ordu_core::{
+    ChildError, ChildSpec, Command, ProcessId, Reply, StartReason, StopReason, Target,
+};
 use ordu_sim::{Behaviour, N1, N2, N3, World, name, named, scope, seeds, spec};
 
-use crate::{CONVERGENCE, home, others};
+use crate::{CONVERGENCE, LONG, home, others};
 
 /// The process stops within its grace period. Its successor runs on the same node, under the same
 /// name.
@@ -119,5 +121,40 @@ fn restart_of_unreachable_or_unknown_child_fails() {
         world.terminate(host, child).unwrap();
         assert_eq!(world.restart_child(host, child), Err(ChildError::Unknown { child }));
         world.assert_converged();
+    }
+}
+
+/// B139. Each run has a new process id and a higher epoch, and only the last process answers.
+#[test]
+fn child_id_stays_valid_through_restarts_a_failover_and_a_leave() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed, 4);
+        let child = world.start_child(N1, spec("echo")).unwrap().child;
+        let mut runs = Vec::new();
+        for step in ["crash", "restart", "kill", "leave", "terminate"] {
+            world.run_for(LONG);
+            let at = home(&world, child);
+            let caller = others(&world, at)[0];
+            let explained = world.explain(caller, child).unwrap();
+            let claim = explained.claims.iter().find(|claim| claim.visible).unwrap();
+            let process = claim.rank.process.clone();
+            for (epoch, earlier) in &runs {
+                assert!(*epoch < claim.epoch, "before the {step}: {explained:?}; seed {seed}");
+                let answer = world.call(caller, Target::Process(ProcessId::clone(earlier)), "hi");
+                assert!(answer.is_err(), "{earlier} answers before the {step}; seed {seed}");
+            }
+            let answer = world.call(caller, Target::Child(scope(), child), "hi");
+            assert!(answer.is_ok(), "before the {step}: {answer:?}; seed {seed}");
+            runs.push((claim.epoch, process.clone()));
+            match step {
+                "crash" => world.end_process(&process, Some("it crashed")),
+                "restart" => drop(world.restart_child(caller, child).unwrap()),
+                "kill" => world.kill(at),
+                "leave" => world.leave(at).unwrap(),
+                _ => world.terminate(caller, child).unwrap(),
+            }
+        }
+        assert_eq!(world.running_child(child), [], "seed {seed}");
+        assert!(world.call(world.up()[0], Target::Child(scope(), child), "hi").is_err());
     }
 }

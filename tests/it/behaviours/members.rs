@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu::{ChildSpec, ExitReason, Replicas};
+use ordu::{ChildSpec, EvictError, ExitReason, Replicas};
 
 use super::harness::{Clerk, id, members, on_all_transports, on_machines, spawn_idle};
 
@@ -20,6 +20,7 @@ fn discovered_nodes_list_all_members() {
         for node in [&a, &b] {
             harness.until("the member to disappear", async || members(node) == ["n1", "n2"]).await;
         }
+        assert!(c.supervisor("default").start_child(ChildSpec::new::<Clerk>(&0)).await.is_err());
         harness.abort_all().await;
     });
 }
@@ -31,6 +32,7 @@ fn discovered_nodes_list_all_members() {
 fn member_list_determines_membership() {
     on_all_transports(3, async |harness| {
         let [a, b, c] = harness.nodes();
+        assert_eq!(a.member_list(), None);
         let process = spawn_idle(&c).await;
         c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
         for node in [&a, &a, &b] {
@@ -85,6 +87,38 @@ fn evicted_node_hands_its_children_over() {
             assert_ne!(child.process().node(), c.id());
         }
         harness.abort_all().await;
+    });
+}
+
+/// B138. An eviction ends one incarnation. A list keeps a node out until the list is lifted.
+#[test]
+fn removed_node_can_join_again() {
+    on_machines(3, async |mut harness| {
+        let [a, b, c] = harness.nodes();
+        assert_eq!(a.evict(&id("n4")).await, Err(EvictError::Unknown { node: id("n4") }));
+        b.evict(c.id()).at_once().await.unwrap();
+        assert_eq!(members(&b), ["n1", "n2"]);
+        assert_eq!(c.wait_stopped().await, Ok(Some(ExitReason::Evicted)));
+        harness.restart(3);
+        harness.wait_converged().await;
+        assert_eq!(members(&a), ["n1", "n2", "n3"]);
+
+        a.set_members(["n1", "n2"].map(id)).await.unwrap();
+        for _ in 0..2 {
+            let stopped = harness.current_node(3).wait_stopped().await;
+            assert_eq!(stopped, Ok(Some(ExitReason::NotListed)));
+            harness.restart(3);
+            harness.pass(Duration::from_secs(20)).await;
+        }
+        b.open_membership().replicated(Replicas::All).await.unwrap();
+        assert_eq!(a.member_list(), None);
+        harness.restart(3);
+        harness.wait_converged().await;
+        assert_eq!(members(&a), ["n1", "n2", "n3"]);
+
+        b.evict(b.id()).await.unwrap();
+        assert_eq!(b.wait_stopped().await, Ok(Some(ExitReason::Evicted)));
+        assert!(b.evict(a.id()).await.is_err(), "a stopped node evicts no member");
     });
 }
 

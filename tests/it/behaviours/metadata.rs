@@ -1,6 +1,8 @@
 //! Metadata of registries.
 
-use ordu::{Blob, Node, Replicas};
+use std::collections::BTreeMap;
+
+use ordu::{Blob, Name, Node, Replicas};
 
 use super::harness::{on_all_transports, on_machines};
 
@@ -18,6 +20,38 @@ fn metadata_is_the_same_on_every_node() {
         assert_eq!(read("schema"), [(); 3].map(|()| Some(Blob::from("4"))));
         b.registry("carts").delete_meta("schema").replicated(Replicas::All).await.unwrap();
         assert_eq!(read("schema"), [None, None, None]);
+
+        // Deleting a missing key succeeds. A key is no name, and belongs to one registry.
+        let carts = a.registry("carts");
+        for key in ["schema", "nothing"] {
+            carts.delete_meta(key).await.unwrap();
+        }
+        let key = b"\x00\xff";
+        let token = carts.put_meta(key, "1").await.unwrap();
+        assert_eq!(carts.metadata(), Ok(BTreeMap::from([(Name::new(key).unwrap(), "1".into())])));
+        assert_eq!((carts.count(), carts.lookup(key)), (0, None));
+        assert_eq!(a.registry("default").meta(key), None);
+        b.wait_for(&token).await.unwrap();
+        assert_eq!(b.registry("carts").meta(key), Some("1".into()));
+        harness.abort_all().await;
+    });
+}
+
+/// B94. An aborted node has sent the writes of all completed requests.
+#[test]
+fn metadata_outlives_its_writer() {
+    on_all_transports(3, async |harness| {
+        let nodes: [Node; 3] = harness.nodes();
+        for writer in &nodes[..2] {
+            let value = Blob::from(writer.id().as_str());
+            writer.registry("carts").put_meta("kept", value.clone()).await.unwrap();
+            writer.abort().await;
+            assert_eq!(writer.registry("carts").meta("kept"), None, "a stopped node has no view");
+            for reader in nodes.iter().filter(|reader| writer.id() < reader.id()) {
+                let has_it = async || reader.registry("carts").meta("kept") == Some(value.clone());
+                harness.until("the last write", has_it).await;
+            }
+        }
         harness.abort_all().await;
     });
 }

@@ -71,13 +71,15 @@ fn only_holder_can_unregister_its_names() {
             let names = async || format!("{:?}", node.registry("carts").select().names().unwrap());
             harness.until("the rest", async || names().await == r#"["cart/3", "keep"]"#).await;
         }
+        let has_value = |_: &Name, found: &ordu::Holder| !found.value.is_empty();
+        assert_eq!(a.registry("carts").unregister_matching(&mine, has_value).await, Ok(vec![]));
         harness.abort_all().await;
     });
 }
 
 /// B83. The holder updates its value and receives the old and the new one, and lookups return the
-/// new value at once. B84. Other processes cannot update it. Concurrent updates through several
-/// nodes are not lost.
+/// new value at once. B84, B135. Other processes cannot update it. B127. Concurrent updates are all
+/// applied.
 #[test]
 fn only_holder_can_update_values() {
     on_all_transports(3, async |harness| {
@@ -95,7 +97,22 @@ fn only_holder_can_update_values() {
             let refused = WriteError::NotHolder { name, process: other.clone() };
             assert_eq!(registry.update("sum", &other, add).await, Err(refused));
         }
-        assert_eq!(c.registry("carts").lookup("sum").unwrap().value.to_string(), "3");
+        let carts = a.registry("carts");
+        let updates = (0..50).map(|_| carts.update("sum", &mine, add).into_future());
+        assert!(futures_util::future::join_all(updates).await.iter().all(Result::is_ok));
+
+        let updated = carts.update("none", carts.recipient("none").unwrap(), add).await;
+        assert_eq!(updated, Err(WriteError::NotFound));
+        let (bytes, max) = ((64 << 10) + 1, 64 << 10);
+        let too_large = || RequestError::TooLarge { what: "value".into(), bytes, max };
+        let updated = carts.update("sum", &mine, move |_| vec![0; bytes]).await;
+        assert_eq!(updated, Err(too_large().into()));
+        let registered = carts.register("large", &mine).value(vec![0; bytes]).await;
+        assert_eq!(registered, Err(too_large().into()));
+        let spec = ChildSpec::new::<Clerk>(&0).named("large").value(vec![0; bytes]);
+        let error = a.supervisor("default").start_child(spec).await.unwrap_err();
+        assert_eq!(error, too_large().into());
+        assert_eq!(carts.lookup("sum").unwrap().value.to_string(), "53");
         harness.abort_all().await;
     });
 }
@@ -110,6 +127,9 @@ fn children_are_reachable_by_address() {
         let recipient = a.registry("carts").recipient("cart/7").unwrap();
         assert_eq!(c.call::<Clerk>(&recipient, &1).await, Err(CallError::NotFound));
         assert_eq!(c.send::<Clerk>(&recipient, &1).await, Err(CallError::NotFound));
+        assert_eq!(c.resolve(&recipient), None);
+        let carts = c.registry("carts");
+        assert_eq!(carts.register("alias", &recipient).await, Err(WriteError::NotFound));
 
         let spec = ChildSpec::new::<Clerk>(&40).named_in("carts", "cart/7").value("new");
         let cart = a.supervisor("default").start_child(spec.clone()).await.unwrap();
@@ -127,6 +147,32 @@ fn children_are_reachable_by_address() {
         assert_eq!(b.send::<Clerk>(&recipient, &7).await, Ok(()));
         let heard = async || b.call::<Clerk>(&recipient, &0).await == Ok(50);
         harness.until("the message to arrive", heard).await;
+
+        // An address can be printed and sent to other processes.
+        let of_child = Recipient::from(&cart);
+        assert_eq!(recipient.to_string(), "cart/7 in carts");
+        assert_eq!(of_child.to_string(), format!("child {}", cart.id()));
+        let encoded = ordu_core::wire::encode(&recipient);
+        assert_eq!(ordu_core::wire::decode::<Recipient>(&encoded), Ok(recipient.clone()));
+        for to in [cart.process().into(), of_child] {
+            assert_eq!(c.call::<Clerk>(&to, &0).await, Ok(50), "{to}");
+            assert_eq!(c.send::<Clerk>(&to, &0).await, Ok(()), "{to}");
+            assert_eq!(c.resolve(&to), Some(cart.process()), "{to}");
+        }
+
+        // An alias belongs to the process that the address resolves to at that time.
+        for alias in ["alias", "other"] {
+            carts.register(alias, &recipient).value(alias).await.unwrap();
+            assert_eq!(carts.lookup(alias).unwrap().process, cart.process());
+        }
+        carts.unregister("other", &recipient).await.unwrap();
+        let change = carts.update("cart/7", &recipient, |_| "used").await.unwrap();
+        assert_eq!((change.old, change.new), ("new".into(), "used".into()));
+        // The name that the child was started with remains.
+        let freed = carts.unregister_matching(&cart, |_, _| true).await.unwrap();
+        assert_eq!(format!("{freed:?}"), r#"["alias"]"#);
+        let found = carts.lookup("cart/7").unwrap();
+        assert_eq!((found.child, found.value), (Some(cart.id()), "used".into()));
 
         let unknown = a.registry("crats").recipient("cart/7").unwrap();
         let declared = ["carts", "default", "rules"].map(str::to_owned).to_vec();

@@ -23,6 +23,7 @@ fn queries_return_same_names_on_every_node() {
             register.replicated(Replicas::All).await.unwrap();
         }
         a.registry("carts").register("car", &first).replicated(Replicas::All).await.unwrap();
+        a.registry("default").register("cart/x", &first).replicated(Replicas::All).await.unwrap();
 
         for node in [&a, &b, &c] {
             let registry = node.registry("carts");
@@ -34,6 +35,18 @@ fn queries_return_same_names_on_every_node() {
             assert_eq!(carts().filter(of_first).count(), Ok(5));
             let both = carts().filter(of_first).filter(large).names().unwrap();
             assert_eq!(format!("{both:?}"), r#"["cart/6", "cart/8"]"#);
+            assert_eq!(carts().limit(3).count(), Ok(3));
+            let first_two = carts().filter(of_first).limit(2).names().unwrap();
+            assert_eq!(format!("{first_two:?}"), r#"["cart/0", "cart/2"]"#);
+            let by_name = registry.select().filter(|name, _| name.as_bytes().ends_with(b"r"));
+            assert_eq!(format!("{:?}", by_name.names().unwrap()), r#"["car"]"#);
+            // A filter can run queries itself.
+            let is_listed = |name: &Name, found: &Holder| {
+                registry.names_of(&found.process).contains(name) && carts().count() == Ok(10)
+            };
+            assert_eq!(registry.select().filter(is_listed).count(), Ok(11));
+            let snapshot = registry.snapshot().unwrap();
+            assert_eq!((snapshot.len(), &snapshot[b"cart/7".as_slice()].process), (11, &second));
             let told = registry.lookup("cart/3").map(|found| (found.process, found.value));
             assert_eq!(told, Some((second.clone(), "3".into())));
             assert_eq!(
