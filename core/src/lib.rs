@@ -38,7 +38,7 @@ pub mod wire;
 pub use crate::api::{
     CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove, ChildView,
     ClaimView, Command, Config, ConfigError, Conflict, CopyError, Delay, Event, EvictError,
-    ExitReason, Explanation, Export, GivenUp, Holder, Input, Lease, LeaveError, LinkView,
+    ExitReason, Explanation, Export, Failing, GivenUp, Holder, Input, Lease, LeaveError, LinkView,
     MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined, Replicas,
     Reply, RequestError, Start, StartChildError, StartReason, StartedChild, StateLoss, StopReason,
     StoredValue, Target, UnknownRegistry, ViewChange, WaitError, WriteError, transport,

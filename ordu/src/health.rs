@@ -1,12 +1,12 @@
 //! The health report of a node.
 
-use ordu_core::{Domain, ExitReason, Time};
+use ordu_core::{ChildId, Domain, ExitReason, Failing, MemberStatus, RequestError, Scope, Time};
 use serde::Serialize;
 
 use crate::lifecycle::Phase;
 use crate::node::Node;
 use crate::operation::{Operation, TIMEOUT};
-use crate::problem::{Problem, Seed, SeedFailure};
+use crate::problem::{LASTING_DELAYS, Problem, Seed, SeedFailure};
 
 /// The maximum number of children that a problem lists.
 const CHILDREN_MAX: usize = 16;
@@ -62,6 +62,9 @@ impl Node {
         problems.extend(found);
         let (count, workers) = self.lacking_copies(&self.shared.processes.all());
         problems.extend((0 < count).then_some(Problem::CopiesMissing { count, workers }));
+        let down = self.members().into_iter().filter(|member| member.status == MemberStatus::Down);
+        let nodes: Vec<_> = down.map(|member| member.node).collect();
+        problems.extend((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));
         let is_ready = is_alive && matches!(phase, Phase::Ready { .. }) && !self.is_leaving();
         Health { is_alive, is_ready, problems, strangers: self.shared.symptoms.strangers(now) }
     }
@@ -112,26 +115,48 @@ impl Node {
             check_quorum(Domain::Registry(scope), "registry", name.to_owned());
         }
         for scope in self.scopes_with_children() {
-            let mut children = machine.stranded(scope);
-            if let Some(first) = children.first() {
-                let spec = machine.spec(scope, *first);
-                let name =
-                    spec.and_then(|spec| spec.name.as_ref()).map(|(_, name)| name.to_string());
-                let kind = spec.map(|spec| spec.kind.clone()).unwrap_or_default();
-                let (supervisor, count) = (domains.supervisor_name(scope), children.len());
-                children.truncate(CHILDREN_MAX);
-                problems.push(Problem::Stranded { supervisor, count, children, name, kind });
-            }
-            let all = machine.quarantined(scope);
-            if let Some(first) = all.first() {
-                problems.push(Problem::Quarantined {
-                    supervisor: domains.supervisor_name(scope),
-                    count: all.len(),
-                    children: all.iter().take(CHILDREN_MAX).map(|one| one.child).collect(),
-                    reason: first.given_up.last().map(|by| by.reason.clone()).unwrap_or_default(),
-                });
-            }
+            problems.extend(child_problems(machine, scope, &domains.supervisor_name(scope)));
+        }
+        if let Err(RequestError::JournalFull { max, .. }) = machine.check_own_room() {
+            problems.push(Problem::JournalFull { max });
         }
         problems
     }
+}
+
+/// Returns the problems with the children of the supervisor `scope`, which is named `supervisor`.
+fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let summary = |mut children: Vec<ChildId>| {
+        let count = children.len();
+        children.truncate(CHILDREN_MAX);
+        (supervisor.to_owned(), count, children)
+    };
+    let stranded = machine.stranded(scope);
+    if let Some(&first) = stranded.first() {
+        let spec = machine.spec(scope, first);
+        let name = spec.and_then(|spec| spec.name.as_ref()).map(|(_, name)| name.to_string());
+        let kind = spec.map(|spec| spec.kind.clone()).unwrap_or_default();
+        let (supervisor, count, children) = summary(stranded);
+        problems.push(Problem::Stranded { supervisor, count, children, name, kind });
+    }
+    let delayed: Vec<_> = machine.delayed(scope).collect();
+    for (delay, _) in LASTING_DELAYS {
+        let children = delayed.iter().filter(|(_, of)| *of == delay).map(|(child, _)| *child);
+        let (supervisor, count, children) = summary(children.collect());
+        let problem = Problem::Delayed { supervisor, count, children, delay };
+        problems.extend((0 < count).then_some(problem));
+    }
+    for Failing { kind, children, reason, .. } in machine.failing(scope) {
+        let (supervisor, count, children) = summary(children);
+        problems.push(Problem::Failing { supervisor, kind, count, children, reason });
+    }
+    let quarantined = machine.quarantined(scope);
+    if let Some(first) = quarantined.first() {
+        let reason = first.given_up.last().map(|by| by.reason.clone()).unwrap_or_default();
+        let (supervisor, count, children) =
+            summary(quarantined.iter().map(|one| one.child).collect());
+        problems.push(Problem::Quarantined { supervisor, count, children, reason });
+    }
+    problems
 }

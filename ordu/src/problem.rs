@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ordu_core::{Address, ChildId, ExitReason, NodeId};
+use ordu_core::{Address, ChildId, Delay, ExitReason, NodeId};
 use serde::Serialize;
 
 /// Something that needs the attention of an operator, from [`Node::health`](crate::Node::health).
@@ -141,6 +141,41 @@ pub enum Problem {
         /// The kind of the first child.
         kind: String,
     },
+    /// Some children do not start, although a member can run them.
+    #[error(
+        "{count} of the children of supervisor {supervisor:?} do not start, such as {}: {}",
+        first_text(.children), delay_text(*.delay)
+    )]
+    Delayed {
+        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        supervisor: String,
+        /// The number of these children.
+        count: usize,
+        /// Up to 16 of these children.
+        children: Vec<ChildId>,
+        /// Why these children wait.
+        delay: Delay,
+    },
+    /// Some children of one kind have failed on this node at least three times in a row, with or
+    /// without a [budget](crate::Budget). A child has recovered once it has run for
+    /// [`Config::backoff_max`](crate::Config::backoff_max).
+    #[error(
+        "{count} of the children of kind {kind:?} of supervisor {supervisor:?} keep failing on this \
+         node, last {} ({reason}); remove the cause",
+        first_text(.children)
+    )]
+    Failing {
+        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        supervisor: String,
+        /// The kind.
+        kind: String,
+        /// The number of these children.
+        count: usize,
+        /// Up to 16 of these children, starting with the one that failed last.
+        children: Vec<ChildId>,
+        /// The last failure.
+        reason: String,
+    },
     /// Some children have failed so often that no node starts them.
     #[error(
         "supervisor {supervisor:?} has {count} of its children in quarantine, such as {} \
@@ -180,6 +215,21 @@ pub enum Problem {
         /// The number of other workers that have a session with this node.
         workers: usize,
     },
+    /// The journal of this node is full, so the node refuses new children, names and metadata.
+    #[error("the journal of this node is full, with {max} bytes; raise journal_bytes_max")]
+    JournalFull {
+        /// The limit in bytes.
+        max: usize,
+    },
+    /// Some members have gone silent without a leave. If they still run, the cluster is split.
+    #[error(
+        "members are down: {}; start them, repair the network, or evict them",
+        .nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
+    )]
+    MembersDown {
+        /// The members, sorted by name.
+        nodes: Vec<NodeId>,
+    },
 }
 
 impl Problem {
@@ -202,9 +252,13 @@ impl Problem {
             Self::HandshakeFailed { .. } => "handshake-failed",
             Self::NoQuorum { .. } => "no-quorum",
             Self::Stranded { .. } => "stranded",
+            Self::Delayed { .. } => "delayed",
+            Self::Failing { .. } => "failing",
             Self::Quarantined { .. } => "quarantined",
             Self::ClocksApart { .. } => "clocks-apart",
             Self::CopiesMissing { .. } => "copies-missing",
+            Self::JournalFull { .. } => "journal-full",
+            Self::MembersDown { .. } => "members-down",
         }
     }
 }
@@ -250,6 +304,17 @@ pub enum SeedFailure {
 
 pub(crate) fn exit_text(reason: &Option<ExitReason>) -> String {
     reason.as_ref().map_or_else(|| "it was aborted or has panicked".to_owned(), ToString::to_string)
+}
+
+/// The delays that can last, and that no other problem reports, with their texts.
+pub(crate) const LASTING_DELAYS: [(Delay, &str); 3] = [
+    (Delay::TooFewMembers, "too few members are up; start more nodes"),
+    (Delay::MaybePartitioned, "they may still run on members that are down; evict these members"),
+    (Delay::NameTaken, "other processes hold their names; end these processes, or the children"),
+];
+
+fn delay_text(delay: Delay) -> &'static str {
+    LASTING_DELAYS.iter().find(|(of, _)| *of == delay).map_or("see `explain`", |(_, text)| text)
 }
 
 fn expiry_text(hours_left: u64) -> String {

@@ -22,13 +22,25 @@ pub struct GivenUp {
     pub reason: String,
 }
 
+/// The children of one kind that keep failing on this node.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Failing {
+    /// The kind.
+    pub kind: String,
+    /// The children, starting with the one that failed last.
+    pub children: Vec<ChildId>,
+    /// The error message of the last failure, truncated to 1,024 bytes.
+    pub reason: String,
+}
+
 /// A child in quarantine. No node starts the child, because the child exceeded its restart budget
 /// on too many nodes.
 ///
 /// [`Command::Release`](crate::Command::Release) ends the quarantine. A quarantine normally begins
 /// when the child has exceeded its budget on [`Budget::nodes`](crate::Budget::nodes) nodes. It
 /// begins earlier if no other member can run the child. In that case, the quarantine ends by itself
-/// once a new member can run the child.
+/// once a new member can run the child. A node that restarts, leaves or goes down no longer counts.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Quarantined {

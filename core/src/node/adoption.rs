@@ -17,12 +17,12 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::crdt::{Dot, Version};
+use crate::crdt::{Dot, Version, Write};
 use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::limits::entry_bytes;
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
-use crate::wire::entry::{Key, SharedKey};
+use crate::wire::entry::{Entry as _, Key, SharedKey};
 
 /// The time limit for a member to copy a stopped member's entry into its own journal. If no copy
 /// appears within this time, another member tries.
@@ -270,6 +270,11 @@ impl Node {
         } else if let Key::Ended(scope, child) = key {
             let child = self.supervisor.child(&(scope, child));
             child.is_none_or(|child| child.end_journals.iter().any(is_up))
+        } else if let Key::SharedEntry(SharedKey::GivenUp(..), _) = key
+            && value.and_then(|value| Write::decode(value)).is_some_and(|of| of.value.is_some())
+        {
+            // The record ends with its writer. Only a release must outlive its writer.
+            true
         } else if let Key::SharedEntry(shared_key, dot) = key {
             let orphans = || self.view.shared_entries.orphans(&shared_key, is_up);
             !orphaned.get_or_insert_with(shared_key.clone(), orphans).contains(&dot)

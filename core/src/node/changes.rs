@@ -12,6 +12,7 @@ use crate::types::limits::SPEC_BYTES_MAX;
 use crate::types::{Blob, ChildKey, MemberId, ProcessId};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, Entry, HandoverEntry, Key, MemberEntry, NameEntry,
+    SharedKey,
 };
 use crate::wire::message::ClaimKey;
 
@@ -228,7 +229,9 @@ impl Node {
         let Some((version, key, written)) = next else { return true };
         let (key, value) = (Key::decode(key), written.value().cloned());
         self.view.outdated.insert(member_id.clone(), version);
-        if let (Some(key), Some(value)) = (key, value) {
+        if let Some(Key::SharedEntry(SharedKey::GivenUp(scope, child, node), _)) = key {
+            self.update_given_up((scope, child), node);
+        } else if let (Some(key), Some(value)) = (key, value) {
             let has_stopped = self.retention.adoption.has_stopped(&member_id);
             let after = Some(&value).filter(|_| !has_stopped);
             self.handle_owned(&member_id, key, (Some(&value), after), DeletionReason::NodeLost);

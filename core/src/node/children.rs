@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::api::{
-    CandidateView, ChildError, ClaimView, Delay, Event, ExitReason, Explanation, Output,
+    CandidateView, ChildError, ClaimView, Delay, Event, ExitReason, Explanation, Failing, Output,
     Quarantined, RequestError, StartChildError, Target,
 };
 use crate::crdt::{CausalToken, Version};
@@ -85,9 +85,10 @@ impl Node {
     /// other nodes. In the opposite order, the child could be assigned to this node again.
     pub(super) fn give_up(&mut self, number: u64, failures: u32, mut reason: String) {
         let Some(key) = self.supervisor.child_of(number) else { return };
-        let node = self.config.id.clone();
+        let me = self.me.as_ref().expect("only a node that has joined runs children");
+        let (node, incarnation) = (me.node().clone(), me.incarnation());
         shorten(&mut reason);
-        let entry = GivenUpEntry { failures, reason: reason.clone() };
+        let entry = GivenUpEntry { incarnation, failures, reason: reason.clone() };
         self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), Some(entry.encode()));
         while let Some(effect) = self.view.shared_entries.effects.pop_front() {
             self.carry_out(effect);
@@ -100,6 +101,22 @@ impl Node {
         let (child, given_up_by) = (key.1, child.given_up.len());
         let event = Event::ChildGivenUp { child, reason, given_up_by, quarantined };
         self.outputs.push_back(Output::Event(event));
+    }
+
+    /// Applies the record that `node` has given up the child `key`. Like a claim, the record counts
+    /// only while the incarnation that wrote it is up: the next one may have other code.
+    pub(super) fn update_given_up(&mut self, key: ChildKey, node: NodeId) {
+        let value = self.view.shared_entries.value(&SharedKey::GivenUp(key.0, key.1, node.clone()));
+        let entry = value.and_then(|value| GivenUpEntry::decode(value)).filter(|entry| {
+            self.view.visible.contains(&MemberId::new(node.clone(), entry.incarnation))
+        });
+        if entry.is_none() {
+            if !self.supervisor.child(&key).is_some_and(|child| child.is_given_up_by(&node)) {
+                return;
+            }
+            self.supervisor.handle_release(self.now, &key);
+        }
+        self.update_child(key, |child| child.set_given_up(&node, entry));
     }
 
     /// Leaves the cluster if too many children have failed on this node and then recovered on other
@@ -115,10 +132,14 @@ impl Node {
     }
 
     /// Deletes the records of repeated failures of the child `key`. The nodes on which the child
-    /// has failed may then run it again.
+    /// has failed may then run it again. The records of down members go too, because they would
+    /// return with these members.
     pub(super) fn clear_given_up(&mut self, key: ChildKey) {
-        for node in self.given_up_by(key.0, key.1).cloned().collect::<Vec<NodeId>>() {
-            self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), None);
+        let record = |(node, _): (&NodeId, _)| SharedKey::GivenUp(key.0, key.1, node.clone());
+        let records = self.membership.members().map(record);
+        let records = records.filter(|record| self.view.shared_entries.has_value(record));
+        for record in records.collect::<Vec<SharedKey>>() {
+            self.write_shared_entry(&record, None);
         }
     }
 
@@ -128,8 +149,8 @@ impl Node {
         Ok(self.token_here())
     }
 
-    /// Iterates over the nodes that have stopped restarting `child` after repeated failures,
-    /// ordered by id.
+    /// Iterates over the members that are up and have stopped restarting `child` after repeated
+    /// failures, ordered by id.
     pub fn given_up_by(&self, scope: Scope, child: ChildId) -> impl Iterator<Item = &NodeId> {
         let child = self.supervisor.child(&(scope, child));
         child.into_iter().flat_map(|child| child.given_up.iter().map(|by| &by.node))
@@ -180,6 +201,23 @@ impl Node {
     /// quarantine after it has failed repeatedly on too many nodes.
     pub fn quarantined(&self, scope: Scope) -> Vec<Quarantined> {
         self.supervisor.quarantined(scope, &self.view.candidates)
+    }
+
+    /// Returns the children of the supervisor `scope` that keep failing on this node, sorted by
+    /// kind. Such a child has failed at least three times in a row, and has not run for
+    /// [`Config::backoff_max`](crate::Config::backoff_max) since. Takes O(n) time for n children
+    /// on this node.
+    pub fn failing(&self, scope: Scope) -> Vec<Failing> {
+        self.supervisor.failing(scope, self.now, &self.config)
+    }
+
+    /// Iterates over the children of the supervisor `scope` that a member could run, but may not
+    /// start, each with the reason. Takes O(n) time for n children without a claim.
+    pub fn delayed(&self, scope: Scope) -> impl Iterator<Item = (ChildId, Delay)> {
+        self.supervisor.unclaimed(scope).filter_map(|(key, child)| {
+            child.owner(key.1, &self.view.candidates)?;
+            Some((key.1, self.delay(key, child)?))
+        })
     }
 
     /// Explains why a child runs on a particular node, or does not run.

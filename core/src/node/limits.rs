@@ -32,7 +32,11 @@ impl Node {
     }
 
     /// Checks that this node's journal is below its size limit, so that a request may add entries.
-    pub(super) fn check_own_room(&self) -> Result<(), RequestError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`RequestError::JournalFull`] otherwise.
+    pub fn check_own_room(&self) -> Result<(), RequestError> {
         self.me.as_ref().map_or(Ok(()), |me| self.check_room(me))
     }
 

@@ -10,8 +10,8 @@ use crate::crdt::{Dot, Write};
 use crate::node::Node;
 use crate::node::changes::decode;
 use crate::node::requests::Wait;
-use crate::types::limits::{INCARNATIONS_MAX, MEMBERS_MAX, METADATA_ENTRIES_MAX, VALUE_BYTES_MAX};
-use crate::types::{Blob, ChildKey, Name, NodeId, Scope, Stamp};
+use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, VALUE_BYTES_MAX};
+use crate::types::{Blob, Name, NodeId, Scope, Stamp};
 use crate::wire::entry::{Entry, EvictionEntry, Key, Presence, SharedKey, SpecEntry};
 
 /// Decodes the member list. Returns `None` if the list is malformed or too long.
@@ -130,17 +130,6 @@ impl Node {
         self.view.shared_entries.write(me, self.clock.stamp(), key, value);
     }
 
-    /// Returns whether the child `key` has too many `GivenUp` records to accept another one for
-    /// `node`. Each record names a node on which the child exceeded its restart budget. The limit
-    /// is the maximum cluster size. Only a faulty member writes more records. The limit is higher
-    /// if `node` is a known member, so that invented node ids cannot crowd out real ones.
-    fn has_too_many_given_up(&self, key: &ChildKey, node: &NodeId) -> bool {
-        let is_member = self.membership.current(node).is_some();
-        let max = if is_member { INCARNATIONS_MAX } else { MEMBERS_MAX };
-        let child = self.supervisor.child(key).filter(|_| *node != self.config.id);
-        child.is_some_and(|child| max <= child.given_up.len() && !child.is_given_up_by(node))
-    }
-
     /// Applies the next change of a cluster-wide value, such as metadata. Returns `false` if no
     /// work is pending.
     pub(super) fn handle_shared_change(&mut self) -> bool {
@@ -162,17 +151,7 @@ impl Node {
             SharedKey::Evicted(node) => {
                 self.membership.handle_evicted(&node, decode(value.as_ref()));
             }
-            SharedKey::GivenUp(scope, child, node) => {
-                if self.has_too_many_given_up(&(scope, child), &node) {
-                    return true;
-                }
-                self.update_child((scope, child), |child| {
-                    child.set_given_up(&node, decode(value.as_ref()));
-                });
-                if value.is_none() {
-                    self.supervisor.handle_release(self.now, &(scope, child));
-                }
-            }
+            SharedKey::GivenUp(scope, child, node) => self.update_given_up((scope, child), node),
             SharedKey::Cordon(node) => self.handle_cordon(node, value.as_ref()),
             SharedKey::Rollout(kind) => self.handle_rollout(&kind, value.as_ref()),
             SharedKey::ClusterRun => self.store_run(),

@@ -86,7 +86,11 @@ impl ChildSpec {
 /// If a child exceeds its budget on a node, the node stops restarting the child, and another node
 /// runs it. The child is quarantined once it has exceeded its budget on [`nodes`](Self::nodes)
 /// different nodes, or on all nodes that could run it. A quarantined child stays stopped until an
-/// operator releases it ([`Command::Release`](crate::Command::Release)).
+/// operator releases it ([`Command::Release`](crate::Command::Release)), or until one of these
+/// nodes stops.
+///
+/// A node counts only while the incarnation on which the child failed is up. So a rolling restart,
+/// such as the rollback of a bad release, tries each quarantined child again.
 ///
 /// Failed starts and failed runs count as failures. For a permanent child, a normal exit is a
 /// failure too.
@@ -97,8 +101,8 @@ pub struct Budget {
     pub failures: u16,
     /// How long a failure counts towards the budget. Default: 30 s.
     pub within: Duration,
-    /// The child is quarantined once it has exceeded its budget on this many nodes. It then stays
-    /// stopped until an operator releases it. Default: 3. A value of 0 is treated as 1.
+    /// The child is quarantined once it has exceeded its budget on this many nodes. Default: 3. A
+    /// value of 0 is treated as 1.
     pub nodes: u16,
 }
 

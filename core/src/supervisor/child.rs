@@ -91,7 +91,7 @@ pub(crate) struct Child {
     pub(crate) ballot: u64,
     /// The child's most recent moves between nodes, as seen by this node, oldest first.
     pub(crate) history: Vec<ChildMove>,
-    /// The nodes on which the child has exceeded its restart budget, sorted by id.
+    /// The members that are up, and on which the child has exceeded its restart budget, by id.
     pub(crate) given_up: Vec<GivenUp>,
     /// The result of a lookup of the child. `None` means that a lookup does not find the child.
     /// `Some(None)` means that a lookup finds the child, but no process runs it.
@@ -340,13 +340,15 @@ impl Child {
 
     /// Returns whether the child is in quarantine. No node starts a quarantined child. If a child
     /// fails too often on a node, that node gives up restarting it. The quarantine begins once
-    /// `budget.nodes` nodes, or all nodes that could run the child, have given up.
+    /// `budget.nodes` nodes, or all nodes that could run the child, have given up. A child that
+    /// another member has started meanwhile is not in quarantine.
     pub(crate) fn is_in_quarantine(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
         };
         !self.given_up.is_empty()
             && self.active_spec().is_some()
+            && !self.is_claimed()
             && (self.has_spent_node_budget()
                 || self.checked_candidates(id, candidate_set).all(is_impossible))
     }

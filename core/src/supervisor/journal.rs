@@ -246,7 +246,7 @@ impl Child {
         if found.is_ok() {
             self.given_up.remove(place);
         }
-        if let Some(GivenUpEntry { failures, reason }) = entry {
+        if let Some(GivenUpEntry { failures, reason, .. }) = entry {
             self.given_up.insert(place, GivenUp { node: node.clone(), failures, reason });
         }
     }

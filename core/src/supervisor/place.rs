@@ -221,13 +221,17 @@ impl Supervisor {
     }
 
     pub(crate) fn stranded(&self, scope: Scope, candidates: &CandidateSet) -> Vec<ChildId> {
-        let is_stranded = |key: &&ChildKey| {
-            let (child, _) = self.children.unclaimed_child(key);
+        let stranded = self.unclaimed(scope).filter(|(key, child)| {
             (child.owner(key.1, candidates).is_none() || self.declined.contains(key))
                 && !child.is_in_quarantine(key.1, candidates)
-        };
-        let unclaimed = self.children.unclaimed.iter().filter(|key| key.0 == scope);
-        unclaimed.filter(is_stranded).map(|key| key.1).collect()
+        });
+        stranded.map(|(key, _)| key.1).collect()
+    }
+
+    /// Iterates over the children of the supervisor `scope` that no member claims, sorted by id.
+    pub(crate) fn unclaimed(&self, scope: Scope) -> impl Iterator<Item = (ChildKey, &Child)> {
+        let keys = self.children.unclaimed.iter().filter(move |key| key.0 == scope);
+        keys.map(|key| (*key, self.children.unclaimed_child(key).0))
     }
 
     /// Records that no member can run the child `key`. To avoid duplicates, only one member emits

@@ -3,16 +3,27 @@
 //! node starts it.
 
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::api::{ChildView, Config, Quarantined};
+use crate::api::{ChildView, Config, Failing, Quarantined};
 use crate::placement::candidates::CandidateSet;
 use crate::supervisor::Supervisor;
-use crate::supervisor::runs::Instance;
+use crate::supervisor::runs::{Instance, RunPhase};
 use crate::types::{ChildKey, Scope, Time};
 use crate::wire::entry::DeletionReason;
 
+/// The number of failures in a row from which a child counts as failing.
+const FAILING_MIN: u32 = 3;
+
 impl Instance {
+    /// Returns whether the current process has run for so long that earlier failures no longer
+    /// count as part of a row. The time of back-offs and of failed starts is no run.
+    pub(super) fn has_recovered(&self, now: Time, config: &Config) -> bool {
+        matches!(self.phase, RunPhase::Running | RunPhase::Stopping { .. })
+            && config.backoff_max <= now.since(self.since)
+    }
+
     /// Records a failure at `now`. Returns whether the restart budget is exceeded.
     pub(super) fn record_failure(&mut self, now: Time) -> bool {
         let Some(budget) = self.spec.budget else { return false };
@@ -48,6 +59,24 @@ impl Supervisor {
             Some(Quarantined { child: id, kind, name, given_up: child.given_up.clone() })
         });
         views.collect()
+    }
+
+    pub(crate) fn failing(&self, scope: Scope, now: Time, config: &Config) -> Vec<Failing> {
+        let instances = self.instances.values().filter(|instance| {
+            FAILING_MIN <= instance.failures
+                && instance.key.0 == scope
+                && !instance.has_recovered(now, config)
+        });
+        let mut failed: Vec<_> = instances
+            .filter_map(|of| Some((&of.spec.kind, of.last_failure.as_deref()?, of.key.1)))
+            .collect();
+        failed.sort_by_key(|&(kind, (at, _), _)| (kind, Reverse(*at)));
+        let kinds = failed.chunk_by(|one, other| one.0 == other.0).map(|of_kind| {
+            let (kind, (_, reason), _) = of_kind[0];
+            let children = of_kind.iter().map(|&(.., child)| child).collect();
+            Failing { kind: kind.clone(), children, reason: reason.clone() }
+        });
+        kinds.collect()
     }
 
     /// Counts the children that exceeded their restart budget here, but have recovered on another

@@ -1,5 +1,6 @@
 //! The processes of children on this node: how they start, end and restart.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -40,11 +41,13 @@ pub(crate) struct Instance {
     /// The number of failed runs in a row. The number is reset if a run lasts at least as long as
     /// the maximum back-off.
     pub(crate) failures: u32,
+    /// The time and the error message of the last failure.
+    pub(crate) last_failure: Option<Box<(Time, String)>>,
     /// The times of the failures that count against the restart budget, oldest first.
     pub(crate) failed_at: VecDeque<Time>,
     /// Whether the child has ever run, on any node.
     pub(crate) has_run: bool,
-    /// The time at which the current process started.
+    /// The time at which the last successful start ended, or else the time of the claim.
     pub(crate) since: Time,
     /// Set while the process waits for its nested children to stop first. The pair is the deadline
     /// of this wait and the reason to stop the process.
@@ -278,6 +281,7 @@ impl Supervisor {
             state: None,
             initial_state: None,
             failures: 0,
+            last_failure: None,
             failed_at: VecDeque::new(),
             has_run: reason != StartReason::Fresh,
             since: context.now,
@@ -358,7 +362,7 @@ impl Supervisor {
             // the user's start request. If the request is still pending, that node ends the child.
             instance.claim.failure = Some(reason.clone());
         }
-        if config.backoff_max <= context.now.since(instance.since) {
+        if instance.has_recovered(context.now, config) {
             instance.failures = 0;
         }
         let doublings = instance.failures.min(20);
@@ -372,6 +376,7 @@ impl Supervisor {
         } else {
             String::from("the process ended, but the child is permanent")
         };
+        instance.last_failure = Some(Box::new((context.now, reason.clone())));
         let is_over_budget = instance.record_failure(context.now);
         let failures = u32::try_from(instance.failed_at.len()).unwrap_or(u32::MAX);
         self.set_phase(number, RunPhase::Waiting { until: context.now + backoff });

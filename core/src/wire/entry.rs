@@ -434,6 +434,8 @@ pub(crate) struct AssignedEntry {
 /// Why a node no longer restarts a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GivenUpEntry {
+    /// The incarnation on which the child has failed. The entry counts only while it is up.
+    pub(crate) incarnation: Incarnation,
     pub(crate) failures: u32,
     /// The error message of the child's last failure.
     pub(crate) reason: String,

@@ -209,7 +209,8 @@ async fn split_lacks_quorums_and_copies() {
     let no_quorum =
         |domain, name: &str| Problem::NoQuorum { domain, name: name.into(), up: 1, of: 2 };
     let copies = Problem::CopiesMissing { count: 1, workers: 0 };
-    let expected = [no_quorum("supervisor", "pay"), no_quorum("registry", "tills"), copies];
+    let down = Problem::MembersDown { nodes: vec![b.id().clone()] };
+    let expected = [no_quorum("supervisor", "pay"), no_quorum("registry", "tills"), copies, down];
     assert_eq!(problems(&a).await, expected);
     assert!(a.health().await.is_alive, "liveness does not depend on the cluster");
     assert_eq!(a.stats().children_lacking_copies, 1);
@@ -255,5 +256,60 @@ async fn children_are_reported_while_they_cannot_run() {
 
     started(network.node("c").kind::<Puppet>().seeds(["a"])).await;
     pass(1).await;
+    assert_eq!(codes(&a).await, HEALTHY);
+}
+
+#[tokio::test(start_paused = true)]
+async fn children_are_reported_while_too_few_members_are_up() {
+    let network = Network::new();
+    let node = |name| network.node(name).kind::<Puppet>().configure(|of| of.min_members = 2);
+    let a = started(node("a")).await;
+    let start = a.supervisor("default").start_child(Puppet::spec());
+    assert!(start.timeout(std::time::Duration::from_secs(1)).await.is_err());
+    let found = problems(&a).await;
+    let [Problem::Delayed { count: 1, delay: ordu::Delay::TooFewMembers, .. }] = found[..] else {
+        panic!("{found:?}")
+    };
+
+    started(node("b").seeds(["a"])).await;
+    pass(2).await;
+    assert_eq!(codes(&a).await, HEALTHY);
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_journal_is_reported_until_it_has_room() {
+    let network = Network::new();
+    let a = started(network.node("a").configure(|of| of.journal_bytes_max = 1 << 20)).await;
+    let (registry, mut count) = (a.registry("default"), 0);
+    while registry.put_meta(format!("key/{count}"), vec![7; 60_000]).await.is_ok() {
+        count += 1;
+    }
+    assert_eq!(codes(&a).await, ["journal-full"]);
+    for number in 0..count {
+        registry.delete_meta(format!("key/{number}")).await.unwrap();
+    }
+    assert_eq!(codes(&a).await, HEALTHY);
+}
+
+/// A child that starts between its crashes is reported, until it has run for 30 s.
+#[tokio::test(start_paused = true)]
+async fn crashing_child_is_reported_until_it_recovers() {
+    let network = Network::new();
+    let a = started(network.node("a").kind::<Puppet>()).await;
+    let child = a.supervisor("toys").start_child(Puppet::spec()).await.unwrap();
+    for _ in 0..3 {
+        assert_eq!(codes(&a).await, HEALTHY);
+        child.send(&Order::Fail).await.unwrap();
+        pass(20).await;
+    }
+    let failing = Problem::Failing {
+        supervisor: "toys".into(),
+        kind: <Puppet as ordu::Process>::KIND.into(),
+        count: 1,
+        children: vec![child.id()],
+        reason: "as ordered".into(),
+    };
+    assert_eq!(problems(&a).await, [failing]);
+    pass(12).await;
     assert_eq!(codes(&a).await, HEALTHY);
 }

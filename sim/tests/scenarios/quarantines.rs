@@ -9,7 +9,7 @@ use ordu_core::{
 };
 use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, World, name, named, seeds, spec};
 
-use crate::{CONVERGENCE, home, others, start_children, start_known};
+use crate::{CONVERGENCE, LONG, home, others, start_children, start_known};
 
 /// Time in which three nodes use up their restart budgets.
 const THREE_BUDGETS: Duration = Duration::from_secs(30);
@@ -147,20 +147,69 @@ fn quarantined_child_keeps_its_name_until_terminated() {
     }
 }
 
-/// S17. The failures of a child are remembered after the nodes on which it failed have stopped.
+/// A node counts towards a quarantine only while its incarnation is up. Its record disappears with
+/// its journal.
 #[test]
-fn failures_are_remembered_after_node_death() {
-    for seed in seeds(5) {
-        let (mut world, child) = quarantined(seed, 5, spec("spent"));
-        let by = given_up_by(&mut world, N1, child);
-        let runs = world.runs_of(child).len();
-        for host in [N1, N2, N3, N4].into_iter().filter(|host| by.contains(&host.id())).take(2) {
-            world.kill(host);
+fn quarantine_ends_with_the_incarnations_that_gave_the_child_up() {
+    for end in ["restart", "leave", "kill"] {
+        for seed in seeds(5) {
+            let (mut world, child) = quarantined(seed, 4, spec("spent"));
+            let by = given_up_by(&mut world, N1, child);
+            let hosts = Vec::from_iter(by.iter().filter_map(Host::of));
+            match end {
+                "restart" => world.restart(hosts[0]),
+                "leave" => world.leave(hosts[0]).unwrap(),
+                _ => world.kill(hosts[0]),
+            }
+            for wait in [LONG, 2 * FORGET_AFTER] {
+                world.run_for(wait);
+                home(&world, child);
+                for host in world.up() {
+                    let given_up = world.explain(host, child).unwrap().given_up;
+                    let nodes = Vec::from_iter(given_up.into_iter().map(|by| by.node));
+                    assert_eq!(nodes, by[1..], "after a {end}, on {host}; seed {seed}");
+                }
+            }
+            world.run_until_converged(CONVERGENCE);
         }
-        world.run_for(2 * FORGET_AFTER);
-        let up = world.up()[0];
-        assert_eq!(given_up_by(&mut world, up, child), by, "seed {seed}");
-        assert_eq!(world.runs_of(child).len(), runs, "seed {seed}");
+    }
+}
+
+/// A member that was only cut off counts again, unless the child was released meanwhile.
+#[test]
+fn member_that_returns_has_still_given_the_child_up() {
+    for is_released in [false, true] {
+        for seed in seeds(5) {
+            let (mut world, child) = quarantined(seed, 3, spec("spent"));
+            world.pause(N3);
+            world.run_for(LONG);
+            assert_eq!(given_up_by(&mut world, N1, child), [N1.id(), N2.id()], "seed {seed}");
+            if is_released {
+                world.release_child(N1, child).unwrap();
+            }
+            world.thaw(N3);
+            world.run_for(LONG);
+            world.run_until_converged(CONVERGENCE);
+            let given_up = world.explain(N1, child).unwrap().given_up;
+            assert_eq!(given_up.len(), if is_released { 0 } else { 3 }, "seed {seed}");
+        }
+    }
+}
+
+/// The time since the last run is no run, so it does not reset the delay.
+#[test]
+fn delay_between_failed_starts_keeps_growing() {
+    for seed in seeds(3) {
+        let fails = Behaviour::fails_on(&(2..2_000).collect::<Vec<u64>>());
+        let mut world = World::builder(seed, 1).kind("fails", fails).joined();
+        let started = world.start_child(N1, ChildSpec { budget: None, ..spec("fails") }).unwrap();
+        world.run_for(Duration::from_secs(60));
+        world.end_process(&started.process, Some("killed"));
+        world.run_for(Duration::from_secs(120));
+        let events = world.events().iter();
+        let failures = events.filter(|(.., event)| matches!(event, Event::ChildFailed { .. }));
+        let count = failures.count();
+        assert!((10..20).contains(&count), "{count} failures in two minutes; seed {seed}");
     }
 }
 

@@ -15,6 +15,7 @@ mod items;
 mod kept_seeds;
 mod mail;
 mod plans;
+mod releases;
 mod replays;
 mod rules;
 mod runtime;

@@ -70,10 +70,11 @@ const CROWDS: &[Row] = &[
     }),
     ("R-5", "5,000 nodes that have given up on one child", Bounded, |c| {
         let key = |node| SharedKey::GivenUp(scope(), child("job"), node);
-        let entry = GivenUpEntry { failures: 1, reason: String::new() }.encode();
+        let incarnation = c.node("b").member_id().unwrap().incarnation();
+        let entry = GivenUpEntry { incarnation, failures: 1, reason: String::new() }.encode();
         write_all(c, invented(5_000).map(|node| shared(key(node), 1, entry.clone())));
         write_all(c, [shared(key(id("b")), 1, entry.clone())]);
-        assert_eq!(c.node("a").given_up_by(scope(), child("job")).count(), MEMBERS_MAX + 1);
+        assert_eq!(c.node("a").given_up_by(scope(), child("job")).count(), 1);
     }),
     ("R-5", "5,000 concurrent writes of one key, which the victim must adopt", Bounded, |c| {
         let key = SharedKey::Meta(scope(), name("color"));

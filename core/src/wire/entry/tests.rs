@@ -103,7 +103,8 @@ fn shared_entries() -> Vec<(Key, Blob)> {
     };
     let eviction =
         EvictionEntry { incarnation: Incarnation { counter: 2, nonce: 3 }, at_once: true };
-    let given_up = GivenUpEntry { failures: 2, reason: "x".into() };
+    let given_up =
+        GivenUpEntry { incarnation: eviction.incarnation, failures: 2, reason: "x".into() };
     vec![
         sample(Key::Spec(scope(), CHILD), SpecEntry { stamp: STAMP, spec, is_repeatable }),
         sample(Key::Ended(scope(), CHILD), EndedEntry { stamp: STAMP, outcome, is_repeatable }),
