@@ -185,8 +185,12 @@ impl NodeBuilder {
     /// metadata in the file at `path`. Needs the feature `store`. Give each worker its own file, in
     /// a directory that exists.
     ///
-    /// A cluster with stores survives a power loss, or a stop of all nodes. Afterwards, each node
-    /// waits up to [`Config::min_members_wait`] for the other workers before it is ready.
+    /// With stores, the children return after a power loss or a stop of all nodes. Each node waits
+    /// up to [`Config::min_members_wait`] for the other workers before it is ready.
+    ///
+    /// **A store does not make a state durable.** Answered writes can be lost if a worker returns
+    /// later than that, if several nodes stop while others keep running, or if a node without a
+    /// file starts children before the others are back.
     ///
     /// Copies, starts and terminations are acknowledged only when they are on disk. If a write
     /// fails, the node stops with [`ExitReason::StoreFailed`](crate::ExitReason::StoreFailed).

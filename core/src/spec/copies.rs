@@ -4,10 +4,14 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Keeps copies of a child's state on other members, so that the state survives a crash.
+/// Keeps copies of a child's state on other members, so that the state survives one crash at a
+/// time.
 ///
 /// After a failover, a move, a failure or a restart, the child's new process starts from the newest
-/// copy. A node with persistent storage also writes its copies to disk.
+/// copy on the members that are up. A node with persistent storage also writes its copies to disk.
+///
+/// **Copies are no database.** A frozen node, a network split, or a stop of several nodes can lose
+/// the effects of answered messages, also with persistent storage and in an exclusive supervisor.
 ///
 /// Each copy contains the whole state. Before a node starts the child, it asks all members which
 /// copies they hold. This query takes one round trip.
@@ -23,7 +27,8 @@ pub struct Copies {
 
 impl Copies {
     /// Saves the state before each reply, so that the effect of every answered message survives the
-    /// crash of one node. Saving adds one round trip to each call that changes the state.
+    /// crash of one node, while all others are up and connected. Saving adds one round trip to each
+    /// call that changes the state.
     pub const BEFORE_EACH_REPLY: Self = Self { members: 1, trigger: CopyTrigger::BeforeEachReply };
 
     /// Saves the state only when the process requests it.

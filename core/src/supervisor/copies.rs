@@ -1,4 +1,4 @@
-//! Keeps copies of the states of children, so that a state survives the crash of its node.
+//! Keeps copies of the states of children, so that a state survives one crash at a time.
 //!
 //! ```text
 //!   owner                                     holder

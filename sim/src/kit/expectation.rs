@@ -188,7 +188,7 @@ pub fn eventually_one(name: &str) -> Expectation {
 /// that it has answered. `contains` returns whether the model has the effect of one message.
 ///
 /// To meet the expectation after crashes, the model needs [copies](Model::COPIES) before each
-/// reply. It needs as many copies as nodes can crash at the same time.
+/// reply, and only one node may be down at a time.
 pub fn no_answered_message_is_lost<M: Model>(
     name: &str,
     contains: impl Fn(&M, &M::Message) -> bool + 'static,

@@ -1,4 +1,5 @@
-//! A shop of several processes behind HTTP. Its carts survive restarts, upgrades and crashes.
+//! A shop of several processes behind HTTP. Its carts survive restarts, upgrades and one crash at a
+//! time.
 //!
 //! ```sh
 //! cargo run --release -p shop             # restarts, upgrades and kills the shop under load
