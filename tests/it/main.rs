@@ -1,4 +1,4 @@
-//! The integration tests of the workspace, except for those of real processes under faults.
+//! The integration tests of the workspace, except for those of real nodes under faults.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 #![allow(clippy::disallowed_methods, reason = "real processes and sockets take real time")]
@@ -7,9 +7,7 @@ mod behaviours;
 mod dependencies;
 mod deploy;
 mod discovery;
-mod embedding;
 mod fuzz;
-mod leases;
 mod mutants;
 mod sockets;
 mod structure;

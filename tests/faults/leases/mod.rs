@@ -1,4 +1,5 @@
-//! Tests of leases with real processes.
+//! Tests of leases with real processes, and on real sockets.
 
 mod expiry;
 mod freeze;
+mod sockets;
