@@ -6,6 +6,7 @@
 //!                                                    # channels, rotation
 //! cargo bench -p ordu --bench cluster -- --json
 //! cargo bench -p ordu --bench cluster -- attacks     # a hostile member; runs only on request
+//! cargo bench -p ordu --bench cluster -- overload    # starved nodes; runs only on request
 //! ```
 //!
 //! Times depend on the machine, so compare them only with other times of the same run.
@@ -21,28 +22,40 @@ mod authority;
 mod comparison;
 mod counting;
 mod node;
+#[cfg(unix)]
+mod overload;
 mod process;
 mod protocol;
 mod rotation;
 mod rows;
+
+use std::process::ExitCode;
 
 use crate::rows::Row;
 
 /// The argument that starts a node process instead of the benchmark.
 const NODE_FLAG: &str = "--bench-node";
 
-fn main() {
+fn main() -> ExitCode {
     // Cargo also passes `--bench`, which is ignored.
     let is_flag = |word: &String| word.starts_with("--");
     let (flags, groups): (Vec<String>, Vec<String>) = std::env::args().skip(1).partition(is_flag);
     let has = |flag: &str| flags.iter().any(|word| word == flag);
     if has(NODE_FLAG) {
-        return node::main();
+        node::main();
+        return ExitCode::SUCCESS;
     }
     if let [first, names @ ..] = &groups[..]
         && first == "attacks"
     {
-        return attacks::print_table(names);
+        attacks::print_table(names);
+        return ExitCode::SUCCESS;
+    }
+    #[cfg(unix)]
+    if let [first, names @ ..] = &groups[..]
+        && first == "overload"
+    {
+        return overload::run(names);
     }
     let (json, mut rows) = (has("--json"), Vec::new());
     rows::measure(&groups, |row| {
@@ -55,6 +68,7 @@ fn main() {
     if json {
         println!("{}", serde_json::to_string(&rows).expect("rows are serializable"));
     }
+    ExitCode::SUCCESS
 }
 
 fn print_row(row: &Row) {

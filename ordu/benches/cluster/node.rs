@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::comparison::{ROUNDS, Work};
 use crate::counting::{ByteCounter, CountingTransport};
-use crate::protocol::{Answer, Request, Setup, wall_nanos};
+use crate::protocol::{Answer, Census, Request, Setup, wall_nanos};
 
 /// The maximum duration of a request, after which the benchmark fails.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -121,6 +121,7 @@ struct Bench {
     holder: ProcessId,
     /// The number of processes of [`Request::SpawnNamed`] that were told to stop.
     stopped: Arc<AtomicUsize>,
+    known_when_ready: usize,
 }
 
 impl Bench {
@@ -132,6 +133,7 @@ impl Bench {
             (None, None) => None,
         };
         let mut builder = Node::builder(setup.node).kind::<Sum>().kind::<Page>().kind::<Sink>();
+        builder = builder.may_create_cluster(setup.seeds.is_empty());
         builder = builder.cluster("bench").seeds(setup.seeds);
         // Rebalancing would add its work to whatever a row measures.
         builder = builder.rebalance(ordu::placement::Rebalance::Passive);
@@ -157,8 +159,9 @@ impl Bench {
         }
         let node = builder.start().await?;
         node.wait_ready().timeout(TIMEOUT).await?;
+        let known_when_ready = node.supervisor("default").count();
         let holder = node.spawn(|context: Context| async move { context.stopped().await }).await?;
-        Ok(Self { node, counter, faults, holder, stopped: Arc::default() })
+        Ok(Self { node, counter, faults, holder, stopped: Arc::default(), known_when_ready })
     }
 
     async fn answer(&self, request: Request) -> Result<Answer, Failure> {
@@ -267,8 +270,20 @@ impl Bench {
             }
             Request::Memory => return Ok(Answer::Bytes(resident_bytes()?)),
             Request::Traffic => return Ok(Answer::Bytes(self.counter.bytes())),
+            Request::Census => return Ok(Answer::Census(self.census())),
         }
         Ok(Answer::Elapsed { began, ended: wall_nanos() })
+    }
+
+    fn census(&self) -> Census {
+        let stats = self.node.stats();
+        Census {
+            alive: stats.members.get(&MemberStatus::Alive).copied().unwrap_or(0),
+            running: stats.children.get(Sum::KIND).map_or(0, |children| children.running),
+            processes: stats.processes.get(Sum::KIND).map_or(0, |processes| processes.count),
+            failed_over: stats.totals.failovers,
+            known_when_ready: self.known_when_ready,
+        }
     }
 
     /// Measures `work`. Messages go to a process on the node `to`.

@@ -77,6 +77,23 @@ pub(crate) enum Request {
     Memory,
     /// Return the number of bytes that were sent to peers.
     Traffic,
+    /// Count the members, the children and the processes.
+    Census,
+}
+
+/// What a node knows and runs.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Census {
+    /// The members that are alive, including the node.
+    pub alive: usize,
+    /// The children of the cluster that have a process.
+    pub running: usize,
+    /// The processes of children on the node.
+    pub processes: usize,
+    /// The children that the node has taken over since its start.
+    pub failed_over: u64,
+    /// The children that the node knew when it became ready.
+    pub known_when_ready: usize,
 }
 
 /// The answer of a node process.
@@ -92,6 +109,8 @@ pub(crate) enum Answer {
     Count(u64),
     /// The result of [`Work::measure`], and the share of messages that were lost.
     Measured { value: f64, lost: f64 },
+    /// The answer to [`Request::Census`].
+    Census(Census),
 }
 
 impl Answer {
@@ -100,7 +119,7 @@ impl Answer {
         match self {
             Self::Elapsed { began, ended } => ended.saturating_sub(began) as f64,
             Self::Mean { nanos } => nanos,
-            Self::Bytes(_) | Self::Count(_) | Self::Measured { .. } => {
+            Self::Bytes(_) | Self::Count(_) | Self::Measured { .. } | Self::Census(_) => {
                 panic!("expected a duration, got {self:?}")
             }
         }
@@ -110,7 +129,11 @@ impl Answer {
     pub(crate) fn ended(self) -> u64 {
         match self {
             Self::Elapsed { ended, .. } => ended,
-            Self::Mean { .. } | Self::Bytes(_) | Self::Count(_) | Self::Measured { .. } => {
+            Self::Mean { .. }
+            | Self::Bytes(_)
+            | Self::Count(_)
+            | Self::Measured { .. }
+            | Self::Census(_) => {
                 panic!("expected a point in time, got {self:?}")
             }
         }
@@ -122,11 +145,21 @@ impl Answer {
         count
     }
 
+    /// Returns the content of [`Answer::Census`].
+    pub(crate) fn census(self) -> Census {
+        let Self::Census(census) = self else { panic!("expected a census, got {self:?}") };
+        census
+    }
+
     /// Returns the number of bytes.
     pub(crate) fn bytes(self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
-            Self::Elapsed { .. } | Self::Mean { .. } | Self::Count(_) | Self::Measured { .. } => {
+            Self::Elapsed { .. }
+            | Self::Mean { .. }
+            | Self::Count(_)
+            | Self::Measured { .. }
+            | Self::Census(_) => {
                 panic!("expected a number of bytes, got {self:?}")
             }
         }

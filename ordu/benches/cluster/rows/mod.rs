@@ -80,7 +80,8 @@ fn compare(cluster: &mut Cluster, work: Work, to: &str) -> (f64, f64) {
         answer @ (Answer::Elapsed { .. }
         | Answer::Mean { .. }
         | Answer::Bytes(_)
-        | Answer::Count(_)) => {
+        | Answer::Count(_)
+        | Answer::Census(_)) => {
             panic!("expected a measurement, got {answer:?}")
         }
     }
