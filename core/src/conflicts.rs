@@ -17,8 +17,8 @@
 //! processes never stop each other.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::cell::RefCell;
-use core::mem;
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,14 @@ use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, ProcessId, Set};
 use crate::wire::entry::{DeletionReason, Key, MergedEntry};
 use crate::wire::message::{ClaimKey, ConflictNotice, LoserState, Message};
 
+/// The maximum size of [`Conflicts::notified`]. After a split, a node can win tens of thousands of
+/// conflicts. Their notices and the answers would otherwise fill the queues at each heartbeat.
+const NOTIFIED_MAX: usize = 1_024;
+
+/// How many notices, and how many states, a node repeats at one heartbeat. An unanswered message
+/// more often waits at a slow peer than it is lost.
+const REPEATS_MAX: usize = 64;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Conflicts {
     /// The local processes that have lost a conflict and are stopping or stopped, by process
@@ -46,10 +54,16 @@ pub(crate) struct Conflicts {
     /// is the loser's incarnation and process number.
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
     rounds: u64,
-    /// The children and names for which a conflict has changed since this node last notified the
-    /// losing processes. This set ensures that each losing process gets only one notice, even if a
-    /// delta changes many claims on a name.
-    pub(crate) changed: Set<ClaimKey>,
+    /// The conflicts for which this node has yet to notify the losers, if it runs the winner. This
+    /// set ensures that each losing process gets only one notice, even if a delta changes many
+    /// claims on a name.
+    due: Set<ClaimKey>,
+    /// The unresolved conflicts for which this node has sent notices and awaits the answers, each
+    /// with the value of `heartbeats` at that time.
+    notified: Map<ClaimKey, u64>,
+    heartbeats: u64,
+    /// The number of the process at which the repetition of states continues.
+    next_offer: u64,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
@@ -137,33 +151,61 @@ impl Conflicts {
 
     /// Resends the unanswered messages that resolve conflicts between processes. A winning process
     /// again tells each loser that it has lost. A losing process again sends its state to the
-    /// winner.
-    pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>) {
+    /// winner. `expects_claims` tells whether the claims of a member are about to appear.
+    pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>, expects_claims: bool) {
         // Each buffered notice tells a process that it has lost a conflict. Dropping the notices is
-        // safe, because each heartbeat resends them while the winner runs.
-        self.notices.clear();
-        for claim_key in &own.claim_index.contested {
-            self.notify(own, claim_key);
+        // safe, because the winner repeats them while it runs.
+        if !expects_claims {
+            self.notices.clear();
         }
-        let numbers: alloc::vec::Vec<u64> = self.frozen.keys().copied().collect();
-        for number in numbers {
+        self.heartbeats = self.heartbeats.wrapping_add(1);
+        let mut by_age: Vec<_> = self.notified.iter().map(|(key, at)| (*at, key.clone())).collect();
+        by_age.sort_unstable();
+        for (_, claim_key) in by_age.iter().take(REPEATS_MAX) {
+            self.notified.remove(claim_key);
+        }
+        // Finish a pass over the conflicts before the next begins, so that each has its turn.
+        if self.due.is_empty() {
+            let contested = own.claim_index.contested.iter();
+            self.due.extend(contested.filter(|key| !self.notified.contains_key(key)).cloned());
+        }
+        let numbers = self.frozen.keys().copied();
+        let (done, rest): (Vec<u64>, Vec<u64>) = numbers.partition(|at| *at < self.next_offer);
+        let mut numbers = rest.into_iter().chain(done);
+        for number in numbers.by_ref().take(REPEATS_MAX) {
             self.offer(own, number);
         }
+        self.next_offer = numbers.next().unwrap_or(0);
     }
 
-    /// For each child or name in `self.changed` with conflicting claims, notifies the losing
-    /// processes.
-    pub(crate) fn notify_changed(&mut self, own: &LocalState<'_>) {
-        for claim_key in &mem::take(&mut self.changed) {
-            if own.claim_index.contested.contains(claim_key) {
-                self.notify(own, claim_key);
+    /// Handles a session that has just opened. The notices to its peer were lost until now.
+    pub(crate) fn handle_session(&mut self) {
+        self.notified.clear();
+    }
+
+    /// Returns whether [`notify_due`](Self::notify_due) has work to do now.
+    pub(crate) fn may_notify(&self) -> bool {
+        !self.due.is_empty() && self.notified.len() < NOTIFIED_MAX
+    }
+
+    /// Notifies the losers of at most `limit` due conflicts. Returns how many it has looked at.
+    pub(crate) fn notify_due(&mut self, own: &LocalState<'_>, limit: usize) -> usize {
+        let mut count = 0_usize;
+        while count < limit && self.may_notify() {
+            let claim_key = self.due.pop_first().expect("a conflict is due");
+            if own.claim_index.contested.contains(&claim_key) {
+                self.notify(own, &claim_key);
             }
+            count = count.saturating_add(1);
         }
+        count
     }
 
     pub(crate) fn handle_claims_changed(&mut self, own: &LocalState<'_>, claim_key: &ClaimKey) {
         if own.claim_index.contested.contains(claim_key) {
-            self.changed.insert(claim_key.clone());
+            self.due.insert(claim_key.clone());
+        } else {
+            self.notified.remove(claim_key);
         }
         if !self.has_losers() {
             return;
@@ -323,6 +365,7 @@ impl Conflicts {
         {
             return;
         }
+        self.notified.insert(claim_key.clone(), self.heartbeats);
         for rival in claimants[1..].iter().filter(|rival| are_rivals(claim_key, best, rival)) {
             let ProcessId { member_id, number } = &rival.rank.process;
             let notice = ConflictNotice { claim_key: claim_key.clone(), winner, loser: *number };

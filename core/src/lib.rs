@@ -36,12 +36,13 @@ mod types;
 pub mod wire;
 
 pub use crate::api::{
-    CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove, ChildView,
-    ClaimView, Command, Config, ConfigError, Conflict, CopyError, Delay, Event, EvictError,
-    ExitReason, Explanation, Export, Failing, GivenUp, Holder, Input, Lease, LeaveError, LinkView,
-    MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined, Replicas,
-    Reply, RequestError, Start, StartChildError, StartReason, StartedChild, StateLoss, StopReason,
-    StoredValue, Target, UnknownRegistry, ViewChange, WaitError, WriteError, transport,
+    BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
+    ChildView, ClaimView, Command, Config, ConfigError, Conflict, CopyError, Delay, Event,
+    EvictError, ExitReason, Explanation, Export, Failing, GivenUp, Holder, Input, Lease,
+    LeaveError, LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published,
+    Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartReason, StartedChild,
+    StateLoss, StopReason, StoredValue, Target, UnknownRegistry, ViewChange, WaitError, WriteError,
+    transport,
 };
 pub use crate::codec::DecodeError;
 pub use crate::crdt::CausalToken;

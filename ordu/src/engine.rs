@@ -4,6 +4,9 @@
 //! A caller adds a mail to the queue, and handles the queue itself unless another thread does so.
 //! Only one task, the *keeper*, waits for the state machine. The keeper does the work for which no
 //! caller should wait: it fires timers, sends changes to peers, and stops the node.
+//!
+//! The keeper shares its thread with the transport, so it works in short turns. Urgent mails, such
+//! as heartbeats, overtake the others.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -11,6 +14,7 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use ordu_core::Time;
@@ -51,8 +55,8 @@ pub(crate) trait Handler<M>: Send {
 /// same applies. A thread that does not look again notifies the keeper, which does.
 pub(crate) struct Engine<M> {
     runtime: Arc<dyn Runtime>,
-    /// The mails to handle, oldest first; `None` once the node has stopped.
-    queue: Mutex<Option<VecDeque<M>>>,
+    /// `None` once the node has stopped.
+    queue: Mutex<Option<Queue<M>>>,
     /// Notified when a full queue has room again, and when the node stops.
     queue_changed: Notify,
     /// `None` before the start, and after the end.
@@ -62,6 +66,12 @@ pub(crate) struct Engine<M> {
     /// Whether the keeper waits for the lock of `running`. Callers then leave their mails to the
     /// keeper, so that it need not wait for long.
     keeper_waits: AtomicBool,
+}
+
+/// The mails to handle: first the urgent ones, and then the others, each oldest first.
+struct Queue<M> {
+    mails: VecDeque<M>,
+    urgent: usize,
 }
 
 /// A state machine that was started.
@@ -108,11 +118,18 @@ impl<M> Engine<M> {
     /// Maximum number of mails that the keeper handles before it flushes.
     const KEEPER_MAILS_MAX: usize = 256;
 
+    /// The time after which the keeper takes no further mail before it flushes and yields.
+    const KEEPER_TURN: Duration = Duration::from_millis(2);
+
+    /// Maximum number of urgent mails in the queue. The keeper handles more in one turn, so a flood
+    /// of them does not starve the other mails.
+    const URGENT_MAX: usize = 64;
+
     /// Creates an engine without a state machine. Mails wait until the [start](Self::start).
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
         Self {
             runtime,
-            queue: Mutex::new(Some(VecDeque::new())),
+            queue: Mutex::new(Some(Queue { mails: VecDeque::new(), urgent: 0 })),
             queue_changed: Notify::new(),
             running: Mutex::new(None),
             keeper: Notify::new(),
@@ -122,8 +139,8 @@ impl<M> Engine<M> {
 
     /// Like [`Engine::submit`], but first waits while the queue is full.
     pub(crate) async fn send(&self, mail: M) -> bool {
-        let has_room = |queue: &mut Option<VecDeque<M>>| {
-            let is_full = queue.as_ref().is_some_and(|mails| Self::QUEUE_MAX <= mails.len());
+        let has_room = |queue: &mut Option<Queue<M>>| {
+            let is_full = queue.as_ref().is_some_and(|queue| Self::QUEUE_MAX <= queue.mails.len());
             (!is_full).then_some(())
         };
         wait_for(&self.queue, &self.queue_changed, has_room).await;
@@ -152,6 +169,19 @@ impl<M> Engine<M> {
         }
     }
 
+    /// Like [`Engine::post`], but `mail` overtakes all mails that are not urgent, unless too many
+    /// are. Returns whether it does.
+    pub(crate) fn post_urgent(&self, mail: M) -> bool {
+        let mut queue = lock(&self.queue);
+        let Some(Queue { mails, urgent }) = queue.as_mut() else { return false };
+        let overtakes = *urgent < Self::URGENT_MAX;
+        mails.insert(if overtakes { *urgent } else { mails.len() }, mail);
+        *urgent += usize::from(overtakes);
+        drop(queue);
+        self.keeper.notify_one();
+        overtakes
+    }
+
     /// Handles the queue unless another thread does so. Returns whether mails are left to another
     /// thread.
     fn serve(&self) -> bool {
@@ -163,7 +193,7 @@ impl<M> Engine<M> {
             }
             let Some(mut guard) = try_lock(&self.running) else { return true };
             let needs_keeper = guard.as_mut().is_none_or(|running| {
-                self.handle_queue(running, &mut left);
+                self.handle_queue(running, &mut left, || true);
                 running.needs_keeper()
             });
             drop(guard);
@@ -179,8 +209,13 @@ impl<M> Engine<M> {
     }
 
     /// Handles up to `left` mails, and subtracts their number from `left`. Stops earlier if the
-    /// keeper waits.
-    fn handle_queue(&self, running: &mut Running<M>, left: &mut usize) {
+    /// keeper waits, or if `has_time` returns `false`.
+    fn handle_queue(
+        &self,
+        running: &mut Running<M>,
+        left: &mut usize,
+        has_time: impl Fn() -> bool,
+    ) {
         while 0 < *left
             && !self.keeper_waits.load(Ordering::Relaxed)
             && !running.has_ended()
@@ -188,6 +223,9 @@ impl<M> Engine<M> {
         {
             running.run(|handler| handler.handle(mail));
             *left -= 1;
+            if !has_time() {
+                break;
+            }
         }
     }
 
@@ -195,15 +233,16 @@ impl<M> Engine<M> {
     fn push(&self, mail: M) -> bool {
         // A rejected mail is dropped after the lock, because its destructor can run user code.
         let mut queue = lock(&self.queue);
-        let Some(mails) = queue.as_mut() else { return false };
+        let Some(Queue { mails, .. }) = queue.as_mut() else { return false };
         mails.push_back(mail);
         true
     }
 
     fn pop(&self) -> Option<M> {
         let mut queue = lock(&self.queue);
-        let mails = queue.as_mut()?;
+        let Queue { mails, urgent } = queue.as_mut()?;
         let mail = mails.pop_front()?;
+        *urgent = urgent.saturating_sub(1);
         let has_room_again = mails.len() + 1 == Self::QUEUE_MAX;
         if mails.is_empty() {
             mails.shrink_to(Self::SPARE_MAX);
@@ -216,7 +255,7 @@ impl<M> Engine<M> {
     }
 
     fn is_queue_empty(&self) -> bool {
-        lock(&self.queue).as_ref().is_none_or(VecDeque::is_empty)
+        lock(&self.queue).as_ref().is_none_or(|queue| queue.mails.is_empty())
     }
 
     /// Drops all mails in the queue, and rejects later ones.
@@ -233,7 +272,7 @@ impl<M> Engine<M> {
 
     /// Waits until the node has stopped.
     pub(crate) async fn closed(&self) {
-        let is_closed = |queue: &mut Option<VecDeque<M>>| queue.is_none().then_some(());
+        let is_closed = |queue: &mut Option<Queue<M>>| queue.is_none().then_some(());
         wait_for(&self.queue, &self.queue_changed, is_closed).await;
     }
 
@@ -245,8 +284,8 @@ impl<M> Engine<M> {
         let mut guard = lock(&self.running);
         self.keeper_waits.store(false, Ordering::Relaxed);
         let running = guard.as_mut().expect("only the keeper removes the state machine");
-        let mut left = Self::KEEPER_MAILS_MAX;
-        self.handle_queue(running, &mut left);
+        let (mut left, end) = (Self::KEEPER_MAILS_MAX, self.runtime.now() + Self::KEEPER_TURN);
+        self.handle_queue(running, &mut left, || self.runtime.now() < end);
         if !running.has_ended() {
             running.run(|handler| handler.keep());
         }

@@ -81,6 +81,9 @@ impl Node {
 
     fn join_problem(&self, phase: &Phase) -> Option<Problem> {
         let symptoms = &self.shared.symptoms;
+        if let (Phase::Joining, Some(progress)) = (phase, self.shared.lifecycle.progress()) {
+            return Some(Problem::Bootstrapping { progress });
+        }
         match phase {
             Phase::Joining if symptoms.has_any_session() => {
                 Some(Problem::Joining { seeds: Vec::new() })

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ordu_core::ExitReason;
+use ordu_core::{BootstrapProgress, ExitReason};
 use tokio::sync::Notify;
 
 use crate::locks::{lock, wait_for};
@@ -32,6 +32,7 @@ pub(crate) struct Lifecycle {
     /// Whether the phase is [`Phase::Ready`], for callers that need nothing else.
     is_ready: AtomicBool,
     changed: Notify,
+    progress: Mutex<Option<BootstrapProgress>>,
 }
 
 impl Lifecycle {
@@ -53,6 +54,15 @@ impl Lifecycle {
             *present = phase;
             self.changed.notify_waiters();
         }
+    }
+
+    /// Returns the last reading of [`ordu_core::Node::bootstrap_progress`].
+    pub(crate) fn progress(&self) -> Option<BootstrapProgress> {
+        lock(&self.progress).clone()
+    }
+
+    pub(crate) fn set_progress(&self, progress: Option<BootstrapProgress>) {
+        *lock(&self.progress) = progress;
     }
 
     /// Waits until `is_it` returns true for the phase, and returns the phase.

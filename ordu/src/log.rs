@@ -35,6 +35,9 @@ pub(crate) fn event(event: &Event) {
         Event::StateRecovered { child, age, silent } => {
             warn!(%child, ?age, ?silent, "a child starts without the copies of some members");
         }
+        Event::StateMissing { nodes } => {
+            warn!(?nodes, "ready without the state of some nodes: no member can send it");
+        }
         Event::StoresMissing { nodes } => {
             warn!(
                 ?nodes,

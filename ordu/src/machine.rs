@@ -156,6 +156,7 @@ impl Handler<Mail> for Machine {
                 }
                 self.handle_input(input);
             }
+            Mail::Transport(input, _room) => self.handle_input(input),
             Mail::Request { command, deadline, code, answer } => {
                 let timeout = deadline.since(self.now);
                 let request_id = self.effects.expect_reply(code, answer);
@@ -182,6 +183,7 @@ impl Handler<Mail> for Machine {
             self.handle_input(Input::Tick);
         }
         self.flush();
+        self.node.shared.lifecycle.set_progress(self.core.bootstrap_progress());
         self.update_phase();
         self.time_input();
     }

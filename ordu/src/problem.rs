@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ordu_core::{Address, ChildId, Delay, ExitReason, NodeId};
+use ordu_core::{Address, BootstrapProgress, ChildId, Delay, ExitReason, NodeId};
 use serde::Serialize;
 
 /// Something that needs the attention of an operator, from [`Node::health`](crate::Node::health).
@@ -25,11 +25,17 @@ pub enum Problem {
     /// The state machine did not answer within the timeout, so the report is incomplete.
     #[error("the node does not answer; look for blocking code in conflict rules and strategies")]
     Unresponsive,
-    /// The node is not ready yet.
+    /// The node has not joined a cluster yet.
     #[error("the node is still joining{}; if this lasts, check its seeds", seeds_text(.seeds))]
     Joining {
         /// The seeds, unless the node has a session with a peer.
         seeds: Vec<Seed>,
+    },
+    /// The node has joined, but does not have the state of the cluster yet.
+    #[error("the node is not ready: {progress}")]
+    Bootstrapping {
+        /// How much has arrived.
+        progress: BootstrapProgress,
     },
     /// The node has started its own cluster, although it has seeds or a discovery.
     #[error(
@@ -240,6 +246,7 @@ impl Problem {
             Self::Stopped { .. } => "stopped",
             Self::Unresponsive => "unresponsive",
             Self::Joining { .. } => "joining",
+            Self::Bootstrapping { .. } => "bootstrapping",
             Self::Alone { .. } => "alone",
             Self::DiscoveryFails { .. } => "discovery-fails",
             Self::InvalidCredentials { .. } => "invalid-credentials",

@@ -1,14 +1,15 @@
 //! Forwards the events of a transport to the state machine and to the links.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use ordu_core::message::{Envelope, Message};
-use ordu_core::transport::{Transport, TransportEvent};
+use ordu_core::transport::{Lane, RejectionKind, Transport, TransportEvent};
 use ordu_core::wire::{Plane, WireError, decode_frame, plane_of};
 use ordu_core::{Blob, Input, MemberId, NodeId};
 use ordu_transport_tcp::{Tcp, TokioNet};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::node::Node;
 use crate::node::mail::Mail;
@@ -16,10 +17,9 @@ use crate::node::mail::Mail;
 /// Forwards the events of `transport` until it is closed or `node` has stopped. The processes of a
 /// stopping node receive replies until they have ended.
 ///
-/// If the queue of the state machine is full, this task waits, which slows down the transport and
-/// the peers.
+/// If the [`Inbox`] is full, this task waits, which slows down the transport and the peers.
 pub(crate) async fn forward_events(transport: Arc<dyn Transport>, node: Node) {
-    let mut distrusted = BTreeSet::new();
+    let (mut distrusted, mut inbox) = (BTreeSet::new(), Inbox::new());
     let mut stopped = pin!(node.stopped());
     loop {
         let event = tokio::select! {
@@ -31,8 +31,59 @@ pub(crate) async fn forward_events(transport: Arc<dyn Transport>, node: Node) {
             tracing::debug!("the transport is closed");
             return;
         };
+        let bytes = if let TransportEvent::Frame { frame, .. } = &event { frame.len() } else { 0 };
         if let Some(input) = input_of(&*transport, &node, &mut distrusted, event) {
-            node.shared.engine.send(Mail::Input(input)).await;
+            inbox.post(&node, input, bytes).await;
+        }
+    }
+}
+
+/// The inputs from the transport that wait in the queue of the state machine.
+///
+/// The inputs wait there and not in the transport, so that new sessions and control frames can
+/// overtake bulk frames and local work. They never overtake the start or the end of a session with
+/// their own peer.
+struct Inbox {
+    room: Arc<Semaphore>,
+    /// For each peer, the room of the last start or end of a session that did not overtake. The
+    /// room is gone once the state machine has handled that input.
+    barriers: BTreeMap<NodeId, Weak<OwnedSemaphorePermit>>,
+}
+
+impl Inbox {
+    const BYTES_MAX: usize = 16 << 20;
+
+    /// The cost of an input in addition to its frame. It limits the inputs to half of the queue.
+    const INPUT_BYTES: usize = 8 << 10;
+
+    fn new() -> Self {
+        Self { room: Arc::new(Semaphore::new(Self::BYTES_MAX)), barriers: BTreeMap::new() }
+    }
+
+    /// Queues `input`, which came in a frame of `bytes` bytes. Waits while there is no room.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other inputs belong to no session")]
+    async fn post(&mut self, node: &Node, input: Input, bytes: usize) {
+        let cost = u32::try_from(bytes + Self::INPUT_BYTES).expect("a valid frame is short");
+        let room = Arc::clone(&self.room).acquire_many_owned(cost).await;
+        let room = Arc::new(room.expect("the semaphore is never closed"));
+        let is_free = |peer| self.barriers.get(peer).is_none_or(|room| room.strong_count() == 0);
+        let (is_urgent, session_of) = match &input {
+            Input::Message { from, envelope } => {
+                (envelope.message.lane() == Lane::Control && is_free(from), None)
+            }
+            Input::Connected { peer } => (is_free(peer), Some(peer.clone())),
+            Input::Disconnected { peer } => (false, Some(peer.clone())),
+            _ => (false, None),
+        };
+        let (barrier, mail) = (Arc::downgrade(&room), Mail::Transport(input, room));
+        if !is_urgent {
+            node.shared.engine.post(mail);
+        } else if node.shared.engine.post_urgent(mail) {
+            return;
+        }
+        if let Some(peer) = session_of {
+            self.barriers.retain(|_, room| 0 < room.strong_count());
+            self.barriers.insert(peer, barrier);
         }
     }
 }
@@ -104,8 +155,10 @@ fn input_of(
         TransportEvent::Refused { address } | TransportEvent::OwnAddress { address } => {
             Some(Input::Refused { address })
         }
-        TransportEvent::Rejected { address, from, reason, .. } => {
+        TransportEvent::Rejected { address, from, kind, reason } => {
             tracing::warn!(?address, ?from, reason, "a handshake failed");
+            // A slow peer has refused nothing, and a refusal would end a joining node.
+            let address = address.filter(|_| kind != RejectionKind::TimedOut);
             address.map(|address| Input::Rejected { address, reason })
         }
         TransportEvent::Frame { peer, .. } if distrusted.contains(&peer) => None,
@@ -150,7 +203,7 @@ mod tests {
 
     async fn next(mails: &mut Mails) -> Input {
         match mails.recv().await {
-            Some(Mail::Input(input)) => input,
+            Some(Mail::Transport(input, _)) => input,
             _ => panic!("expected an input"),
         }
     }
@@ -185,6 +238,50 @@ mod tests {
             assert_eq!(next(&mut mails).await, message);
             assert_eq!(next(&mut mails).await, Input::Disconnected { peer: peer.clone() });
             assert_eq!(transport.calls(), [TransportCall::Disconnect(peer.clone())]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn control_frames_overtake_all_but_the_end_of_their_session() {
+        let TestNode { node, mut mails } = test_node(1);
+        let [b, c] = ["b", "c"].map(|name| NodeId::new(name).unwrap());
+        let from = |peer: &NodeId, message| {
+            let envelope =
+                Envelope { incarnation: Incarnation::NONE, heartbeat: 3, to: None, message };
+            Input::Message { from: peer.clone(), envelope }
+        };
+        let inputs = [
+            from(&b, Message::Probe(ordu_core::message::Probe { id: 1 })),
+            from(&b, Message::Join),
+            Input::Disconnected { peer: b.clone() },
+            Input::Connected { peer: b.clone() },
+            from(&b, Message::Join),
+            Input::Connected { peer: c.clone() },
+            from(&c, Message::Join),
+        ];
+        let mut inbox = Inbox::new();
+        for input in inputs.clone() {
+            inbox.post(&node, input, 0).await;
+        }
+        for place in [1, 5, 6, 0, 2, 3, 4] {
+            assert_eq!(next(&mut mails).await, inputs[place], "input {place}");
+        }
+
+        inbox.post(&node, inputs[0].clone(), 0).await;
+        inbox.post(&node, inputs[1].clone(), 0).await;
+        assert_eq!(next(&mut mails).await, inputs[1], "the new session has begun");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn handshake_that_times_out_is_no_refusal() {
+        let (transport, _speak) = TestTransport::new();
+        let TestNode { node, mails: _mails } = test_node(1);
+        for (kind, is_refusal) in [(RejectionKind::TimedOut, false), (RejectionKind::Other, true)] {
+            let address = ordu_core::Address::new("b:1").ok();
+            let event =
+                TransportEvent::Rejected { address, from: None, kind, reason: "why".into() };
+            let input = input_of(&*transport, &node, &mut BTreeSet::new(), event);
+            assert_eq!(input.is_some(), is_refusal, "{kind:?}");
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ordu_core::{CausalToken, Command, ExitReason, WaitError};
+use ordu_core::{BootstrapProgress, CausalToken, Command, ExitReason, WaitError};
 
 use crate::lifecycle::Phase;
 use crate::node::Node;
@@ -20,6 +20,9 @@ impl Node {
     /// new cluster, and continues to dial its seeds ([`Node::is_alone`],
     /// [`NodeBuilder::may_create_cluster`](crate::NodeBuilder::may_create_cluster)).
     ///
+    /// A node that has met a member creates no cluster. It waits for the state however long the
+    /// copy takes, even if all members seem down ([`ReadyError::Bootstrapping`]).
+    ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
     /// of a peer.
     pub fn wait_ready(&self) -> Operation<Result<(), ReadyError>> {
@@ -28,7 +31,10 @@ impl Node {
             match node.joined_by(node.shared.runtime.now() + timeout).await {
                 Phase::Ready { .. } => Ok(()),
                 Phase::Stopped(reason) => Err(ReadyError::Stopped { reason }),
-                Phase::Joining => Err(ReadyError::TimedOut { timeout }),
+                Phase::Joining => Err(match node.shared.lifecycle.progress() {
+                    Some(progress) => ReadyError::Bootstrapping { timeout, progress },
+                    None => ReadyError::TimedOut { timeout },
+                }),
             }
         })
     }
@@ -87,6 +93,14 @@ pub enum ReadyError {
     TimedOut {
         /// How long the caller waited.
         timeout: Duration,
+    },
+    /// The node has joined, and continues to copy the state of the cluster.
+    #[error("the node is not ready after {timeout:?}: {progress}")]
+    Bootstrapping {
+        /// How long the caller waited.
+        timeout: Duration,
+        /// How much has arrived.
+        progress: BootstrapProgress,
     },
     /// The node has stopped, and will never be ready.
     #[error("the node has stopped: {}", reason_text(reason.as_ref()))]

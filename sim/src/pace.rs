@@ -26,12 +26,14 @@ const QUEUE_MAX: usize = 4_096;
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Pace {
     per_input: Duration,
+    #[serde(default, skip_serializing_if = "Duration::is_zero")]
+    per_output: Duration,
 }
 
 impl Pace {
     /// Returns the pace of every new machine, which handles all input at once.
     pub const fn full() -> Self {
-        Self { per_input: Duration::ZERO }
+        Self::per_input(Duration::ZERO)
     }
 
     /// Returns the pace of a machine that takes `times` the usual 100 µs for each input.
@@ -41,7 +43,13 @@ impl Pace {
 
     /// Returns the pace of a machine that takes `duration` for each input.
     pub const fn per_input(duration: Duration) -> Self {
-        Self { per_input: duration }
+        Self { per_input: duration, per_output: Duration::ZERO }
+    }
+
+    /// Returns this pace for a machine that also stays busy for `duration` after each output of its
+    /// node, so that an input costs more the more it changes. Has no effect at full pace.
+    pub const fn per_output(self, duration: Duration) -> Self {
+        Self { per_output: duration, ..self }
     }
 
     /// Returns whether the machine handles all input at once.
@@ -111,6 +119,12 @@ impl HostState {
     /// Accounts for an input that the machine handled at once, at `now`.
     pub(crate) fn add_busy_time(&mut self, now: Time) {
         self.busy_until = self.busy_until.max(now) + self.pace.per_input;
+    }
+
+    /// Accounts for `count` outputs of the node, at `now`.
+    pub(crate) fn add_output_time(&mut self, now: Time, count: usize) {
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        self.busy_until = self.busy_until.max(now) + self.pace.per_output.saturating_mul(count);
     }
 }
 

@@ -400,6 +400,7 @@ impl World {
         let running = state.node.as_mut().expect("the node has just handled an input");
         running.recording.done();
         state.update_wake();
+        state.add_output_time(now, outputs.len());
         for output in outputs {
             self.reached_marks.handle_output(&output);
             self.watch(host, |watch, context| watch.handle_output(context, &output));

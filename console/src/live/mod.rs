@@ -280,7 +280,14 @@ impl Source for Live {
 
     async fn readiness(&self) -> Result<(), ApiError> {
         probe(async {
-            let is_ready = self.node.with_machine(ordu_core::Node::is_ready).await == Some(true);
+            let read = |core: &ordu_core::Node| (core.is_ready(), core.bootstrap_progress());
+            let (is_ready, progress) = self.node.with_machine(read).await.unwrap_or_default();
+            if let Some(progress) = progress {
+                // The probe needs no token, so its answer names no nodes.
+                let (received, total) = (progress.received(), progress.total());
+                let text = format!("the node has {received} of {total} writes of its cluster");
+                return Err(ApiError::new(ErrorCode::Unavailable, text));
+            }
             let stays = !is_leaving(&self.node.members(), self.node.id());
             if is_ready && stays { Ok(()) } else { Err(RequestError::NotReady.into()) }
         })

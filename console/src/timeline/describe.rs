@@ -61,6 +61,9 @@ fn of_members(event: &Event) -> Option<Occurrence> {
             let text = format!("started a new cluster, because no seed answered: {}", list(seeds));
             Occurrence::new(Warning, text)
         }
+        Event::StateMissing { nodes } => {
+            Occurrence::new(Warning, format!("ready without the state of {}", list(nodes)))
+        }
         Event::StoresMissing { nodes } => {
             Occurrence::new(Warning, format!("continuing without the stores of {}", list(nodes)))
         }

@@ -34,7 +34,8 @@ pub struct Config {
     /// starts a cluster. The wait lasts at most `failure_timeout`. Default: `false`.
     pub awaits_seeds: bool,
     /// Whether the node starts a new cluster if no seed answers within `failure_timeout`. Default:
-    /// `true`. With `false`, the node waits until a seed answers. Clients never start a cluster.
+    /// `true`. With `false`, the node waits until a seed answers. Clients never start a cluster,
+    /// and neither does a node that has heard from a member.
     pub may_create_cluster: bool,
     /// The kinds of processes that the node can run. A kind is the name under which nodes register
     /// the code of a process. Maximum: 1,024 kinds.

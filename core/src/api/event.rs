@@ -151,6 +151,12 @@ pub enum Event {
         /// The seeds that did not answer.
         seeds: Vec<Address>,
     },
+    /// This node has become ready without the state that `nodes` had. Either all nodes with that
+    /// state have restarted or were removed, or the state has reached no ready member.
+    StateMissing {
+        /// The writers of the journals that this node lacks.
+        nodes: Vec<NodeId>,
+    },
     /// After a restart of the whole cluster, this node has stopped waiting for the missing `nodes`.
     /// A child's newest state is lost if it is stored only on those nodes. See
     /// [`Config::min_members_wait`](crate::Config::min_members_wait).

@@ -6,11 +6,12 @@ mod export;
 mod input;
 mod links;
 mod output;
+mod progress;
 mod start;
 mod store;
 pub mod transport;
 
 pub use crate::api::{
-    config::*, error::*, event::*, explain::*, export::*, input::*, links::*, output::*, start::*,
-    store::*,
+    config::*, error::*, event::*, explain::*, export::*, input::*, links::*, output::*,
+    progress::*, start::*, store::*,
 };

@@ -101,6 +101,11 @@ impl JournalCopy {
         self.staged.as_ref().map(|staged| staged.until)
     }
 
+    /// Returns the version up to which entries have arrived, whether readers see them or not.
+    pub(crate) fn received(&self) -> Version {
+        self.reach().0
+    }
+
     /// Returns the journal version that a pending [`refetch`](Self::refetch) must reach, or `None`
     /// if no refetch is pending.
     pub const fn refetching(&self) -> Option<Version> {

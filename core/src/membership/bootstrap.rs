@@ -5,17 +5,14 @@
 //! live member. The digest lists the journals that the member stores, with the latest version of
 //! each. The bootstrap is complete when the node has copied each listed journal up to that version.
 //!
-//! The bootstrap always ends. If a member goes down, the node stops waiting for that member's
-//! digest. The node also stops waiting for any journal that only the down member listed. If the
-//! node receives none of the missing data for a whole failure timeout, it completes the bootstrap
-//! without that data.
+//! No timeout ends the wait for the first complete copy. See `Node::is_bootstrapped`.
 
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::crdt::Version;
-use crate::types::{Map, MemberId, Time};
+use crate::types::{Map, MemberId, NodeId, Set, Time};
 
 /// The journals that a bootstrapping node still lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -23,47 +20,74 @@ pub(crate) struct Bootstrap {
     /// The last time that the bootstrap made progress. Progress means that this node receives
     /// missing journal entries or a member's first digest.
     progressed: Time,
-    /// One entry for each member that has sent a digest. The entry lists the journals that this
-    /// node must still copy, each with the version to reach.
-    missing: Map<MemberId, Map<MemberId, Version>>,
+    /// One entry for each member that has sent a digest, even if the member is down by now.
+    reports: Map<MemberId, Report>,
+    /// The highest version of each journal that this node has waited for.
+    announced: Map<MemberId, Version>,
+    /// The nodes that this node need not wait for, because it already has their state.
+    excused: Set<NodeId>,
+}
+
+/// What a member's digest has listed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Report {
+    /// The version of the member's own journal.
+    own_head: Version,
+    /// The journals that this node must still copy, each with the version to reach.
+    missing: Map<MemberId, Version>,
 }
 
 impl Bootstrap {
     pub(crate) fn new(now: Time) -> Self {
-        Self { progressed: now, missing: Map::new() }
+        Self { progressed: now, reports: Map::new(), announced: Map::new(), excused: Set::new() }
     }
 
-    /// Handles a digest from `member`. `ahead` yields the digest's journal versions that this node
-    /// has not reached yet. `names` tests whether the digest lists a given journal.
+    pub(crate) fn excusing(self, excused: Set<NodeId>) -> Self {
+        Self { excused, ..self }
+    }
+
+    pub(crate) fn is_excused(&self, node: &NodeId) -> bool {
+        self.excused.contains(node)
+    }
+
+    /// Handles a digest from `member`, with its own journal at `own_head`. `ahead` has the digest's
+    /// journal versions that this node has not reached yet.
     ///
     /// A member's first digest determines the journal versions that this node must receive to
-    /// complete its bootstrap. A later digest has only one effect: if it no longer lists a journal,
-    /// this node stops waiting for that journal.
+    /// complete its bootstrap. A later digest can only lower them.
     pub(crate) fn handle_digest(
         &mut self,
         now: Time,
         member: &MemberId,
-        ahead: impl Iterator<Item = (MemberId, Version)>,
-        names: impl Fn(&MemberId) -> bool,
+        own_head: Version,
+        ahead: Map<MemberId, Version>,
     ) {
-        if let Some(missing) = self.missing.get_mut(member) {
-            missing.retain(|journal, _| names(journal));
-        } else {
-            self.progressed = now;
-            self.missing.insert(member.clone(), ahead.collect());
+        if let Some(report) = self.reports.get_mut(member) {
+            report.own_head = report.own_head.min(own_head);
+            report.missing.retain(|journal, wanted| {
+                *wanted = ahead.get(journal).map_or(0, |head| *head.min(wanted));
+                0 < *wanted
+            });
+            return;
         }
+        self.progressed = now;
+        for (journal, head) in &ahead {
+            let announced = self.announced.get_or_default(journal.clone());
+            *announced = *head.max(announced);
+        }
+        self.reports.insert(member.clone(), Report { own_head, missing: ahead });
     }
 
     /// Records that new data of `journal` has arrived.
     pub(crate) fn handle_progress(&mut self, now: Time, journal: &MemberId) {
-        if self.missing.values().any(|missing| missing.contains_key(journal)) {
+        if self.lacks(journal) {
             self.progressed = now;
         }
     }
 
     /// Records that this node has copied `journal` without gaps up to the version `head`.
     pub(crate) fn handle_closed(&mut self, journal: &MemberId, head: Version) {
-        for missing in self.missing.values_mut() {
+        for Report { missing, .. } in self.reports.values_mut() {
             if missing.get(journal).is_some_and(|wanted| *wanted <= head) {
                 missing.remove(journal);
             }
@@ -75,23 +99,42 @@ impl Bootstrap {
         self.handle_closed(journal, Version::MAX);
     }
 
-    pub(crate) fn handle_down(&mut self, member: &MemberId) {
-        self.missing.remove(member);
+    /// Drops the report of `member`, so that its next digest counts as the first.
+    pub(crate) fn drop_report(&mut self, member: &MemberId) {
+        self.reports.remove(member);
     }
 
     pub(crate) fn has_reported(&self, member: &MemberId) -> bool {
-        self.missing.contains_key(member)
+        self.reports.contains_key(member)
     }
 
     /// Returns whether this node has received a digest from `member`, and has copied all journals
     /// that the digest lists.
     pub(crate) fn has_all_from(&self, member: &MemberId) -> bool {
-        self.missing.get(member).is_some_and(Map::is_empty)
+        self.reports.get(member).is_some_and(|report| report.missing.is_empty())
     }
 
-    /// Returns whether this node has copied all journals that the received digests list.
-    pub(crate) fn has_all(&self) -> bool {
-        self.missing.values().all(Map::is_empty)
+    /// Iterates over the members from which this node [has all](Self::has_all_from), each with the
+    /// version of its own journal at the time of its digest.
+    pub(crate) fn complete(&self) -> impl Iterator<Item = (&MemberId, Version)> {
+        let complete = self.reports.iter().filter(|(_, report)| report.missing.is_empty());
+        complete.map(|(member, report)| (member, report.own_head))
+    }
+
+    /// Iterates over the members that have listed more than this node has.
+    pub(crate) fn incomplete(&self) -> impl Iterator<Item = &MemberId> {
+        let incomplete = self.reports.iter().filter(|(_, report)| !report.missing.is_empty());
+        incomplete.map(|(member, _)| member)
+    }
+
+    /// Returns whether a digest lists more of `journal` than this node has.
+    pub(crate) fn lacks(&self, journal: &MemberId) -> bool {
+        self.reports.values().any(|report| report.missing.contains_key(journal))
+    }
+
+    /// Iterates over the journals that this node has waited for, each with the highest version.
+    pub(crate) fn announced(&self) -> impl Iterator<Item = (&MemberId, Version)> {
+        self.announced.iter().map(|(journal, head)| (journal, *head))
     }
 
     /// Returns whether the bootstrap has made no progress for the duration `patience`.
@@ -104,7 +147,6 @@ impl Bootstrap {
 mod tests {
     use super::*;
     use crate::types::Incarnation;
-    use crate::types::NodeId;
 
     fn incarnation(name: &str) -> MemberId {
         MemberId::new(NodeId::new(name).unwrap(), Incarnation { counter: 1, nonce: 1 })
@@ -116,9 +158,7 @@ mod tests {
 
     fn reported(bootstrap: &mut Bootstrap, now: Time, member: &str, journals: &[(&str, Version)]) {
         let ahead = journals.iter().map(|&(journal, head)| (incarnation(journal), head));
-        let names =
-            |journal: &MemberId| journals.iter().any(|&(named, _)| incarnation(named) == *journal);
-        bootstrap.handle_digest(now, &incarnation(member), ahead, names);
+        bootstrap.handle_digest(now, &incarnation(member), 1, ahead.collect());
     }
 
     #[test]
@@ -132,9 +172,9 @@ mod tests {
         assert!(!bootstrap.has_all_from(&incarnation("a")));
         bootstrap.handle_closed(&incarnation("a"), 9);
         assert!(bootstrap.has_all_from(&incarnation("a")));
-        assert!(!bootstrap.has_all_from(&incarnation("b")) && !bootstrap.has_all());
+        assert!(!bootstrap.has_all_from(&incarnation("b")) && bootstrap.lacks(&incarnation("b")));
         bootstrap.handle_closed(&incarnation("b"), 4);
-        assert!(bootstrap.has_all_from(&incarnation("b")) && bootstrap.has_all());
+        assert!(bootstrap.has_all_from(&incarnation("b")) && bootstrap.incomplete().count() == 0);
     }
 
     #[test]
@@ -150,15 +190,15 @@ mod tests {
     }
 
     #[test]
-    fn stopped_members_and_dropped_journals_are_not_awaited() {
+    fn dropped_reports_and_journals_are_not_awaited() {
         let mut bootstrap = Bootstrap::new(at(0));
         reported(&mut bootstrap, at(1), "a", &[("x", 7)]);
         reported(&mut bootstrap, at(1), "b", &[("x", 6), ("y", 1)]);
-        bootstrap.handle_down(&incarnation("a"));
+        bootstrap.drop_report(&incarnation("a"));
         assert!(!bootstrap.has_all_from(&incarnation("a")), "it must send another digest");
         bootstrap.handle_closed(&incarnation("x"), 6);
         bootstrap.handle_forgotten(&incarnation("y"));
-        assert!(bootstrap.has_all());
+        assert_eq!(bootstrap.incomplete().count(), 0);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::membership::{
     IncarnationRecord, JoinPhase, Liveness, Membership, MembershipOutput, NodeRecord,
 };
 use crate::types::limits::MEMBERS_MAX;
-use crate::types::{MemberId, MemberKey, NodeId};
+use crate::types::{MemberId, MemberKey, NodeId, quotient};
 
 /// If no member can reach an incarnation, this node waits at least this long before it marks the
 /// incarnation as down.
@@ -29,10 +29,14 @@ impl Membership {
     /// Returns the timeout `duration`, extended if this node has recently sent its own heartbeats
     /// late.
     ///
-    /// Each late heartbeat of this node increases the extension. Each punctual heartbeat reduces it
-    /// again. The result is at most three times `duration`.
+    /// The result is at most three times `duration`. See [`Self::update_lateness`].
     pub(super) fn extended(&self, duration: Duration) -> Duration {
         duration.saturating_mul(LATENESS_STEP.saturating_add(self.lateness)) / LATENESS_STEP
+    }
+
+    /// Returns whether this node has recently sent a heartbeat late.
+    pub(crate) fn is_starved(&self) -> bool {
+        0 < self.lateness
     }
 
     /// Returns how long an incarnation must be silent to become suspect.
@@ -41,7 +45,7 @@ impl Membership {
     }
 
     /// Returns how long this node waits before it marks a silent incarnation as down.
-    pub(super) fn down_after(&self) -> Duration {
+    pub(crate) fn down_after(&self) -> Duration {
         self.extended(self.settings.failure_timeout)
     }
 
@@ -113,15 +117,20 @@ impl Membership {
         self.next_check = self.next_check.min(self.now + self.unreachable_timeout());
     }
 
-    /// Updates `self.lateness`, based on how overdue this node's next heartbeat is.
+    /// Updates `self.lateness` when a heartbeat of this node is due.
+    ///
+    /// The score rises by one for each half interval that the heartbeat is late. A punctual
+    /// heartbeat lowers the score only if a peer was heard recently, like a successful probe in
+    /// Lifeguard. Whatever has starved this node can also starve its peers, in other turns.
     pub(super) fn update_lateness(&mut self) {
-        let late = self.now.since(self.next_heartbeat);
         let interval = self.settings.heartbeat_interval;
+        let halves = quotient(self.now.since(self.next_heartbeat).saturating_mul(2), interval);
+        let is_recent = |heard| self.now.since(heard) < interval.saturating_mul(2);
+        let hears = || self.nodes.values().any(|known| known.heard.is_some_and(is_recent));
         let before = self.lateness;
-        self.lateness = if late < interval / 2 {
-            before.saturating_sub(1)
-        } else {
-            before.saturating_add(if late < interval { 1 } else { 2 }).min(LATENESS_MAX)
+        self.lateness = match u32::try_from(halves).unwrap_or(u32::MAX) {
+            0 => before.saturating_sub(u32::from(0 < before && hears())),
+            halves => before.saturating_add(halves).min(LATENESS_MAX),
         };
         if self.lateness < before {
             // A lower `self.lateness` shortens the failure timeouts, so check again now whether a
@@ -134,17 +143,27 @@ impl Membership {
     /// Handles a pause of this node. `gap` is the length of the pause. The pause does not count as
     /// silence of the other members. No member is marked as down during the next heartbeat
     /// interval, because messages that arrived during the pause are still unread.
+    ///
+    /// After a pause as long as the failure timeout, the silence of members counts from zero. They
+    /// may have ended their sessions because of that pause.
     pub(super) fn resume(&mut self, gap: Duration) {
+        let (now, is_long) = (self.now, self.settings.failure_timeout <= gap);
         self.grace_until = self.now + self.settings.heartbeat_interval;
-        self.takeover_after = self.takeover_after.max(self.grace_until);
+        // The pause does not shorten a delay of takeovers that was running.
+        let rest = self.takeover_after.since(self.now.saturating_sub(gap));
+        self.takeover_after = self.grace_until.max(self.now + rest);
         for record in self.incarnations.values_mut() {
-            record.silent_since = (record.silent_since + gap).min(self.now);
+            let restarts = is_long && record.state.is_up();
+            record.silent_since = if restarts { now } else { (record.silent_since + gap).min(now) };
             record.isolated = record.isolated.map(|since| since + gap);
+            if matches!(record.state, Liveness::Returning { .. }) {
+                record.since = (record.since + gap).min(self.now);
+            }
         }
         for known in self.nodes.values_mut() {
             known.heard = known.heard.map(|heard| (heard + gap).min(self.now));
             if let Some(session) = &mut known.session {
-                session.heard = (session.heard + gap).min(self.now);
+                session.heard = if is_long { now } else { (session.heard + gap).min(now) };
             }
         }
         if let Some(rival) = &mut self.rival {
@@ -202,7 +221,7 @@ impl Membership {
         });
         let is_silent: Vec<bool> = is_silent.collect();
         if 2 * is_silent.iter().filter(|silent| **silent).count() > is_silent.len() {
-            self.takeover_after = self.takeover_after.max(now + self.settings.failure_timeout);
+            self.takeover_after = self.takeover_after.max(now + self.down_after());
         }
     }
 

@@ -10,7 +10,7 @@ use crate::api::Event;
 use crate::crdt::Version;
 use crate::membership::links::LinkReports;
 use crate::membership::{
-    IncarnationRecord, JUMP_MAX, Liveness, Membership, MembershipOutput, SenderStatus,
+    IncarnationRecord, JUMP_MAX, JoinPhase, Liveness, Membership, MembershipOutput, SenderStatus,
 };
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Role, Time};
@@ -58,6 +58,9 @@ impl Membership {
         let session_since = session.since;
         session.heard = self.now;
         known.heard = Some(self.now);
+        if let JoinPhase::Joining(joining) = &mut self.phase {
+            joining.has_met_member |= 0 < incarnation.counter;
+        }
         if !session.verified {
             return SenderStatus::Unverified;
         }
@@ -220,6 +223,17 @@ impl Membership {
         record.closed = record.closed.max(head);
         if matches!(record.state, Liveness::Returning { .. }) {
             self.complete_return(member_id.key());
+        }
+    }
+
+    /// Records that a part of the journal of `member_id` has arrived. A returning member holds up
+    /// placement for as long as its journal keeps arriving.
+    pub(crate) fn handle_progress(&mut self, member_id: &MemberId) {
+        let now = self.now;
+        if let Some(record) = self.record_mut(member_id)
+            && matches!(record.state, Liveness::Returning { .. })
+        {
+            record.since = now;
         }
     }
 

@@ -200,12 +200,12 @@ impl Membership {
     /// Returns the time at which a joining node stops waiting for answers, or `None` if it waits
     /// without a limit.
     ///
-    /// The limit is one failure timeout if the node may create a cluster, or if a peer has refused
+    /// The limit is one failure timeout if the node may start alone, or if a peer has refused
     /// it. The wait restarts when the first session opens, so that the peer has time to answer the
     /// join request. After the first `Welcome` from a peer, the node waits at most one heartbeat
     /// interval.
     pub(super) fn join_deadline(&self, joining: &Joining) -> Option<Time> {
-        let gives_up = self.settings.may_create_cluster || joining.refusal.is_some();
+        let gives_up = self.may_start_alone(joining) || joining.refusal.is_some();
         let silent = gives_up.then(|| joining.since + self.settings.failure_timeout);
         let welcomed = joining.first_welcome.map(|first| first + self.settings.heartbeat_interval);
         silent.into_iter().chain(welcomed).min()
@@ -229,7 +229,7 @@ impl Membership {
             (Some(_), _) => have_answered(),
             (None, Some(_)) => have_answered() && tried() <= self.sessions().count(),
             (None, None) => {
-                self.settings.may_create_cluster && !has_seeds && self.sessions().next().is_none()
+                self.may_start_alone(joining) && !has_seeds && self.sessions().next().is_none()
             }
         };
         if !is_time && !is_late {
@@ -255,6 +255,10 @@ impl Membership {
             self.report(Event::StartedAlone { seeds });
         }
         self.send_heartbeat();
+    }
+
+    fn may_start_alone(&self, joining: &Joining) -> bool {
+        self.settings.may_create_cluster && !joining.has_met_member
     }
 
     fn sessions(&self) -> impl Iterator<Item = &PeerSession> {

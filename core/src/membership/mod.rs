@@ -207,6 +207,8 @@ struct Joining {
     /// when the node starts. It begins again when the node establishes its first session.
     since: Time,
     had_session: bool,
+    /// Whether a member of a cluster has sent a frame. The node then starts no cluster alone.
+    has_met_member: bool,
     first_welcome: Option<Time>,
     /// The first reason for which a peer refused this node. If no peer accepts the node, the node
     /// exits with this reason.
@@ -297,7 +299,8 @@ struct IncarnationRecord {
     session_since: Option<Time>,
     /// The time at which this node last marked the incarnation as `Down` or `Returning`. A new
     /// record starts with the current time, or with the time of the last heartbeat if the
-    /// incarnation is already down.
+    /// incarnation is already down. While the incarnation is `Returning`, each part of its journal
+    /// that arrives renews the time.
     since: Time,
     /// The time from which failure detection measures the incarnation's silence. This is the time
     /// at which `counter` or `direct_counter` last increased. If this node is paused afterwards,

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{MemberStatus, MemberView};
+use crate::crdt::Version;
 use crate::membership::{IncarnationRecord, JoinPhase, Liveness, Membership};
 use crate::quorum::ObservedMember;
 use crate::spec::Weight;
@@ -154,7 +155,8 @@ impl Membership {
     /// missing in these cases:
     ///
     /// * The member is up, but its `MemberEntry` has not arrived.
-    /// * The member was down, and is now coming back up.
+    /// * The member was down, and is now coming back up. The wait restarts with each part of its
+    ///   journal.
     /// * Only the address of the member is known.
     pub(crate) fn is_informed(&self, now: Time) -> bool {
         let patience = self.settings.failure_timeout;
@@ -163,13 +165,54 @@ impl Membership {
                 Some(record) if self.is_own(record) => true,
                 Some(record) => match record.state {
                     Liveness::Alive | Liveness::Suspect if record.has_published => true,
-                    Liveness::Alive | Liveness::Suspect | Liveness::Returning { .. } => {
-                        patience <= now.since(record.since)
-                    }
+                    Liveness::Alive | Liveness::Suspect => patience <= now.since(record.since),
+                    Liveness::Returning { .. } => self.down_after() <= now.since(record.since),
                     Liveness::Down | Liveness::Retired => true,
                 },
                 None => known.address.is_none() || patience <= now.since(known.since),
             })
+    }
+
+    /// Iterates over the other nodes that may have the state of a cluster, whether they are up or
+    /// not. Omits only those that are gone for good, or are known to bootstrap.
+    pub(crate) fn state_holders(&self) -> impl Iterator<Item = &NodeId> {
+        self.nodes.iter().filter_map(|(node, known)| {
+            let may_hold = self.present(node).map_or(known.address.is_some(), |record| {
+                let is_gone = record.state == Liveness::Retired;
+                !self.is_own(record) && !is_gone && !record.is_bootstrapping()
+            });
+            may_hold.then_some(node)
+        })
+    }
+
+    /// Returns whether `node` is alive or suspect.
+    pub(crate) fn is_up(&self, node: &NodeId) -> bool {
+        self.present(node).is_some_and(|record| record.state.is_up())
+    }
+
+    /// Returns whether `member_id` has announced that it is ready, and is not gone for good. An
+    /// announcement that this node cannot decode counts.
+    pub(crate) fn is_ready(&self, member_id: &MemberId) -> bool {
+        self.record(member_id).is_some_and(|record| {
+            record.has_published && !record.is_bootstrapping() && record.state != Liveness::Retired
+        })
+    }
+
+    /// Returns whether `member_id` has announced that it has left.
+    pub(crate) fn has_left(&self, member_id: &MemberId) -> bool {
+        let entry = self.record(member_id).and_then(|record| record.entry.as_ref());
+        entry.is_some_and(|entry| entry.presence == Presence::Left)
+    }
+
+    /// Returns whether `member_id` is not up, although nothing shows that it has stopped.
+    pub(crate) fn is_silent(&self, member_id: &MemberId) -> bool {
+        self.record(member_id).is_some_and(IncarnationRecord::is_silent)
+    }
+
+    /// Returns the last version of `member_id`'s journal that was passed to
+    /// [`handle_closed`](Self::handle_closed), or 0.
+    pub(crate) fn closed(&self, member_id: &MemberId) -> Version {
+        self.record(member_id).map_or(0, |record| record.closed)
     }
 
     /// Returns whether a peer has answered this node's join request, but is still joining itself.
@@ -185,11 +228,7 @@ impl Membership {
     /// down incarnation counts as stopped if it refuses connections and has no session with any
     /// member.
     pub(crate) fn is_complete(&self) -> bool {
-        self.incarnations.values().all(|record| match record.state {
-            Liveness::Alive | Liveness::Suspect | Liveness::Retired => true,
-            Liveness::Down => record.isolated.is_some(),
-            Liveness::Returning { .. } => false,
-        })
+        !self.incarnations.values().any(IncarnationRecord::is_silent)
     }
 
     /// Returns the time at which a member last appeared, went down or returned.
@@ -233,6 +272,14 @@ impl IncarnationRecord {
             }
             Liveness::Suspect => Some(MemberStatus::Suspect),
             Liveness::Alive => Some(MemberStatus::Alive),
+        }
+    }
+
+    fn is_silent(&self) -> bool {
+        match self.state {
+            Liveness::Alive | Liveness::Suspect | Liveness::Retired => false,
+            Liveness::Down => self.isolated.is_none(),
+            Liveness::Returning { .. } => true,
         }
     }
 

@@ -59,7 +59,7 @@ impl Node {
             }
             Wait::CatchUp { behind: (journal, demanded), .. } => {
                 let (journal, demanded) = (journal.clone(), *demanded);
-                let here = self.replication.closed_head(&journal);
+                let here = self.applied_head(&journal);
                 Reply::CatchUp(Err(WaitError::NotCaughtUp { journal, here, demanded }))
             }
             Wait::Copied { .. } => Reply::SaveCopy(Err(CopyError::TimedOut)),
@@ -209,7 +209,7 @@ impl Node {
         replicas: Replicas,
     ) -> Option<Reply> {
         // Another node may have made the write. Reply only once the user can read it on this node.
-        let is_here = version <= self.replication.closed_head(journal);
+        let is_here = version <= self.applied_head(journal);
         let is_done = is_here && self.is_held_by(replicas, journal, version);
         is_done.then(|| Reply::Write(Ok(CausalToken::of(journal.clone(), version))))
     }
@@ -375,7 +375,7 @@ impl Node {
     /// entries may never arrive.
     pub(super) fn missing_version(&self, token: &CausalToken) -> Option<(MemberId, Version)> {
         let is_missing = |&(journal, version): &(&MemberId, Version)| {
-            self.replication.closed_head(journal) < version
+            self.applied_head(journal) < version
                 && !self.retention.adoption.has_stopped(journal)
                 && !self.replication.is_forgotten(journal)
         };

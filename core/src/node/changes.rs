@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use crate::api::{Output, ViewChange};
 use crate::claims::Claimant;
-use crate::crdt::{Change, Written};
+use crate::crdt::{Change, Version, Written};
 use crate::node::Node;
 use crate::spec::FencingToken;
 use crate::supervisor::Child;
@@ -200,6 +200,14 @@ impl Node {
         }
     }
 
+    /// Returns the version up to which this node has applied the journal of `member_id`, to its
+    /// view and to its voter. During a backlog, the copy of the journal is ahead of this version.
+    pub(super) fn applied_head(&self, member_id: &MemberId) -> Version {
+        let head = self.replication.closed_head(member_id);
+        let lags = self.view.backlog.keys(member_id).next().is_some();
+        if lags { head.min(self.membership.closed(member_id)) } else { head }
+    }
+
     /// Schedules an update of `self.view`. The update adds the claims, names and groups of
     /// `member_id` if `is_visible` is `true`, and removes them otherwise. Cluster-wide entries,
     /// such as metadata, are unaffected.
@@ -212,9 +220,6 @@ impl Node {
         };
         if !changes {
             return;
-        }
-        if !is_visible {
-            self.update_bootstrap(|bootstrap| bootstrap.handle_down(member_id));
         }
         self.view.outdated.insert(member_id.clone(), 0);
     }
@@ -259,7 +264,10 @@ impl Node {
         }
         self.view.outdated.insert(member_id.clone(), 0);
         if let Some(mut voter) = self.leasing.voter.take() {
-            let leased = self.decoded(member_id).filter_map(|(key, _)| self.lease_key(&key));
+            // The voter still knows a claim while its deletion waits in the backlog.
+            let waiting = self.view.backlog.keys(member_id).filter_map(|key| Key::decode(key));
+            let keys = self.decoded(member_id).map(|(key, _)| key).chain(waiting);
+            let leased = keys.filter_map(|key| self.lease_key(&key));
             let leased: Vec<ClaimKey> = leased.collect();
             voter.handle_incarnation_stopped(self.now, member_id, &leased);
             self.leasing.voter = Some(voter);

@@ -60,8 +60,13 @@ impl Node {
         let process = child.process(&self.config.rule)?;
         let claimed = || self.version_of(&process.member_id, &Key::Claim(key.0, key.1));
         let is_elsewhere = at != Some(&process.member_id);
+        // During a backlog, `process` can come from an older claim than that in the journal.
+        let is_applied = || {
+            let claim = Key::Claim(key.0, key.1).encode();
+            self.view.backlog.keys(&process.member_id).all(|waiting| *waiting != claim)
+        };
         let is_new = || after.is_some_and(|after| claimed().is_some_and(|at| after < at));
-        (is_elsewhere || is_new()).then_some(Ok(process))
+        (is_elsewhere || is_new() && is_applied()).then_some(Ok(process))
     }
 
     /// Returns the moves that would bring each child of the supervisor `scope` to its preferred

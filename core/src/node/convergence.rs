@@ -186,6 +186,7 @@ impl Node {
             + self.conflicts.frozen.len()
             + self.retention.adoption.pending()
             + self.view.outdated.len()
+            + usize::from(!self.view.backlog.is_empty())
             + unconfirmed;
         let supervised = self.supervisor.pending(&self.config, candidates, claims, &self.quorums);
         let pending = supervised.saturating_add(pending as u64);

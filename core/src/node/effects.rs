@@ -4,10 +4,8 @@ use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use crate::api::{Event, ExitReason, Output, ProcessEvent, StopReason};
-use crate::conflicts::Conflicts;
 use crate::effect::Effect;
 use crate::membership::MembershipOutput;
-use crate::membership::bootstrap::Bootstrap;
 use crate::node::requests::Wait;
 use crate::node::upkeep::Watermark;
 use crate::node::{Node, STEPS_MAX};
@@ -86,12 +84,16 @@ impl Node {
                 // `handle_shared_change` updates the list of those nodes.
             } else if self.own.steps == STEPS_MAX {
                 return true;
-            } else if self.update_next_entry() {
+            } else if self.carry_out_backlog() || self.update_next_entry() {
                 // Update `self.view` before assigning children to nodes, or this node could miss
                 // that another member already runs a child.
                 self.own.steps += 1;
-            } else if !self.conflicts.changed.is_empty() {
-                self.with_conflicts(Conflicts::notify_changed);
+            } else if self.conflicts.may_notify() {
+                let mut steps = self.own.steps;
+                self.with_conflicts(|conflicts, own| {
+                    steps += conflicts.notify_due(own, STEPS_MAX - steps);
+                });
+                self.own.steps = steps;
             } else if self.own.bootstrap.is_none()
                 // Do not place children while the list of eligible members is outdated.
                 && !self.view.members_changed
@@ -113,7 +115,9 @@ impl Node {
         if let Some(output) = self.membership.outputs.pop_front() {
             self.carry_out_membership(output);
         } else if let Some(output) = self.replication.outputs.pop_front() {
-            self.carry_out_replication(output);
+            if let Some(output) = self.view.backlog.defer(output, self.me.as_ref()) {
+                self.carry_out_replication(output);
+            }
         } else if let Some(effect) = self.next_effect() {
             self.carry_out(effect);
         } else if let Some(output) = self.leasing.holder.outputs.pop_front() {
@@ -241,6 +245,13 @@ impl Node {
         }
     }
 
+    /// Carries out the next step of the backlog. Returns `false` if there is none.
+    pub(super) fn carry_out_backlog(&mut self) -> bool {
+        let Some(output) = self.view.backlog.pop() else { return false };
+        self.carry_out_replication(output);
+        true
+    }
+
     fn carry_out_replication(&mut self, output: ReplicationOutput) {
         match output {
             ReplicationOutput::Send { to, message } => self.send(&to, message),
@@ -271,6 +282,7 @@ impl Node {
                 self.clock.handle_stamp(stamp_floor);
                 // Apply the queued journal changes first. Otherwise, they could overwrite the newer
                 // journal content that `Self::begin` applies.
+                while self.carry_out_backlog() {}
                 while let Some(output) = self.replication.outputs.pop_front() {
                     self.carry_out_replication(output);
                 }
@@ -295,7 +307,11 @@ impl Node {
             }
             MembershipOutput::Down { member_id } => {
                 self.view.candidates.handle_member_down();
-                self.replication.drop_staged(&member_id);
+                // A joining node keeps what it has received. With a member that is often silent,
+                // its copy would otherwise begin again and again.
+                if self.is_ready() {
+                    self.replication.drop_staged(&member_id);
+                }
                 self.set_visible(&member_id, false);
             }
             MembershipOutput::Retired { member_id } => {
@@ -330,7 +346,7 @@ impl Node {
         self.retention.adoption.handle_new_journal();
         (self.retention.mark, self.retention.watermark) =
             (RetentionMark::default(), Watermark::new(self.now));
-        (self.own.bootstrap, self.own.reported_ready) = (Some(Bootstrap::new(self.now)), false);
+        self.begin_bootstrap();
         let is_active = self.is_bootstrapped();
         self.write_member(if is_active { Presence::Active } else { Presence::Bootstrapping });
         if is_leaving {

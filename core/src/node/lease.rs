@@ -110,7 +110,7 @@ impl Node {
             // Either this node or the sender has missed a change of the voter set.
             return self.send_voter_set(from.node());
         }
-        let have = self.replication.closed_head(from);
+        let have = self.applied_head(from);
         let Some(voter) = &mut self.leasing.voter else {
             return self.refuse(from, "it sent a lease request, but this node is not a voter");
         };

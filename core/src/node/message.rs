@@ -63,6 +63,7 @@ impl Node {
         let is_open = self.membership.is_open(from);
         if was_open != is_open {
             self.supervisor.recheck_copies();
+            self.conflicts.handle_session();
         }
         if !is_open {
             return;
@@ -81,10 +82,12 @@ impl Node {
             self.answer_stopped_incarnation(from, &heartbeat);
             heartbeat.heartbeat_rows.retain(|row| row.member_id != from.key());
             self.replication.handle_heartbeat(self.now, from, &heartbeat);
-        } else if let Message::Digest(mut digest) = message {
+        } else if let Message::Digest(digest) = message {
             self.learn_own_incarnations(&digest);
-            digest.rows.retain(|row| row.member_id != *from);
-            self.replication.handle_digest(self.now, from, &digest);
+            let mut others = digest.clone();
+            others.rows.retain(|row| row.member_id != *from);
+            self.replication.handle_digest(self.now, from, &others);
+            self.handle_digest(from, &digest);
         } else if let Message::Need(need) = message {
             self.replication.handle_need(self.now, from, &need);
         } else if let Message::Ack(ack) = message {
@@ -207,8 +210,15 @@ impl Node {
 
     fn handle_delta(&mut self, from: &MemberId, delta: Delta) {
         let (now, journal) = (self.now, delta.member_id.clone());
+        // One step for each new entry keeps the backlog bounded, even if a peer ignores its window.
+        for _ in &delta.entries {
+            if !self.carry_out_backlog() {
+                break;
+            }
+        }
         self.replication.handle_delta(now, from, delta);
         if self.replication.last_progress(&journal) == Some(now) {
+            self.membership.handle_progress(&journal);
             self.update_bootstrap(|bootstrap| bootstrap.handle_progress(now, &journal));
         }
     }

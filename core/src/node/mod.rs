@@ -16,6 +16,7 @@
 mod adoption;
 mod answer;
 mod audit;
+mod backlog;
 mod changes;
 mod children;
 mod command;
@@ -69,8 +70,9 @@ pub use crate::node::inspect::Tables;
 /// The maximum number of times that the node fires all expired timers while it handles one input.
 const TIMER_ROUNDS_MAX: usize = 8;
 
-/// The maximum number of steps for one input. A step applies one journal entry to `Node::view`, or
-/// chooses a node for one child. Any remaining steps are left for the following inputs.
+/// The maximum number of steps for one input. A step applies one journal entry to `Node::view`,
+/// looks at one conflict, or chooses a node for one child. Any remaining steps are left for the
+/// following inputs.
 const STEPS_MAX: usize = 512;
 
 /// The purpose of a timer of a [`Node`].

@@ -12,6 +12,7 @@ use crate::leases::voter_set::{Acceptor, Proposer};
 use crate::leases::{LeaseHolder, Voter};
 use crate::membership::bootstrap::Bootstrap;
 use crate::node::adoption::Adoption;
+use crate::node::backlog::Backlog;
 use crate::node::convergence::ConvergenceCheck;
 use crate::node::requests::{RecentRequests, Requests};
 use crate::node::upkeep::Watermark;
@@ -49,8 +50,7 @@ pub(super) struct OwnStatus {
     /// The value of the last [`Input::HoldLeave`](crate::Input::HoldLeave).
     pub(super) is_leave_held: bool,
     pub(super) has_stopped: bool,
-    /// How many steps the node has made in the current input, at most `STEPS_MAX`. A step applies
-    /// one journal entry, or chooses a node for one child.
+    /// How many steps the node has made in the current input, at most `STEPS_MAX`.
     pub(super) steps: usize,
 }
 
@@ -64,6 +64,7 @@ pub(super) struct ClusterView {
     /// down or stopped. The node adds their journal entries to the view, or removes them from it,
     /// in batches. Each map value is the version of the last entry processed.
     pub(super) outdated: Map<MemberId, Version>,
+    pub(super) backlog: Backlog,
     pub(super) candidates: CandidateSet,
     pub(super) claims: ClaimIndex,
     pub(super) shared_entries: SharedEntries,
@@ -78,12 +79,18 @@ impl ClusterView {
         Self {
             visible: Set::new(),
             outdated: Map::new(),
+            backlog: Backlog::default(),
             candidates: CandidateSet::default(),
             claims: ClaimIndex::new(secret),
             shared_entries: SharedEntries::default(),
             shown_members: Map::new(),
             members_changed: false,
         }
+    }
+
+    /// Returns whether the view reflects all entries that this node has received.
+    pub(super) fn is_current(&self) -> bool {
+        self.backlog.is_empty() && self.outdated.is_empty()
     }
 }
 

@@ -65,9 +65,13 @@ impl Node {
     pub(super) fn run_upkeep(&mut self) {
         self.view.members_changed |= !self.view.candidates.cluster_health().is_informed;
         self.request_missing_digests();
-        self.with_conflicts(|conflicts, own| conflicts.handle_heartbeat(own));
-        self.adopt();
-        self.collect();
+        let expects_claims = !self.view.is_current() || !self.membership.is_informed(self.now);
+        self.with_conflicts(|conflicts, own| conflicts.handle_heartbeat(own, expects_claims));
+        // Both compare the journals with the view, which lags behind them during a backlog.
+        if self.view.backlog.is_empty() {
+            self.adopt();
+            self.collect();
+        }
         self.tidy_leases();
         // This node may have voted for a change of the voter set that is still undecided. If so,
         // propose that change again to get it decided.
@@ -80,7 +84,7 @@ impl Node {
         self.announce(self.supervisor.is_full(), can_lease);
         self.supervisor.escalate(&self.view.candidates);
         self.check_fitness();
-        self.supervisor.handle_heartbeat();
+        self.supervisor.handle_heartbeat(self.membership.is_starved());
         self.with_supervisor(|supervisor, context| supervisor.check_handovers(context));
         self.with_supervisor(|supervisor, context| supervisor.check_copies(context));
         self.check_store();

@@ -384,6 +384,16 @@ impl Replication {
         self.journal(member_id).map_or(0, Journal::head)
     }
 
+    /// Returns whether `member_id` has had a session with this node.
+    pub(crate) fn has_met(&self, member_id: &MemberId) -> bool {
+        self.held.get(member_id).is_some_and(|held| held.is_direct)
+    }
+
+    /// Like [`closed_head`](Self::closed_head) for a copy, but includes an unfinished transfer.
+    pub(crate) fn received(&self, member_id: &MemberId) -> Version {
+        self.held.get(member_id).map_or(0, |held| held.copy.received())
+    }
+
     /// Returns the [fingerprint](Journal::fingerprint) of `member_id`'s journal, or 0 without one.
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {
         self.journal(member_id).map_or(0, Journal::fingerprint)

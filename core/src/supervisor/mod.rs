@@ -17,6 +17,7 @@ mod child;
 mod children;
 mod contention;
 mod copies;
+mod failover_pace;
 mod handover;
 mod journal;
 mod loads;
@@ -56,6 +57,7 @@ use crate::wire::message::ClaimKey;
 pub(crate) use crate::supervisor::child::Child;
 use crate::supervisor::children::Children;
 use crate::supervisor::copies::HeldCopies;
+use crate::supervisor::failover_pace::FailoverPace;
 use crate::supervisor::handover::KeptStates;
 pub(crate) use crate::supervisor::place::describe_candidates;
 use crate::supervisor::place::name_conflict_outcome;
@@ -110,6 +112,7 @@ pub(crate) struct Supervisor {
     /// The next child to check in a scan of all unclaimed children, in key order. `None` if no scan
     /// is in progress.
     next_recheck: Option<ChildKey>,
+    failover_pace: FailoverPace,
     /// Unclaimed children that this node tries to place again at the next heartbeat. Either the
     /// placement strategy chose no member, or another child is about to take the same name.
     pub(crate) declined: Set<ChildKey>,
@@ -160,6 +163,7 @@ impl Supervisor {
             children: Children::new(secret),
             due: Set::new(),
             next_recheck: None,
+            failover_pace: FailoverPace::default(),
             declined: Set::new(),
             stranded: Set::new(),
             instances: Map::new(),

@@ -58,9 +58,21 @@ impl Supervisor {
             && self.starts_at_once <= self.instance_index.awaiting_lease.len()
         {
             self.postponed.insert(key);
-        } else {
+        } else if !self.may_be_duplicate(context, key) {
             self.place_child(context, key, end);
+        } else if self.failover_pace.admits(self.starts_at_once) {
+            self.place_child(context, key, end);
+            if self.process_of(&key).is_some() {
+                self.failover_pace.count();
+            }
         }
+    }
+
+    /// Returns whether the unclaimed child `key` needs no lease, and a silent member claims it.
+    fn may_be_duplicate(&self, context: &Context<'_>, key: ChildKey) -> bool {
+        let (child, _) = self.children.unclaimed_child(&key);
+        child.claims.iter().any(|claim| context.membership.is_silent(&claim.member_id))
+            && !context.config.is_exclusive(key.0)
     }
 
     fn next_due(&mut self) -> Option<ChildKey> {
@@ -270,9 +282,13 @@ impl Supervisor {
         strategy.choose(&choice).filter(|to| to.able).map(|to| to.node.clone())
     }
 
-    /// Schedules new checks of the children for which the placement strategy chose no member.
-    pub(crate) fn handle_heartbeat(&mut self) {
+    /// Schedules new checks of the children for which the placement strategy chose no member, and
+    /// of those that wait for the pace of a failover.
+    pub(crate) fn handle_heartbeat(&mut self, is_starved: bool) {
         self.due.append(&mut self.declined);
+        if self.failover_pace.handle_heartbeat(is_starved) {
+            self.next_recheck = self.children.unclaimed.first().copied();
+        }
     }
 }
 

@@ -95,7 +95,7 @@ fn drill(turn: Duration, has_newcomer: bool) -> Result<String, String> {
         if is_whole {
             let duplicates: u64 = all.iter().map(|one| one.failed_over).sum();
             return Ok(format!(
-                "{joined}one cluster {took:.1?} after the release; {duplicates} children failed over"
+                "{joined}one cluster {took:.1?} after the release; {duplicates} failovers"
             ));
         }
         thread::sleep(Duration::from_millis(500));

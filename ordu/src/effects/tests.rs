@@ -218,7 +218,7 @@ impl Harness {
 
 fn describe(mail: &Mail) -> String {
     match mail {
-        Mail::Input(input) => format!("input {input:?}"),
+        Mail::Input(input) | Mail::Transport(input, _) => format!("input {input:?}"),
         Mail::Request { command, .. } => format!("request {command:?}"),
         Mail::Inspect(_) | Mail::Abort => "another message".to_owned(),
     }

@@ -224,3 +224,29 @@ async fn senders_wait_while_the_queue_is_full() {
     engine.close();
     assert_eq!(waiting.as_mut().now_or_never(), Some(false), "the mail is dropped");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_limited_number_of_urgent_mails_overtakes() {
+    let (engine, max) = (Engine::new(test_runtime()), Engine::<usize>::URGENT_MAX);
+    engine.post(max);
+    assert!((0..max).all(|number| engine.post_urgent(number)));
+    assert!(!engine.post_urgent(max + 1));
+    assert!(std::iter::from_fn(|| engine.try_next()).eq(0..max + 2));
+}
+
+/// The clock is real, because a job cannot advance a paused one. A slower machine changes nothing.
+#[tokio::test]
+async fn keeper_lets_other_tasks_run_after_a_slow_mail() {
+    let (engine, _expiries) = start().await;
+    let (answer, answered) = oneshot::channel();
+    let (other_task, mut has_run) = oneshot::channel();
+    engine.post(Box::new(|worker: &mut Worker| {
+        worker.runtime.spawn(Box::pin(async { other_task.send(()).unwrap() }));
+        let end = worker.runtime.now() + Engine::<Job>::KEEPER_TURN;
+        while worker.runtime.now() <= end {
+            spin_loop();
+        }
+    }));
+    engine.post(Box::new(move |_| answer.send(has_run.try_recv()).unwrap()));
+    assert_eq!(answered.await, Ok(Ok(())));
+}

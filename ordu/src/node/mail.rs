@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Command, Input, ProcessEvent, Reply, Time};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::flight::Flight;
 use crate::kind::Kind;
@@ -23,6 +23,8 @@ pub(crate) struct ProcessFnOnce {
 
 pub(crate) enum Mail {
     Input(Input),
+    /// An input from the transport, with the room that it takes in the queue.
+    Transport(Input, Arc<OwnedSemaphorePermit>),
     Request {
         command: Command,
         deadline: Time,

@@ -7,7 +7,10 @@ use ordu::{
     ReadyError, RequestError, StartError,
 };
 
+use crate::cluster::started;
+use crate::health::codes;
 use crate::isolated::isolated_node;
+use crate::virtual_cluster::Network;
 
 pub(crate) struct Echo;
 
@@ -44,6 +47,28 @@ async fn operations_wait_until_the_node_is_ready() {
     assert!(node.spawn(async |_: Context| ()).await.is_ok());
     assert!(node.is_ready() && node.is_alone());
     node.abort().await;
+}
+
+/// The link breaks when `b` has joined, before `a` has learned of that.
+#[tokio::test(start_paused = true)]
+async fn node_without_the_state_reports_its_progress() {
+    let network = Network::new();
+    let a = started(network.node("a").kind::<Echo>()).await;
+    a.supervisor("default").start_child(ChildSpec::new::<Echo>(&())).await.unwrap();
+    network.hub.delay(&NodeId::new("b").unwrap(), a.id(), Duration::from_millis(200));
+    let b = network.node("b").kind::<Echo>().seeds(["a"]).start().await.unwrap();
+    let mut events = b.events();
+    while !matches!(events.next().await.unwrap(), Ok(ordu::Event::Joined { .. })) {}
+    network.hub.cut(a.id(), b.id());
+
+    let error = b.wait_ready().await.unwrap_err();
+    let ReadyError::Bootstrapping { progress, .. } = &error else { panic!("{error}") };
+    assert_eq!(progress.silent(), [a.id().clone()]);
+    assert!(codes(&b).await.contains(&"bootstrapping"));
+
+    network.hub.heal();
+    b.wait_ready().await.unwrap();
+    assert_eq!(b.supervisor("default").count(), 1);
 }
 
 #[tokio::test(start_paused = true)]

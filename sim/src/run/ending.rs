@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Reply};
+use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Node, NodeId, Reply};
 
 use crate::World;
 use crate::host::Host;
@@ -117,12 +117,28 @@ impl PlanRun<'_> {
                 self.world.assert_kept(Err(broken));
             }
             self.toggle_links(core);
+            if self.world.now() == end.saturating_sub(CONVERGENCE_TIMEOUT / 2) {
+                self.restart_if_state_is_gone(core);
+            }
             self.world.run_for(CHECK_INTERVAL);
             let has_left = |host: Host| self.world.exited(host) == Some(&ExitReason::Left);
             core.hosts.retain(|&host| !has_left(host));
             if core.hosts.is_empty() {
                 core.hosts = self.world.up().into_iter().collect();
             }
+        }
+    }
+
+    /// Restarts the core as a new cluster if all its nodes still wait for the state, and have lost
+    /// contact with the nodes that had it. The guide tells operators to do that.
+    fn restart_if_state_is_gone(&mut self, core: &Core) {
+        let is_outside = |id: &NodeId| Host::of(id).is_none_or(|host| !core.hosts.contains(&host));
+        let waits = |node: &Node| match node.bootstrap_progress() {
+            Some(progress) => progress.silent().iter().any(is_outside),
+            None => node.member_id().is_none(),
+        };
+        if core.hosts.iter().all(|&host| self.world.node(host).is_some_and(waits)) {
+            core.hosts.iter().for_each(|&host| self.world.restart(host));
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ordu_core::{Command, Config, ExitReason, MemberStatus, Node, Replicas, Reply, RequestError};
+use ordu_core::{
+    Command, Config, Event, ExitReason, MemberStatus, Node, Replicas, Reply, RequestError,
+};
 use ordu_sim::{Host, N1, N2, N3, N4, Network, World, name, register, scope, seeds, spec};
 
 use crate::{CONVERGENCE, LONG, home, start_children};
@@ -156,6 +158,83 @@ fn joining_node_skips_unreachable_members() {
     }
 }
 
+/// Returns a world in which n3 has just joined, and has no journal yet.
+fn world_with_newcomer(seed: u64) -> World {
+    let mut world = world_with_large_journal(seed);
+    start_children(&mut world, "ok", 6);
+    world.run_until_converged(CONVERGENCE);
+    world.set_link(N1, N3, &distant_link());
+    world.set_link(N2, N3, &distant_link());
+    world.start(N3);
+    assert!(world.run_until(LONG, |world| has_joined(world, N3)), "seed {seed}");
+    world
+}
+
+/// The members freeze during the copy, for much longer than the failure timeout.
+#[test]
+fn joining_node_waits_for_silent_members() {
+    for seed in seeds(10) {
+        let mut world = world_with_newcomer(seed);
+        world.run_for(Duration::from_millis(seed % 4 * 100));
+        world.pause(N1);
+        world.pause(N2);
+        assert!(!world.run_until(5 * LONG, |world| is_ready(world, N3)), "seed {seed}");
+        assert_eq!(world.status(N3, N1), Some(MemberStatus::Down), "seed {seed}");
+        let progress = world.node(N3).and_then(Node::bootstrap_progress).expect("n3 copies");
+        assert_eq!(progress.silent(), [N1.id(), N2.id()], "seed {seed}");
+
+        world.thaw(N1);
+        world.thaw(N2);
+        wait_until_ready(&mut world, N3, 2 * LONG);
+        assert_eq!(world.children(N3).len(), 6, "seed {seed}");
+        assert_eq!(missing_state(&world), None, "seed {seed}");
+        world.run_until_converged(CONVERGENCE + LONG);
+    }
+}
+
+/// Refused connections do not end the wait. Restarts do, because the state is then gone for good.
+#[test]
+fn joining_node_reports_a_state_that_has_died() {
+    for seed in seeds(10) {
+        let mut world = world_with_newcomer(seed);
+        world.kill(N1);
+        world.kill(N2);
+        assert!(!world.run_until(5 * LONG, |world| is_ready(world, N3)), "seed {seed}");
+
+        world.start(N1);
+        world.start(N2);
+        wait_until_ready(&mut world, N3, 2 * LONG);
+        assert!(missing_state(&world).is_some(), "seed {seed}");
+    }
+}
+
+/// Returns the nodes in the event `StateMissing` of n3.
+fn missing_state(world: &World) -> Option<&[ordu_core::NodeId]> {
+    world.events().iter().find_map(|(_, host, event)| {
+        let Event::StateMissing { nodes } = event else { return None };
+        (*host == N3).then_some(&nodes[..])
+    })
+}
+
+/// The seeds freeze after their greeting, before they answer the request to join.
+#[test]
+fn node_that_has_met_a_member_starts_no_cluster() {
+    for seed in seeds(10) {
+        let mut world = World::builder(seed, 2).absent(N2).network(distant_link()).joined();
+        wait_until_ready(&mut world, N1, LONG);
+        let child = world.start_child(N1, spec("ok")).expect("the child starts").child;
+        world.start(N2);
+        let knows = |world: &World| world.status(N2, N1).is_some();
+        assert!(world.run_until(LONG, knows), "seed {seed}");
+        world.pause(N1);
+        assert!(!world.run_until(LONG, |world| is_ready(world, N2)), "seed {seed}");
+
+        world.thaw(N1);
+        wait_until_ready(&mut world, N2, 2 * LONG);
+        assert!(world.children(N2).contains_key(&child), "seed {seed}");
+    }
+}
+
 /// The first node of a cluster has no state to wait for.
 #[test]
 fn first_node_is_ready_at_once() {
@@ -175,7 +254,9 @@ fn joining_node_can_leave() {
         world.start(N3);
         assert!(world.run_until(LONG, |world| has_joined(world, N3)), "seed {seed}");
         assert!(!is_ready(&world, N3), "seed {seed}");
-        assert_eq!(world.leave(N3), Ok(()), "seed {seed}");
+        let leave = world.request_within(N3, Command::Leave, LONG);
+        assert!(!is_ready(&world, N3), "a leave is no copy of the state; seed {seed}");
+        assert_eq!(world.answer(leave), Reply::Leave(Ok(())), "seed {seed}");
         assert_eq!(world.exited(N3), Some(&ExitReason::Left), "seed {seed}");
         world.run_until_converged(CONVERGENCE);
     }

@@ -103,5 +103,9 @@ fn nodes_do_not_meet_without_heartbeats() {
 #[test]
 #[should_panic(expected = "name ")]
 fn lost_pushes_are_not_repaired_without_digests() {
-    register_during_partition(|message| matches!(message, Message::Digest(_) | Message::Need(_)));
+    // The nodes need the digests of the first two writes to become ready.
+    register_during_partition(|message| {
+        matches!(message, Message::Digest(digest) if digest.rows.iter().any(|row| row.head > 2))
+            || matches!(message, Message::Need(need) if need.from >= 2)
+    });
 }

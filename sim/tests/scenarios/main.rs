@@ -34,6 +34,7 @@ mod name_losses;
 mod names;
 mod nested;
 mod oldest;
+mod overload;
 mod placements;
 mod policy;
 mod quarantines;

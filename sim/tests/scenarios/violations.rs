@@ -369,7 +369,12 @@ fn unacknowledged_leave_is_detected() {
     let alter: AlterOutput = |_, output| {
         let Output::Send { to, envelope } = output else { return None };
         let mut envelope = envelope.clone();
-        if matches!(envelope.message, Message::Ack(_) | Message::Digest(_)) {
+        // The nodes need the digests of the first two writes to become ready.
+        let is_later =
+            |digest: &ordu_core::message::Digest| digest.rows.iter().any(|row| row.head > 2);
+        if matches!(envelope.message, Message::Ack(_))
+            || matches!(&envelope.message, Message::Digest(digest) if is_later(digest))
+        {
             return Some(Vec::new());
         }
         let Message::Heartbeat(heartbeat) = &mut envelope.message else { return None };

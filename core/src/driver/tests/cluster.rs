@@ -17,7 +17,7 @@ use crate::crdt::{DeltaLimits, Journal};
 use crate::driver::tests::SECOND;
 use crate::driver::{Driver, DriverOutput};
 use crate::messages::{CallInfo, RouterInput, RouterOutput};
-use crate::node::Node;
+use crate::node::{Node, TimerKind};
 use crate::spec::{Precedence, Voters, Weight};
 use crate::types::{
     Address, Blob, Incarnation, Labels, MemberId, Name, NodeId, ProcessId, Role, Scope, Stamp,
@@ -440,6 +440,9 @@ impl Cluster {
                 Work::Input(input) => driver.handle(self.now, input),
                 Work::Route(input) => driver.route(self.now, input),
                 Work::Frame(from, frame) => driver.handle_frame(self.now, from, frame),
+            }
+            if matches!(driver.node().poll_timeout(), Some((_, TimerKind::Backlog))) {
+                self.queue.push_back((node.clone(), Work::Input(Input::Tick)));
             }
             for output in core::iter::from_fn(|| driver.poll_output()).collect::<Vec<_>>() {
                 match output {

@@ -194,16 +194,13 @@ fn own_pause_does_not_count_as_silence() {
         };
         assert_eq!(step(cluster.now, now), 0);
 
-        // Heartbeats that arrived during the pause may still be unread, so the node marks no member
-        // as down for one heartbeat interval.
+        // The node hears no peer, so its timeout stays as long as the pause has made it. The
+        // silence before a short pause still counts.
         now = now + ms(500) + ms(stopped_ms);
-        assert_eq!(step(now, now + ms(499)), 0, "{silent_ms} ms, then {stopped_ms} ms");
-        // One heartbeat interval after its pause, the node can mark silent members as down again.
-        // The measured silence of a member includes the time before and after the pause, but not
-        // the pause itself.
-        let downs = if silent_ms < 1_000 { 0 } else { 2 };
-        let later = step(now + ms(500), now + ms(1_400));
-        assert_eq!(later, downs, "{silent_ms} ms, then {stopped_ms} ms");
+        let (least, most) = if stopped_ms < 1_000 { (1_500, 4_000) } else { (8_999, 9_000) };
+        let (early, late) = (now + ms(least), now + ms(most));
+        assert_eq!(step(now, early), 0, "{silent_ms} ms, then {stopped_ms} ms");
+        assert_eq!(step(early, late), 2, "{silent_ms} ms, then {stopped_ms} ms");
     }
 }
 

@@ -1,0 +1,77 @@
+//! The changes of other members' journals that this node has received, but not applied yet.
+//!
+//! A transfer of a journal becomes readable at once, and can change hundreds of thousands of
+//! entries. The node applies them over many inputs, so that it can send heartbeats and renew leases
+//! in between.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::crdt::Change;
+use crate::node::STEPS_MAX;
+use crate::replication::ReplicationOutput;
+use crate::types::{Blob, MemberId};
+use crate::wire::message::Message;
+
+/// The outputs of replication that wait behind a large change, in order.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Backlog {
+    /// The changes in each [`ReplicationOutput::Changed`] are reversed, and not empty.
+    outputs: VecDeque<ReplicationOutput>,
+}
+
+impl Backlog {
+    pub(super) fn is_empty(&self) -> bool {
+        self.outputs.is_empty()
+    }
+
+    /// Queues `output` if it must wait, and returns it otherwise. `me` is this node.
+    ///
+    /// Acknowledgements, digests and requests for more entries wait too. So a peer learns only of
+    /// versions that lookups show, and sends no faster than this node applies.
+    pub(super) fn defer(
+        &mut self,
+        mut output: ReplicationOutput,
+        me: Option<&MemberId>,
+    ) -> Option<ReplicationOutput> {
+        let waits = match &output {
+            ReplicationOutput::Changed { member_id, changes } => {
+                me != Some(member_id) && (!self.is_empty() || STEPS_MAX < changes.len())
+            }
+            ReplicationOutput::Send { message: Message::Delta(_), .. }
+            | ReplicationOutput::Appeared { .. }
+            | ReplicationOutput::Refused { .. } => false,
+            ReplicationOutput::Send { .. } | ReplicationOutput::Closed { .. } => !self.is_empty(),
+        };
+        if !waits {
+            return Some(output);
+        }
+        if let ReplicationOutput::Changed { changes, .. } = &mut output {
+            changes.reverse();
+        }
+        self.outputs.push_back(output);
+        None
+    }
+
+    /// Takes the next output. It contains at most one change.
+    pub(super) fn pop(&mut self) -> Option<ReplicationOutput> {
+        if let ReplicationOutput::Changed { member_id, changes } = self.outputs.front_mut()?
+            && 1 < changes.len()
+        {
+            let (member_id, changes) = (member_id.clone(), Vec::from_iter(changes.pop()));
+            return Some(ReplicationOutput::Changed { member_id, changes });
+        }
+        self.outputs.pop_front()
+    }
+
+    /// Iterates over the keys of `writer`'s journal that have a waiting change.
+    pub(super) fn keys(&self, writer: &MemberId) -> impl Iterator<Item = &Blob> {
+        let changes = self.outputs.iter().flat_map(move |output| -> &[Change] {
+            let ReplicationOutput::Changed { member_id, changes } = output else { return &[] };
+            if member_id == writer { changes } else { &[] }
+        });
+        changes.map(|change| &change.key)
+    }
+}
