@@ -271,10 +271,11 @@ impl Conflicts {
         mut state: Option<Blob>,
     ) {
         let Some(frozen_loser) = self.frozen.get_mut(&number) else { return };
-        if let Some(state) = state.take_if(|state| LOSER_STATE_BYTES_MAX < state.len()) {
-            let child = own.supervisor.child_of(number).map(|(_, child)| child);
+        let oversized = state.take_if(|state| LOSER_STATE_BYTES_MAX < state.len());
+        // The supervisor still has the whole state of a child.
+        if let Some(state) = oversized.filter(|_| own.registry.is_unsupervised(number)) {
             let reason = StateLoss::TooLarge { bytes: state.len(), max: LOSER_STATE_BYTES_MAX };
-            self.effects.push_back(Effect::event(Event::StateLost { child, number, reason }));
+            self.effects.push_back(Effect::event(Event::StateLost { child: None, number, reason }));
         }
         frozen_loser.state = Some(state);
         self.offer(own, number);
@@ -291,7 +292,9 @@ impl Conflicts {
     ) {
         let number = offer.winner;
         let key = (from.key(), offer.loser);
+        // A winner that was told to stop may have encoded its final state already.
         let may_merge = own.registry.is_running(number)
+            && (own.registry.is_unsupervised(number) || own.supervisor.is_present(number))
             && !self.frozen.contains_key(&number)
             && self.merged.get(&key).is_none_or(|merged_loser| merged_loser.round < offer.round)
             && own.is_unbeaten(number);
@@ -399,9 +402,12 @@ impl Conflicts {
         };
         let winner = own.claim_index.claim(claim_key, winner);
         if winner.is_none() || own.claim(claim_key, own.me, number).is_none() {
-            let state = state.clone();
+            if state.is_some() && own.registry.is_unsupervised(number) {
+                let event = Event::StateLost { child: None, number, reason: StateLoss::NotMerged };
+                self.effects.push_back(Effect::event(event));
+            }
             self.frozen.remove(&number);
-            self.effects.push_back(Effect::Resume { number, state });
+            self.effects.push_back(Effect::Resume { number });
         }
     }
 }

@@ -49,10 +49,10 @@ pub(crate) enum Effect {
     /// The winner of a conflict has merged the loser's state, so the node removes the losing
     /// process. `outcome` is set if the loser's child also ends permanently.
     Release { number: u64, outcome: Option<Outcome> },
-    /// Restart the stopped process `number` from `state`, or end it if it is unsupervised. The
+    /// Restart the stopped process `number` from its state, or end it if it is unsupervised. The
     /// process lost a conflict over a child or name. The winner or the loser then dropped its
-    /// claim, so the winner did not merge `state`.
-    Resume { number: u64, state: Option<Blob> },
+    /// claim, so the winner did not merge that state.
+    Resume { number: u64 },
     /// The process `number` has won a conflict and merged the loser's state. The winner gets a
     /// higher epoch (run number) than all other processes that run the same child.
     Merged { number: u64 },

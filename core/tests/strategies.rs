@@ -52,11 +52,8 @@ fn values_above_limits_are_rejected() {
     assert_eq!(config(&names).check(), too_large("strategies", 65, STRATEGIES_MAX));
 
     let mut idle = config(&[]);
-    idle.rebalance = ordu_core::placement::Rebalance::Active {
-        at_once: 0,
-        stable_for: std::time::Duration::ZERO,
-    };
-    assert_eq!(idle.check(), Err(ConfigError::Zero { what: "rebalance.at_once" }));
+    idle.moves_at_once = 0;
+    assert_eq!(idle.check(), Err(ConfigError::Zero { what: "moves_at_once" }));
     let mut many = config(&[]);
     many.min_members = 1_025;
     assert_eq!(many.check(), too_large("min_members", 1_025, 1_024));

@@ -40,7 +40,8 @@ impl Node {
     /// [Cordons](Node::cordon) the member `node`, and moves all its children to other members, with
     /// their states. Completes when the member runs no children. Default timeout: 5 min.
     ///
-    /// Up to 100 children move in each heartbeat interval, even while rebalancing is off or paused.
+    /// Up to [`moves_at_once`](crate::Config::moves_at_once) children move at a time, even while
+    /// rebalancing is off or paused.
     /// [`PlanMoves::without`](crate::PlanMoves::without) shows the moves in advance,
     /// [`Node::cordons`] shows the progress, and [`Node::uncordon`] cancels the drain. Dropping the
     /// future does not cancel it.
@@ -80,8 +81,12 @@ impl Node {
 #[non_exhaustive]
 pub enum DrainError {
     /// The drain continues. A child stays if no other member can run it, which
-    /// [`Supervisor::explain`](crate::Supervisor::explain) shows.
-    #[error("{remaining} children have not moved yet; check whether another member can run them")]
+    /// [`Supervisor::explain`](crate::Supervisor::explain) shows. It also stays if its state is too
+    /// large, which the [health](Node::health) of the drained member shows.
+    #[error(
+        "{remaining} children have not moved yet; check the health of the node, and whether \
+         another member can run them"
+    )]
     TimedOut {
         /// The number of children on the member.
         remaining: usize,

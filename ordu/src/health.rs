@@ -154,6 +154,13 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
         let (supervisor, count, children) = summary(children);
         problems.push(Problem::Failing { supervisor, kind, count, children, reason });
     }
+    if let Some((first, bytes)) = machine.oversized(scope).next() {
+        let name = machine.spec(scope, first).and_then(|spec| spec.name.as_ref());
+        let name = name.map(|(_, name)| name.to_string());
+        let (supervisor, count, children) =
+            summary(machine.oversized(scope).map(|(child, _)| child).collect());
+        problems.push(Problem::StateTooLarge { supervisor, count, children, name, bytes });
+    }
     let quarantined = machine.quarantined(scope);
     if let Some(first) = quarantined.first() {
         let reason = first.given_up.last().map(|by| by.reason.clone()).unwrap_or_default();

@@ -27,7 +27,7 @@ pub(crate) fn event(event: &Event) {
             warn!(?child, number, %reason, "discarded the final state of a process");
         }
         Event::MoveAborted { child, source, next } => {
-            warn!(%child, %source, ?next, "the state of a moving child did not arrive");
+            warn!(%child, %source, %next, "the state of a moving child did not arrive");
         }
         Event::StateRecovered { child, age, silent } if silent.is_empty() => {
             debug!(%child, ?age, "a child starts from the newest copy of its state, if any");

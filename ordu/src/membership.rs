@@ -23,12 +23,15 @@ use crate::problem::exit_text;
 /// restrictions are replicated to all members, and outlive the node that made them. Unreachable
 /// members receive these changes when they return.
 impl Node {
-    /// Hands over all children, and leaves the cluster permanently. Default timeout: 30 s.
+    /// Hands over all children, and leaves the cluster permanently. Default timeout: 30 s. The
+    /// timeout restarts whenever a child has moved, so a leave with many children can take longer.
     ///
     /// Each child stops on this node, and then starts on another node with its
-    /// [state](crate::Process::state). The node runs until all states have arrived, until all
-    /// connected members know that it leaves, and until another member has a copy of all data that
-    /// this node stores for stopped nodes. The states of the last member of a cluster are lost.
+    /// [state](crate::Process::state). Up to [`moves_at_once`](crate::Config::moves_at_once)
+    /// children move at a time, and the others keep running. The node runs until all states have
+    /// arrived, until all connected members know that it leaves, and until another member has a
+    /// copy of all data that this node stores for stopped nodes. The leave returns an error if a
+    /// state is lost, even on the last member of a cluster.
     ///
     /// The node serves calls and sends until its children have moved. It then refuses new ones to
     /// other nodes with [`RequestError::NotReady`], and waits for the open ones. This wait takes at

@@ -198,6 +198,26 @@ pub enum Problem {
         /// A failure of the first child.
         reason: String,
     },
+    /// Some children should move off this node, but stay because their states exceed 16 MiB. A
+    /// drain of the node does not complete, and a leave loses these states. Each child tries to
+    /// move again when a cordon or a rollout changes.
+    #[error(
+        "supervisor {supervisor:?} cannot move {count} of its children off this node, such as {} \
+         with a state of {bytes} bytes; shrink the states to 16 MiB before the node leaves",
+        .name.clone().unwrap_or_else(|| first_text(.children))
+    )]
+    StateTooLarge {
+        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        supervisor: String,
+        /// The number of these children.
+        count: usize,
+        /// Up to 16 of these children.
+        children: Vec<ChildId>,
+        /// The name of the first child, if it has one.
+        name: Option<String>,
+        /// The size of the first child's state, when that child tried to move.
+        bytes: usize,
+    },
     /// The wall clock of a peer differs by more than
     /// [`Config::clock_tolerance`](crate::Config::clock_tolerance).
     #[error(
@@ -262,6 +282,7 @@ impl Problem {
             Self::Delayed { .. } => "delayed",
             Self::Failing { .. } => "failing",
             Self::Quarantined { .. } => "quarantined",
+            Self::StateTooLarge { .. } => "state-too-large",
             Self::ClocksApart { .. } => "clocks-apart",
             Self::CopiesMissing { .. } => "copies-missing",
             Self::JournalFull { .. } => "journal-full",

@@ -10,8 +10,10 @@ use serde::de::DeserializeOwned;
 /// The part of a process that outlives it, as returned by
 /// [`Process::state`](crate::Process::state).
 ///
-/// The encoded state can have 16 MiB in a move, and 512 KiB in a conflict. The node discards a
-/// larger state, and reports [`Event::StateLost`](crate::Event::StateLost).
+/// The encoded state can have 16 MiB. A child with a larger state stays on its node, and
+/// [health](crate::Problem::StateTooLarge) names it. A leave or a conflict loses such a state, and
+/// reports [`Event::StateLost`](crate::Event::StateLost). The limit is 512 KiB for a process that
+/// loses its name to another child or to an unsupervised process.
 ///
 /// The encoding contains no names of fields, so all nodes must use the same type for one
 /// [kind](crate::Process::KIND). An enum can gain variants at its end.

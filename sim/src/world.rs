@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ordu_core::messages::{Router, RouterInput};
 use ordu_core::{
-    Address, Blob, Config, Event as NodeEvent, ExitReason, Input, Node, ProcessEvent, Random,
-    StoredValue, Time, wire,
+    Address, Blob, Command, Config, Event as NodeEvent, ExitReason, Input, Node, ProcessEvent,
+    Random, StoredValue, Time, wire,
 };
 
 use crate::behaviour::Behaviour;
@@ -422,7 +422,11 @@ impl World {
     /// Checks the deadlines of requests and calls, and the invariants of the world if an audit is
     /// due.
     fn check_step(&mut self) {
-        while let Some((request_id, open)) = self.requests.overdue(self.now) {
+        while let Some((request_id, mut open)) = self.requests.overdue(self.now) {
+            // The timeout of a leave restarts with each progress.
+            if let (Command::Leave, Some(node)) = (&open.command, self.node(open.host)) {
+                open.until = node.leave_deadline().map_or(open.until, |at| at.max(open.until));
+            }
             let Some(until) = self.answer_by(&open) else {
                 let reason = format!("{} did not answer in time: {:?}", open.host, open.command);
                 self.violate(Class::Liveness, "L11", reason);

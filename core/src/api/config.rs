@@ -116,6 +116,12 @@ pub struct Config {
     /// How many processes may be starting at the same time. Further starts are queued. Default:
     /// 1,000.
     pub starts_at_once: usize,
+    /// How many children may be moving off this node at the same time, for rebalancing, a drain, a
+    /// rollout or a leave. Default: 64. A child is unavailable while it moves.
+    ///
+    /// The next move begins when one ends. Raise the limit if a stop or a start waits long for I/O:
+    /// at one second for each move, 64 children move in a second.
+    pub moves_at_once: usize,
     /// The maximum number of children on this node, including those that are starting, stopping, or
     /// waiting for a restart. Default: no limit. Children beyond the limit run on other members.
     pub max_children: Option<usize>,
@@ -230,6 +236,7 @@ impl Config {
             backoff_min: Duration::from_millis(100),
             backoff_max: Duration::from_secs(30),
             starts_at_once: 1_000,
+            moves_at_once: 64,
             max_children: None,
             min_members: 1,
             min_members_wait: Duration::from_secs(30),
@@ -256,10 +263,6 @@ impl Config {
     /// Returns the first invalid setting.
     pub fn check(&self) -> Result<(), ConfigError> {
         let ms = |duration: Duration| usize::try_from(duration.as_millis()).unwrap_or(usize::MAX);
-        let moves_at_once = match self.rebalance {
-            Rebalance::Active { at_once, .. } => at_once,
-            Rebalance::Passive => 1,
-        };
         // The keys are sorted by their registry.
         let registries: Vec<Scope> = self.metadata.keys().map(|(scope, _)| *scope).collect();
         let metadata_keys = registries.chunk_by(|a, b| a == b).map(<[_]>::len).max();
@@ -270,7 +273,7 @@ impl Config {
             ("digest_interval", ms(self.digest_interval), usize::MAX),
             ("backoff_min", ms(self.backoff_min), usize::MAX),
             ("starts_at_once", self.starts_at_once, usize::MAX),
-            ("rebalance.at_once", moves_at_once, usize::MAX),
+            ("moves_at_once", self.moves_at_once, usize::MAX),
             ("min_members", self.min_members.max(1), MEMBERS_MAX),
             ("members", self.members.as_ref().map_or(1, |listed| listed.len().max(1)), MEMBERS_MAX),
             ("delta_entries_max", self.delta_entries_max, DELTA_ENTRIES_MAX),

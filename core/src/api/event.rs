@@ -75,11 +75,11 @@ pub enum Event {
         /// The time since the old process stopped.
         duration: Duration,
     },
-    /// This node has discarded the final state of a process.
+    /// The final state of a process did not reach the process that should have received it.
     StateLost {
         /// The child; `None` if the process was unsupervised.
         child: Option<ChildId>,
-        /// Local id of the process.
+        /// Local id of the process that had the state, or of the winner that did not merge it.
         number: u64,
         /// Why the node discarded the state instead of passing it to another process.
         reason: StateLoss,
@@ -93,8 +93,8 @@ pub enum Event {
         /// The node that has the child's state.
         source: NodeId,
         /// The node that now starts the child. It is either `source` or a member that is connected
-        /// to `source`. `None` means that the child starts on this node, without its state.
-        next: Option<NodeId>,
+        /// to `source`.
+        next: NodeId,
     },
     /// This node is starting a child, and has asked the members for the newest
     /// [copy](crate::Copies) of the child's state. If all members answer, the node omits this event
@@ -229,8 +229,8 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateLoss {
-    /// The state exceeds the size limit. The limit is 16 MiB if the child moves to another node,
-    /// and 512 KiB if the process has lost a conflict.
+    /// The state exceeds the size limit. The limit is 512 KiB if the process has lost its name to
+    /// an unrelated process or child, and 16 MiB otherwise.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The size of the process's final state, in bytes.
@@ -245,7 +245,8 @@ pub enum StateLoss {
     /// winner has no merge function, cannot decode the state, or has ended.
     #[error("the winner of a conflict did not merge the state")]
     NotMerged,
-    /// The node stopped, or lost its right to run the child, before the state was handed over.
+    /// The node stopped, or lost its right to run the child, before the state was handed over. A
+    /// node cannot tell whether a running process has a state, so it also reports stateless ones.
     #[error("the node stopped or lost the child before it handed over the state")]
     Interrupted,
     /// The child ended while it was moving to another node.
@@ -254,15 +255,14 @@ pub enum StateLoss {
     /// The child has already started again under a newer lease, without the discarded state.
     #[error("the child already runs under a later lease")]
     LaterLease,
-    /// The child already runs from another [copy](crate::Copies) of its state.
-    #[error("the child already runs from another copy of its state")]
+    /// The child runs from another [copy](crate::Copies) of its state, or from another
+    /// specification that was added at the same time.
+    #[error("the child runs from another copy of its state, or from another specification")]
     Superseded,
     /// The node is leaving, and no other member can run the child.
     #[error("no other member can run the child")]
     NoEligibleMember,
-    /// The node is leaving, and the handover of its children has stalled for too long. The timeout
-    /// is the sum of [`failure_timeout`](crate::Config::failure_timeout) and
-    /// [`start_timeout`](crate::Config::start_timeout).
+    /// The node is leaving, and has made no progress for nine tenths of the timeout of the leave.
     #[error("no member started the child from the state in time")]
     TimedOut,
 }

@@ -235,6 +235,9 @@ pub enum Command {
         token: CausalToken,
     },
     /// Leave the cluster. Other members take over the children of this node, with their states.
+    ///
+    /// The timeout restarts whenever a child has moved or a part of a state was sent. At the
+    /// timeout the node stops, and reports each state that it has not handed over.
     Leave,
     /// Wait until more than half of the members are up and have finished joining. If `SetMembers`
     /// has set a member list, only the listed nodes count. Otherwise, all members count, up or

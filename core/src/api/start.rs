@@ -69,6 +69,7 @@ pub enum StartReason {
     Moved,
     /// The process was stopped because it lost a conflict with another process for the same child
     /// or name. The conflict has since ended, for example because the winning process has stopped.
-    /// The losing process now starts again from its final state.
+    /// The losing process now starts again from its final state. A process also resumes if it was
+    /// stopped for a move, but its state is too large.
     Resumed,
 }

@@ -32,6 +32,11 @@ impl Node {
     }
 
     pub(super) fn expire(&mut self, request_id: u64, pending: &Pending) {
+        if pending.wait == Wait::Leave
+            && let Some(deadline) = self.leave_deadline().filter(|at| self.now < *at)
+        {
+            return self.requests.open.insert(request_id, Pending { deadline, wait: Wait::Leave });
+        }
         let reply = self.late_reply(request_id, &pending.wait);
         self.reply(request_id, reply);
         if pending.wait == Wait::Leave {

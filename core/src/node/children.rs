@@ -202,6 +202,16 @@ impl Node {
         self.supervisor.stranded(scope, &self.view.candidates)
     }
 
+    /// Iterates over the children of the supervisor `scope` that stay on this node, because their
+    /// states exceed [`STATE_BYTES_MAX`](crate::limits::STATE_BYTES_MAX). Each item includes the
+    /// size that the state had when the child tried to move.
+    ///
+    /// A child is listed until it restarts or ends, or until a cordon or a rollout changes.
+    pub fn oversized(&self, scope: Scope) -> impl Iterator<Item = (ChildId, usize)> {
+        let of_scope = self.supervisor.oversized().filter(move |(key, _)| key.0 == scope);
+        of_scope.map(|(key, bytes)| (key.1, bytes))
+    }
+
     /// Returns the quarantined children of the supervisor `scope`, sorted by id. A child is in
     /// quarantine after it has failed repeatedly on too many nodes.
     pub fn quarantined(&self, scope: Scope) -> Vec<Quarantined> {

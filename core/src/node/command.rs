@@ -49,6 +49,9 @@ impl Node {
         if let Some(refusal) = self.refusal(&command) {
             return self.reply(request_id, refusal);
         }
+        if matches!(command, Command::Leave) {
+            self.supervisor.limit_leave(self.now, timeout);
+        }
         match self.begin_request(request_id, command) {
             Ok(reply) => self.reply(request_id, reply),
             Err(wait) => {

@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use crate::api::{Event, ExitReason, Output, ProcessEvent, StopReason};
+use crate::api::{Event, ExitReason, Output, ProcessEvent, StateLoss, StopReason};
 use crate::effect::Effect;
 use crate::membership::MembershipOutput;
 use crate::node::requests::Wait;
@@ -12,7 +12,7 @@ use crate::node::{Node, STEPS_MAX};
 use crate::replication::ReplicationOutput;
 use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
-use crate::wire::entry::{DeletionReason, Key, Presence};
+use crate::wire::entry::{Key, Presence};
 
 /// The number of effects (actions that the node's state machines request) between two checks for an
 /// endless loop. If the queues of effects have not shrunk since the last check, two state machines
@@ -94,6 +94,12 @@ impl Node {
                     steps += conflicts.notify_due(own, STEPS_MAX - steps);
                 });
                 self.own.steps = steps;
+            } else if !self.view.members_changed
+                && !self.own.has_stopped
+                && self.supervisor.may_move(&self.config)
+            {
+                self.own.steps += 1;
+                self.with_supervisor(|supervisor, context| supervisor.move_next(context));
             } else if self.own.bootstrap.is_none()
                 // Do not place children while the list of eligible members is outdated.
                 && !self.view.members_changed
@@ -189,26 +195,21 @@ impl Node {
                 self.with_conflicts(|conflicts, own| conflicts.handle_frozen(own, number, state));
             }
             Effect::Release { number, outcome } => {
-                if let (Some(key), Some(outcome)) = (self.supervisor.child_of(number), outcome) {
-                    self.with_supervisor(|supervisor, context| {
-                        supervisor.end(context, key, outcome);
-                    });
-                }
                 if self.registry.is_unsupervised(number) {
                     self.handle_ended(number);
                 } else {
-                    self.supervisor.drop_instance(number, DeletionReason::LostConflict);
+                    self.with_supervisor(|supervisor, context| {
+                        supervisor.release(context, number, outcome);
+                    });
                 }
             }
-            Effect::Resume { number, state } => {
+            Effect::Resume { number } => {
                 if self.registry.is_unsupervised(number) {
                     // An unsupervised process has no specification, so the node cannot restart it.
                     self.handle_ended(number);
                 } else {
                     self.registry.handle_frozen(number, false);
-                    self.with_supervisor(|supervisor, context| {
-                        supervisor.resume(context, number, state);
-                    });
+                    self.with_supervisor(|supervisor, context| supervisor.resume(context, number));
                 }
             }
             Effect::Merged { number } => self.supervisor.handle_merged(number),
@@ -235,9 +236,13 @@ impl Node {
             self.with_supervisor(|supervisor, context| {
                 supervisor.handle_process(context, number, event);
             });
-        } else if let ProcessEvent::Stopped { state, .. } = event
+        } else if let ProcessEvent::Stopped { state, is_state_lost } = event
             && self.conflicts.frozen.contains_key(&number)
         {
+            if is_state_lost {
+                let event = Event::StateLost { child: None, number, reason: StateLoss::Failed };
+                self.outputs.push_back(Output::Event(event));
+            }
             self.registry.handle_stopped(number);
             self.with_conflicts(|conflicts, own| conflicts.handle_frozen(own, number, state));
         } else if !has_started {

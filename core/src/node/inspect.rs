@@ -151,6 +151,11 @@ impl Node {
         self.supervisor.kept_states().map(|(key, _)| key)
     }
 
+    /// Returns whether a member that is up offers a state of `child` that no process has received.
+    pub fn awaits_state(&self, scope: Scope, child: ChildId) -> bool {
+        self.supervisor.child(&(scope, child)).is_some_and(|of| 0 < of.open_handovers().count())
+    }
+
     /// Iterates over the children for which this node keeps a [copy](crate::Copies) of the state.
     pub fn held_copies(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.held_copies()

@@ -2,7 +2,8 @@
 
 use alloc::vec::Vec;
 
-use crate::api::{ExitReason, LeaveError, Output, Reply};
+use crate::api::{ExitReason, LeaveError, Output, Reply, StateLoss};
+use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::requests::Wait;
 use crate::types::{MemberId, NodeId, Time};
@@ -22,7 +23,7 @@ impl Node {
         } else if matches!(self.own.presence, Presence::Bootstrapping | Presence::Active) {
             self.own.bootstrap = None;
             self.write_member(Presence::Leaving);
-            self.supervisor.handle_leave(self.now);
+            self.with_supervisor(|supervisor, context| supervisor.handle_leave(context));
         }
     }
 
@@ -46,13 +47,20 @@ impl Node {
     /// half of the remaining time of the request to leave for the announcement.
     pub fn held_leave(&self) -> Option<Time> {
         (self.own.is_leave_held && self.has_handed_over()).then(|| {
-            let left = self.requests.open.deadline_of(&Wait::Leave).map(|at| at.since(self.now));
+            let left = self.requests.open.deadline_of(&Wait::Leave);
+            let left = left.and(left.max(self.leave_deadline())).map(|at| at.since(self.now));
             self.now + left.map_or(self.config.start_timeout, |left| left / 2)
         })
     }
 
     fn has_handed_over(&self) -> bool {
         self.own.presence == Presence::Leaving && self.remaining_children() == 0
+    }
+
+    /// Returns when a [leave](crate::Command::Leave) times out, unless it makes further progress.
+    /// Returns `None` if this node is not leaving.
+    pub fn leave_deadline(&self) -> Option<Time> {
+        self.supervisor.leave_deadline()
     }
 
     /// Returns how many children this node still has to hand over. Includes stopped children for
@@ -126,7 +134,7 @@ impl Node {
             && unaware.is_empty()
             && unshared.is_empty();
         let children = self.supervisor.lost_on_leave();
-        if is_complete && 0 < children && self.membership.staying().next().is_some() {
+        if is_complete && 0 < children {
             return Reply::Leave(Err(LeaveError::StateLost { children }));
         }
         let error = LeaveError::TimedOut { remaining, unaware, unshared };
@@ -137,16 +145,24 @@ impl Node {
     pub(super) fn exit(&mut self, reason: ExitReason) {
         self.fail_unstored_replies();
         let is_superseded = matches!(reason, ExitReason::Superseded { .. });
+        let children = self.remaining_children() + self.supervisor.lost_on_leave();
         for request_id in self.requests.open.ids(|_| true) {
             let Some(pending) = self.requests.open.remove(request_id) else { continue };
             let reply = match (&pending.wait, &self.me) {
                 // A later incarnation has replaced this node, so this node has in effect left the
                 // cluster.
-                (Wait::Leave, _) if is_superseded => Reply::Leave(Ok(())),
+                (Wait::Leave, _) if is_superseded && children == 0 => Reply::Leave(Ok(())),
                 (Wait::Evict { member_id }, Some(me)) if member_id == me => Reply::Evict(Ok(())),
                 (wait, _) => self.late_reply(request_id, wait),
             };
             self.requests.replies.push_back(Output::Reply { request_id, reply });
+        }
+        self.supervisor.discard_states(StateLoss::Interrupted);
+        // The node carries out no further effects, but its losses must reach the user.
+        for effect in core::mem::take(&mut self.supervisor.effects) {
+            if let Effect::Emit(event @ Output::Event(_)) = effect {
+                self.outputs.push_back(event);
+            }
         }
         self.outputs.append(&mut self.requests.replies);
         self.outputs.push_back(Output::Exit(reason));

@@ -71,7 +71,7 @@ pub use crate::node::inspect::Tables;
 const TIMER_ROUNDS_MAX: usize = 8;
 
 /// The maximum number of steps for one input. A step applies one journal entry to `Node::view`,
-/// looks at one conflict, or chooses a node for one child. Any remaining steps are left for the
+/// looks at one conflict, or places or moves one child. Any remaining steps are left for the
 /// following inputs.
 const STEPS_MAX: usize = 512;
 

@@ -58,6 +58,7 @@ impl Node {
     }
 
     fn handle_restrictions(&mut self) {
+        self.supervisor.retry_oversized();
         self.supervisor.recheck_placement(self.now);
         self.with_supervisor(|supervisor, context| supervisor.recheck_requests(context));
     }

@@ -15,14 +15,11 @@ use crate::types::{ChildId, NodeId, Scope};
 pub enum Rebalance {
     /// The children stay where they run.
     Passive,
-    /// The node stops the children that belong on another node, a few at a time. Each stopped child
-    /// starts on the node where it belongs. A child does not move if its specification sets
+    /// The node stops the children that belong on another node, up to
+    /// [`moves_at_once`](crate::Config::moves_at_once) at a time. Each stopped child starts on the
+    /// node where it belongs. A child does not move if its specification sets
     /// [`stays`](crate::ChildSpec::stays).
     Active {
-        /// How many children the node may move at the same time. A child is unavailable while it
-        /// moves. The limit is at least 100 while the node is being drained, or during a rollout of
-        /// newer code.
-        at_once: usize,
         /// How long the set of members must be unchanged before children move. If a member was
         /// full, rebalancing also waits until that member has had free capacity for this long.
         stable_for: Duration,
@@ -30,8 +27,8 @@ pub enum Rebalance {
 }
 
 impl Rebalance {
-    /// Moves up to ten children at once, after ten seconds without a membership change.
-    pub const ACTIVE: Self = Self::Active { at_once: 10, stable_for: Duration::from_secs(10) };
+    /// Moves children after ten seconds without a membership change.
+    pub const ACTIVE: Self = Self::Active { stable_for: Duration::from_secs(10) };
 }
 
 impl Default for Rebalance {

@@ -146,13 +146,6 @@ impl Child {
         self.handovers.iter().filter(move |handover| !received.contains(&handover.id()))
     }
 
-    /// Returns `true` if the child is running and its previous run was on `node`.
-    pub(super) fn has_just_moved_from(&self, node: &NodeId) -> bool {
-        let last = self.deleted_claim.as_ref().filter(|last| last.node == *node);
-        let epoch = last.and_then(|last| last.epoch.checked_add(1));
-        self.visible_claims().any(|claim| claim.entry.running && Some(claim.entry.epoch) == epoch)
-    }
-
     /// Returns whether the child lost its state in a move between nodes: no process has received
     /// the state, and the member that has the state is down.
     fn has_lost_state(&self) -> bool {

@@ -20,25 +20,24 @@
 //!
 //! * If the target fails, the next member that claims the child fetches the state.
 //! * If the source fails, the child starts without the state.
-//! * If the target has no session with the source, the target assigns the child back to the source.
-//!   If the source cannot run the child, the target instead picks a member that is connected to the
-//!   source.
-//! * If no chunk of the state arrives within the failure timeout, the target assigns the child back
-//!   to the source. If the source cannot run the child, the target instead starts the child without
-//!   the state.
-//! * If a new process has already started without the state, it later fetches and merges the state.
-//!   But if that process holds a newer lease than the old process did, the source discards the
-//!   state as outdated.
+//! * If the target has no session with the source, or no chunk arrives within the failure timeout,
+//!   the target assigns the child back to the source. If the source cannot run the child, a target
+//!   without a session picks a member that is connected to the source. Otherwise the target waits
+//!   for as long as the source is up and offers the state.
+//! * If the source only seemed down, and a new process has started without the state, that process
+//!   later fetches and merges the state. But if it holds a newer lease than the old process did,
+//!   the source discards the state as outdated.
 
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Config, Event, Output, StateLoss};
+use crate::api::{Event, Output, StateLoss};
 use crate::effect::Effect;
+use crate::spec::{Outcome, Requirement};
 use crate::supervisor::child::Child;
-use crate::supervisor::runs::RunPhase;
+use crate::supervisor::runs::{Instance, RunPhase};
+use crate::supervisor::transfers::Transfer;
 use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Time};
@@ -52,12 +51,8 @@ pub(super) struct KeptStates {
     /// Each map key has two parts: the child, and the local id of the stopped process that the
     /// state comes from.
     pub(super) states: Map<(ChildKey, u64), KeptState>,
-    /// The time of the last progress in moving children away from this node. Three events count: a
-    /// stopped process provides its state, this node sends a new chunk of state, or a child starts
-    /// elsewhere.
-    progress_at: Time,
     /// How many process states this node has discarded while it was leaving the cluster.
-    pub(super) lost_on_leave: usize,
+    lost_on_leave: usize,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -74,11 +69,6 @@ pub(super) struct KeptState {
     target: Option<(MemberId, Time)>,
     /// The number of chunks that were sent at least once.
     chunks_sent: u64,
-}
-
-/// Returns how long the old node of a moving child waits for the move to make progress.
-fn move_timeout(config: &Config) -> Duration {
-    config.failure_timeout.saturating_add(config.start_timeout)
 }
 
 /// Returns the effect that sends the chunk `id` of `state`; `None` if the state has no such chunk.
@@ -98,10 +88,11 @@ impl Supervisor {
         self.include_initial_state(number);
         let instance = &self.instances[&number];
         let (key, ballot) = (instance.key, instance.claim.rank_inputs.ballot);
-        if self.children.child(&key).and_then(Child::active_spec) != Some(&instance.spec) {
-            // The state is not needed: the child has ended, or its specification has changed since
-            // this process started.
-            return;
+        let Some(spec) = self.children.child(&key).and_then(Child::active_spec) else {
+            return self.report_loss(key, number, self.loss_by_end(&key));
+        };
+        if *spec != *instance.spec {
+            return self.report_loss(key, number, StateLoss::Superseded);
         }
         if STATE_BYTES_MAX < bytes.len() {
             let reason = StateLoss::TooLarge { bytes: bytes.len(), max: STATE_BYTES_MAX };
@@ -114,7 +105,14 @@ impl Supervisor {
         let (since, epoch) = (context.now, version.map(|version| version.epoch));
         let state = KeptState { bytes, since, ballot, epoch, target: None, chunks_sent: 0 };
         self.kept.states.insert((key, number), state);
-        self.kept.progress_at = context.now;
+    }
+
+    /// Like `keep_state`, for the state that the stopped process `number` would have resumed from.
+    pub(super) fn keep_own_state(&mut self, context: &mut Context<'_>, number: u64) {
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        if let Some(state) = instance.own_state.take() {
+            self.keep_state(context, number, state);
+        }
     }
 
     /// Sends the requested chunk of a child's state to `from`. Sends nothing if a different member
@@ -146,7 +144,8 @@ impl Supervisor {
         };
         state.target = Some((from.clone(), context.now));
         if state.chunks_sent <= id.index {
-            (state.chunks_sent, self.kept.progress_at) = (id.index.saturating_add(1), context.now);
+            state.chunks_sent = id.index.saturating_add(1);
+            self.moves.record_progress(context.now);
         }
         self.effects.push_back(send);
     }
@@ -163,7 +162,7 @@ impl Supervisor {
             let (to, duration) = (to.node().clone(), context.now.since(state.since));
             let event = Event::StateMoved { child: key.1, number, to, bytes, duration };
             self.effects.push_back(Effect::event(event));
-            self.kept.progress_at = context.now;
+            self.moves.record_progress(context.now);
         } else if let Some(reason) = self.loss_of(context, key, child, state) {
             // Report no loss if no member can run the child now but the state is on this node's
             // disk. The child can start from that state later.
@@ -189,8 +188,9 @@ impl Supervisor {
         state: &KeptState,
     ) -> Option<StateLoss> {
         let mut running = child.visible_claims().filter(|claim| claim.entry.running);
+        let is_overdue = self.moves.discard_at() <= context.now;
         if child.active_spec().is_none() {
-            Some(StateLoss::ChildEnded)
+            Some(self.loss_by_end(&key))
         } else if running.clone().any(|claim| state.epoch.is_some_and(|of| of < claim.entry.epoch))
         {
             Some(StateLoss::Superseded)
@@ -199,18 +199,44 @@ impl Supervisor {
         } else if !self.is_leaving {
             None
         } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
-            // No member can run the child now. Keep its state for a while anyway, because another
-            // member may soon announce that it is ready or has free capacity.
-            let has_waited = context.config.failure_timeout <= context.now.since(state.since);
-            let is_last = context.membership.staying().next().is_none();
-            (has_waited || is_last).then_some(StateLoss::NoEligibleMember)
+            // No member can run the child now. Wait for one, unless none can come, or the state is
+            // also on this node's disk.
+            let is_last = context.membership.staying().next().is_none()
+                && context.candidate_set.cluster_health().is_complete;
+            let here = Requirement::Node(context.me.node().clone());
+            let is_bound = child.active_spec().is_some_and(|spec| spec.needs.contains(&here));
+            let is_stored = state.epoch.is_some()
+                && context.config.has_store
+                && context.config.failure_timeout <= context.now.since(state.since);
+            (is_overdue || is_last || is_bound || is_stored).then_some(StateLoss::NoEligibleMember)
         } else {
-            let waited = context.now.since(self.kept.progress_at);
-            (move_timeout(context.config) <= waited).then_some(StateLoss::TimedOut)
+            is_overdue.then_some(StateLoss::TimedOut)
         }
     }
 
-    fn report_loss(&mut self, key: ChildKey, number: u64, reason: StateLoss) {
+    /// Returns why the ended child `key` does not receive a state. A child that has lost its name
+    /// should have passed the state to the winner.
+    pub(super) fn loss_by_end(&self, key: &ChildKey) -> StateLoss {
+        let outcome = self.child(key).and_then(|child| Some(&child.end.as_ref()?.outcome));
+        let has_lost = matches!(outcome, Some(Outcome::MergedInto { .. } | Outcome::NameLost));
+        if has_lost { StateLoss::NotMerged } else { StateLoss::ChildEnded }
+    }
+
+    /// Reports all states that this node has not handed over, because its incarnation ends. A
+    /// leaving node also reports each child that has not had its turn.
+    pub(crate) fn discard_states(&mut self, reason: StateLoss) {
+        let is_unmoved = |instance: &Instance| {
+            instance.own_state.is_some() || self.is_leaving && instance.phase.has_process()
+        };
+        let unmoved = self.instances.iter().filter(|(_, instance)| is_unmoved(instance));
+        let unmoved = unmoved.map(|(number, instance)| (instance.key, *number));
+        for (key, number) in self.kept_states().chain(unmoved).collect::<Vec<_>>() {
+            self.report_loss(key, number, reason);
+        }
+        self.kept.states.clear();
+    }
+
+    pub(super) fn report_loss(&mut self, key: ChildKey, number: u64, reason: StateLoss) {
         self.kept.lost_on_leave += usize::from(self.is_leaving && reason != StateLoss::ChildEnded);
         self.effects.push_back(Effect::event(Event::StateLost {
             child: Some(key.1),
@@ -230,11 +256,8 @@ impl Supervisor {
         self.kept.lost_on_leave
     }
 
-    /// Counts the child states that this node has kept for less than `move_timeout`. This node
-    /// keeps the state of a moving child so that the destination node can fetch it.
-    pub(super) fn recent_handovers(&self, context: &Context<'_>) -> usize {
-        let timeout = move_timeout(context.config);
-        self.kept.states.values().filter(|state| context.now.since(state.since) < timeout).count()
+    pub(super) fn keeps_state_of(&self, key: ChildKey) -> bool {
+        self.kept.states.range((key, 0)..=(key, u64::MAX)).next().is_some()
     }
 
     /// Counts the unfinished handovers of children's states. The count includes each state that
@@ -259,9 +282,10 @@ impl Supervisor {
         until: Option<Time>,
     ) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        instance.state.clone_from(&instance.own_state);
         if instance.spec.copies.is_some() {
-            // A process already has its state if it restarts after losing a conflict. Every other
-            // process must first find the newest saved copy of the state.
+            // A process that resumes already has its state. Every other process must first find the
+            // newest saved copy of the state.
             let Some(state) = instance.state.clone() else {
                 return self.recover(context.now, number);
             };
@@ -395,7 +419,7 @@ impl Supervisor {
 
     /// Handles a stalled transfer of the state of the child `key` from the member `source`.
     /// Reassigns the child to a member that can get the state from `source`. If there is no such
-    /// member and `is_overdue` is true, the child starts without that state.
+    /// member, the child keeps waiting for a handover. It skips a copy if `is_overdue` is true.
     fn abort_fetch(
         &mut self,
         context: &mut Context<'_>,
@@ -419,21 +443,16 @@ impl Supervisor {
         let is_connected = |node: &&&NodeId| is_cut_off && context.membership.reaches(node, source);
         let next = able.iter().find(|node| **node == source.node());
         let next = next.or_else(|| able.iter().find(is_connected)).map(|&node| node.clone());
-        if next.is_none() && !is_overdue {
-            return;
-        }
-        let (child, node) = (key.1, source.node().clone());
-        let event = Event::MoveAborted { child, source: node, next: next.clone() };
-        self.effects.push_back(Effect::event(event));
+        let transfer = self.transfers.get(&key).map(Transfer::id);
+        let is_handover = child.open_handovers().any(|of| Some(of.id()) == transfer);
         if let Some(to) = next {
+            let (child, source, next) = (key.1, source.node().clone(), to.clone());
+            self.effects.push_back(Effect::event(Event::MoveAborted { child, source, next }));
             self.withdraw_request(number);
             let choice = AssignedEntry { stamp: context.clock.stamp(), to };
             self.effects.push_back(Effect::put(&Key::Assigned(key.0, key.1), &choice));
-        } else if self.recoveries.contains(&key) {
+        } else if is_overdue && !is_handover {
             self.skip_copy(context, key, source);
-        } else {
-            self.transfers.remove(&key, &mut self.effects);
-            self.end_fetch(context, key, number);
         }
     }
 }
@@ -444,12 +463,6 @@ impl Supervisor {
     /// journal entries have changed.
     pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
-        if self.is_leaving && child.has_just_moved_from(context.me.node()) {
-            // A child has moved, so restart the timeout for discarding the states of the other
-            // moving children. Do so for a stateless child too: its start can delay other moves,
-            // because a node starts only a few children at once.
-            self.kept.progress_at = context.now;
-        }
         if child.handovers.is_empty()
             && self.transfers.get(&key).is_none()
             && !self.recoveries.contains(&key)
@@ -475,6 +488,7 @@ impl Supervisor {
             self.abort_fetch(context, key, &source, config.failure_timeout <= silence);
         }
         self.transfers.retry(now, config.heartbeat_interval / 2, &mut self.effects);
+        self.check_moves(context);
         if self.is_leaving {
             for (key, number) in self.kept_states().collect::<Vec<_>>() {
                 self.check_kept_state(context, key, number);

@@ -95,8 +95,10 @@ impl Supervisor {
         let parent = self.children.child(&key).and_then(|child| child.parent);
         if let Some(number) = parent.and_then(|parent| self.process_of(&(key.0, parent))) {
             self.check_deferred_stop(context.now, number);
+            self.recheck_parent(number);
         }
         self.reconcile_handovers(context, key);
+        self.check_move(context, key);
         let Some(child) = self.children.child(&key) else { return self.lease_retries.forget(&key) };
         let shown = child.shown_process(&context.config.rule);
         let end = child.end.clone();

@@ -38,7 +38,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{ChildView, Config, NameConflict, Output, StartReason, StopReason};
+use crate::api::{ChildView, Config, NameConflict, Output, StartReason, StateLoss, StopReason};
 use crate::claims::ClaimIndex;
 use crate::effect::Effect;
 use crate::leases::LeaseHolder;
@@ -48,6 +48,7 @@ use crate::placement::candidates::CandidateSet;
 use crate::quorum::{Quorums, Tally};
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{Outcome, Rule};
+use crate::types::limits::LOSER_STATE_BYTES_MAX;
 use crate::types::{
     Blob, ChildId, HybridClock, Map, MemberId, ProcessId, Random, Scope, Set, TableSecret, Time,
 };
@@ -59,6 +60,7 @@ use crate::supervisor::children::Children;
 use crate::supervisor::copies::HeldCopies;
 use crate::supervisor::failover_pace::FailoverPace;
 use crate::supervisor::handover::KeptStates;
+use crate::supervisor::moves::Moves;
 pub(crate) use crate::supervisor::place::describe_candidates;
 use crate::supervisor::place::name_conflict_outcome;
 use crate::supervisor::recovery::Recoveries;
@@ -121,6 +123,7 @@ pub(crate) struct Supervisor {
     /// The values are boxed to save memory, because up to about half of the map's slots are empty.
     instances: Map<u64, Box<Instance>>,
     instance_index: InstanceIndex,
+    moves: Moves,
     kept: KeptStates,
     transfers: Transfers,
     copies: HeldCopies,
@@ -168,6 +171,7 @@ impl Supervisor {
             stranded: Set::new(),
             instances: Map::new(),
             instance_index: InstanceIndex::default(),
+            moves: Moves::default(),
             kept: KeptStates::default(),
             transfers: Transfers::default(),
             copies: HeldCopies::default(),
@@ -186,7 +190,8 @@ impl Supervisor {
 
     #[cfg(feature = "flight")]
     pub(crate) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut Blob)) {
-        let states = self.instances.values_mut().filter_map(|instance| instance.state.as_mut());
+        let instances = self.instances.values_mut().map(|instance| &mut **instance);
+        let states = instances.flat_map(|of| of.state.iter_mut().chain(&mut of.own_state));
         let kept = self.kept.states.values_mut().map(|state| &mut state.bytes);
         states.chain(kept).for_each(&mut visit);
         self.copies.visit_payloads(&mut visit);
@@ -239,8 +244,8 @@ impl Supervisor {
         self.replacement_runs.clear();
         self.instance_index = InstanceIndex::default();
         self.postponed.clear();
-        self.kept.lost_on_leave += if self.is_leaving { self.kept.states.len() } else { 0 };
-        self.kept.states.clear();
+        self.discard_states(StateLoss::Interrupted);
+        self.moves.abandon();
         self.transfers = Transfers::default();
         let instances = core::mem::take(&mut self.instances);
         for instance in instances.values() {
@@ -316,15 +321,6 @@ impl Supervisor {
         self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1), &entry));
     }
 
-    /// Stops all children, because this node is leaving. Nested children stop before their parents.
-    pub(crate) fn handle_leave(&mut self, now: Time) {
-        self.is_leaving = true;
-        let numbers: Vec<u64> = self.instances.keys().copied().collect();
-        for number in numbers {
-            self.stop_nested_first(now, number, StopReason::Leaving);
-        }
-    }
-
     /// Stops the process `number`, which has lost a conflict over a child or name. Keeps its state,
     /// so that the winning process can merge that state.
     pub(crate) fn freeze(&mut self, number: u64, conflict: NameConflict) {
@@ -333,16 +329,42 @@ impl Supervisor {
 
     /// Restarts the process `number`, which stopped after it lost a conflict. Called when the
     /// winning process has stopped too.
-    pub(crate) fn resume(&mut self, context: &mut Context<'_>, number: u64, state: Option<Blob>) {
+    pub(crate) fn resume(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(instance) = self.instances.get(&number) else { return };
         assert_eq!(instance.phase, RunPhase::Frozen, "only frozen processes can be resumed");
         if context.quorums.tally(instance.key.0).is_some_and(|tally| !tally.is_met) {
+            self.keep_own_state(context, number);
             return self.drop_instance(number, DeletionReason::NoQuorum);
         }
         let mut instance = self.take(number).expect("the process is on this node");
-        instance.state = state;
         instance.reason = StartReason::Resumed;
         self.start_or_request_lease(context, number, instance);
+    }
+
+    /// Removes the process `number`, which lost a conflict, after the winner has confirmed the
+    /// merge. `outcome` is set if the child ends.
+    ///
+    /// A state above [`LOSER_STATE_BYTES_MAX`] did not reach the winner. If the winner runs the
+    /// same child, it fetches that state in chunks, as after a move.
+    pub(crate) fn release(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        outcome: Option<Outcome>,
+    ) {
+        let Some(instance) = self.instances.get_mut(&number) else { return };
+        let (key, max) = (instance.key, LOSER_STATE_BYTES_MAX);
+        match instance.own_state.take().filter(|state| max < state.len()) {
+            Some(state) if outcome.is_none() => self.keep_state(context, number, state),
+            Some(state) => {
+                self.report_loss(key, number, StateLoss::TooLarge { bytes: state.len(), max });
+            }
+            None => (),
+        }
+        if let Some(outcome) = outcome {
+            self.end(context, key, outcome);
+        }
+        self.drop_instance(number, DeletionReason::LostConflict);
     }
 
     /// Replaces the user-defined value that is stored with the name of the process `number`.
@@ -529,7 +551,13 @@ impl Supervisor {
 
     /// Removes the process `number` and deletes its claim. The deletion records `reason`.
     pub(crate) fn drop_instance(&mut self, number: u64, reason: DeletionReason) {
-        let Some(Instance { key, .. }) = self.take(number) else { return };
+        let Some(Instance { key, own_state, .. }) = self.take(number) else { return };
+        self.moves.forget_size(&key);
+        if own_state.is_some() {
+            let is_active = self.child(&key).and_then(Child::active_spec).is_some();
+            let loss = if is_active { StateLoss::Interrupted } else { self.loss_by_end(&key) };
+            self.report_loss(key, number, loss);
+        }
         self.effects.push_back(Effect::delete(&Key::Claim(key.0, key.1), reason));
         self.effects.push_back(Effect::Removed { number });
     }
@@ -565,9 +593,9 @@ impl Supervisor {
                 AfterStop::Frozen,
             ) => {
                 // This instance of the child has lost a conflict with another instance, but has no
-                // running process to stop. `instance.state` may still hold a state that `resume`
-                // stored for the next start. Pass that state to the winner of the conflict.
-                let (key, state) = (instance.key, instance.state.take());
+                // running process to stop. It may still hold the state for its next start. Pass
+                // that state to the winner of the conflict.
+                let (key, state) = (instance.key, instance.own_state.take());
                 self.recoveries.remove(&key);
                 self.set_frozen(number, state);
             }

@@ -62,7 +62,7 @@ impl Supervisor {
     /// `parent` is ending permanently, the process waits for its nested children on all nodes. If
     /// the process stops only because this node is leaving, it waits only for the nested children
     /// on this node.
-    fn has_nested_to_stop(&self, parent: &ChildKey) -> bool {
+    pub(super) fn has_nested_to_stop(&self, parent: &ChildKey) -> bool {
         let has_ended = self.children.child(parent).is_some_and(|child| child.end.is_some());
         self.children.nested(parent).any(|key| {
             let is_claimed = || self.children.child(&key).is_some_and(Child::is_claimed);

@@ -9,12 +9,12 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{
-    Event, Lease, Output, ProcessEvent, Start, StartReason, StopReason, shorten_failure,
+    Event, Lease, Output, ProcessEvent, Start, StartReason, StateLoss, StopReason, shorten_failure,
 };
 use crate::effect::Effect;
 use crate::spec::{ChildSpec, FencingToken, Origin, Outcome, Restart};
 use crate::supervisor::{Context, Supervisor};
-use crate::types::limits::LOSER_STATE_BYTES_MAX;
+use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Map, Set, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId, RankInputs};
 
@@ -35,6 +35,9 @@ pub(crate) struct Instance {
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
+    /// The final state of a process that lost a conflict or could not move. No handover offers this
+    /// state, so it stays here until a process has started from it or merged it.
+    pub(crate) own_state: Option<Blob>,
     /// The id of the state that this process started from, if an earlier process of the child
     /// handed that state over. The field becomes `None` once the id has moved to `claim.includes`.
     pub(crate) initial_state: Option<HandoverId>,
@@ -104,6 +107,12 @@ pub(crate) enum AfterStop {
 }
 
 impl Instance {
+    /// Returns whether this node has decided to stop the process and release the child.
+    pub(super) fn is_ending(&self) -> bool {
+        self.deferred_stop.is_some()
+            || matches!(self.phase, RunPhase::Stopping { then: AfterStop::Removed(_) })
+    }
+
     /// Returns whether the child was restarted or resumed on this node.
     pub(crate) fn has_run_here(&self) -> bool {
         matches!(self.reason, StartReason::Restarted | StartReason::Resumed)
@@ -174,12 +183,7 @@ impl Supervisor {
             // The process started just before it was told to stop.
             (RunPhase::Stopping { .. }, ProcessEvent::Started) => {}
             (RunPhase::Stopping { then: AfterStop::Removed(reason) }, event) => {
-                if let ProcessEvent::Stopped { state: Some(state), .. } = event
-                    && matches!(reason, DeletionReason::Moved | DeletionReason::Left)
-                {
-                    self.keep_state(context, number, state);
-                }
-                self.drop_instance(number, reason);
+                self.handle_stopped(context, number, reason, event);
             }
             (RunPhase::Stopping { then: AfterStop::Failed }, _) => {
                 let reason = String::from("a nested child is in quarantine");
@@ -194,14 +198,12 @@ impl Supervisor {
                 self.effects.push_back(Effect::Removed { number });
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
-                let state =
-                    if let ProcessEvent::Stopped { state, .. } = event { state } else { None };
+                let state = self.take_final_state(number, event);
                 // The process has lost a conflict. The winner will merge the loser's final state,
                 // which builds on any handed-over state that the loser started from. List the
                 // handed-over state in the loser's claim, so that the winner does not merge it
                 // twice.
-                let fits = state.as_ref().is_some_and(|state| state.len() <= LOSER_STATE_BYTES_MAX);
-                if fits && self.include_initial_state(number) {
+                if state.is_some() && self.include_initial_state(number) {
                     self.write_claim(number);
                 }
                 self.set_frozen(number, state);
@@ -221,6 +223,56 @@ impl Supervisor {
                 _,
             ) => (),
         }
+    }
+
+    /// Returns the state that the process `number` has left for another process. `event` is the end
+    /// of the process. Reports the loss if the process has failed to leave its state.
+    fn take_final_state(&mut self, number: u64, event: ProcessEvent) -> Option<Blob> {
+        let instance = self.instances.get_mut(&number).expect("the process is on this node");
+        let (key, unused) = (instance.key, instance.own_state.take());
+        let (state, is_lost) = match event {
+            ProcessEvent::Stopped { state, is_state_lost } => (state, is_state_lost),
+            // The process ended before it learned that it must stop.
+            ProcessEvent::Exited { failure } => (None, failure.is_some()),
+            ProcessEvent::Started | ProcessEvent::StartFailed { .. } | ProcessEvent::Ignored => {
+                (None, false)
+            }
+        };
+        if is_lost {
+            self.report_loss(key, number, StateLoss::Failed);
+        }
+        state.or(unused)
+    }
+
+    /// Releases the child of the process `number`, which has stopped as requested. Keeps the state
+    /// if the child continues elsewhere. `reason` is the reason for the deletion of the claim.
+    fn handle_stopped(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        reason: DeletionReason,
+        event: ProcessEvent,
+    ) {
+        let key = self.instances[&number].key;
+        let is_active = self.child(&key).is_some_and(|child| child.active_spec().is_some());
+        if matches!(reason, DeletionReason::Moved | DeletionReason::Left | DeletionReason::NoQuorum)
+        {
+            let may_stay = reason == DeletionReason::Moved && !self.is_leaving && is_active;
+            match self.take_final_state(number, event) {
+                Some(state) if may_stay && STATE_BYTES_MAX < state.len() => {
+                    return self.undo_move(number, state);
+                }
+                Some(state) => self.keep_state(context, number, state),
+                None => (),
+            }
+        } else if reason == DeletionReason::LeaseExpired {
+            if is_active && (self.is_leaving || self.moves.contains(&key)) {
+                self.report_loss(key, number, StateLoss::Interrupted);
+            }
+        } else if is_active && self.take_final_state(number, event).is_some() {
+            self.report_loss(key, number, StateLoss::Superseded);
+        }
+        self.drop_instance(number, reason);
     }
 
     /// Handles an event of a process from an earlier incarnation of this node. Once the process has
@@ -244,6 +296,8 @@ impl Supervisor {
         {
             if self.instances[&number].deferred_stop.is_some() {
                 self.check_deferred_stop(now, number);
+            } else if self.is_leaving {
+                self.begin_move(context, number);
             } else {
                 self.restart(context, number);
             }
@@ -279,6 +333,7 @@ impl Supervisor {
             phase: RunPhase::Starting,
             reason,
             state: None,
+            own_state: None,
             initial_state: None,
             failures: 0,
             last_failure: None,
@@ -324,6 +379,7 @@ impl Supervisor {
         self.change(number, |instance| {
             instance.phase = RunPhase::Running;
             instance.has_run = true;
+            instance.own_state = None;
             instance.claim.failure = None;
             instance.since = context.now;
         });
@@ -345,6 +401,9 @@ impl Supervisor {
         // deferred until the nested children had stopped.
         if !is_last && !is_stopping {
             return self.back_off(context, number, end);
+        }
+        if !is_last && self.is_leaving && matches!(end, Outcome::Failed { .. }) {
+            self.report_loss(key, number, StateLoss::Failed);
         }
         if is_last {
             // Mark the child as ended first. Otherwise, deleting the claim would let another node
@@ -410,7 +469,11 @@ impl Supervisor {
         let mut instance = self.take(number).expect("the process is on this node");
         let next = context.next_number();
         instance.claim.rank_inputs.number = next;
-        instance.reason = StartReason::Restarted;
+        instance.reason = StartReason::Resumed;
+        if instance.own_state.is_none() {
+            instance.reason = StartReason::Restarted;
+            self.moves.forget_size(&instance.key);
+        }
         instance.claim.value = instance.spec.value.clone();
         instance.claim.epoch = instance.claim.epoch.saturating_add(1);
         self.start_or_request_lease(context, next, instance);
@@ -419,7 +482,10 @@ impl Supervisor {
     /// Records that the process `number` has lost a conflict and has stopped. The supervisor keeps
     /// its `Instance` record until the winning process has merged `state`, the loser's final state.
     pub(super) fn set_frozen(&mut self, number: u64, state: Option<Blob>) {
-        self.set_phase(number, RunPhase::Frozen);
+        self.change(number, |instance| {
+            instance.phase = RunPhase::Frozen;
+            instance.own_state.clone_from(&state);
+        });
         self.effects.push_back(Effect::Frozen { number, state });
     }
 }

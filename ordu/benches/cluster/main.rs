@@ -2,8 +2,8 @@
 //!
 //! ```sh
 //! cargo bench -p ordu --bench cluster                # all measurements
-//! cargo bench -p ordu --bench cluster -- messages    # or children, states, names,
-//!                                                    # channels, rotation
+//! cargo bench -p ordu --bench cluster -- messages    # or children, states, rebalancing,
+//!                                                    # names, channels, rotation
 //! cargo bench -p ordu --bench cluster -- --json
 //! cargo bench -p ordu --bench cluster -- attacks     # a hostile member; runs only on request
 //! cargo bench -p ordu --bench cluster -- overload    # starved nodes; runs only on request

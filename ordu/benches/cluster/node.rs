@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use ordu::placement::Rebalance;
 use ordu::{
     Blob, CallError, CallFailure, ChildSpec, Context, Copies, Credentials, MemberStatus, Node,
     NodeId, Process, ProcessId, Secret, StartError, State,
@@ -135,8 +136,9 @@ impl Bench {
         let mut builder = Node::builder(setup.node).kind::<Sum>().kind::<Page>().kind::<Sink>();
         builder = builder.may_create_cluster(setup.seeds.is_empty());
         builder = builder.cluster("bench").seeds(setup.seeds);
-        // Rebalancing would add its work to whatever a row measures.
-        builder = builder.rebalance(ordu::placement::Rebalance::Passive);
+        // Rebalancing would add its work to whatever another row measures.
+        let at_once = Rebalance::Active { stable_for: Duration::ZERO };
+        builder = builder.rebalance(if setup.rebalances { at_once } else { Rebalance::Passive });
         if let Some(max) = setup.journal_bytes_max {
             builder = builder.configure(|config| {
                 config.journal_bytes_max = max;
@@ -204,6 +206,8 @@ impl Bench {
                 let started = self.node.supervisor("default").start_children(specs);
                 started.timeout(TIMEOUT).await.into_iter().try_for_each(|child| child.map(drop))?;
             }
+            Request::StartMovable { count } => self.start_movable(count).await?,
+            Request::Rebalance { count } => return self.rebalance(count).await,
             Request::CallStateful { count, has_copy } => {
                 let spec = ChildSpec::new::<Page>(&()).needs_node(self.node.id().clone());
                 let spec = spec.copies(has_copy.then_some(Copies::BEFORE_EACH_REPLY));
@@ -323,6 +327,43 @@ impl Bench {
         let results = calls.join_all().await;
         let (value, failed) = (results.len() as f64, results.iter().filter(|of| of.is_err()));
         Ok(Answer::Measured { value, lost: failed.count() as f64 / value })
+    }
+
+    /// See [`Request::StartMovable`].
+    async fn start_movable(&self, count: usize) -> Result<(), Failure> {
+        let supervisor = self.node.supervisor("default");
+        supervisor.pause_moves().await?;
+        run_concurrently(count, 256, move |number| {
+            let spec = ChildSpec::new::<Page>(&()).named(format!("page/{number}"));
+            let start = supervisor.start_child(spec).timeout(TIMEOUT);
+            async move { Ok(start.await.map(drop)?) }
+        })
+        .await
+    }
+
+    /// See [`Request::Rebalance`]. Makes 5,000 calls per second.
+    async fn rebalance(&self, count: usize) -> Result<Answer, Failure> {
+        let (supervisor, registry) =
+            (self.node.supervisor("default"), self.node.registry("default"));
+        let moves = supervisor.plan_moves().timeout(TIMEOUT).await.moves.len();
+        let (mut ticks, mut calls) =
+            (tokio::time::interval(Duration::from_millis(1)), JoinSet::new());
+        let began = Instant::now();
+        supervisor.resume_moves().await?;
+        let converged = tokio::spawn(self.node.wait_converged().timeout(TIMEOUT).into_future());
+        while !converged.is_finished() {
+            ticks.tick().await;
+            for _ in 0..5 {
+                let name = format!("page/{}", calls.len() * 7_919 % count);
+                let call = registry.call::<Page>(name, &1).timeout(Duration::from_secs(1));
+                calls.spawn(call.into_future());
+            }
+        }
+        converged.await??;
+        let value = moves as f64 / began.elapsed().as_secs_f64();
+        let results = calls.join_all().await;
+        let failed = results.iter().filter(|result| result.is_err()).count();
+        Ok(Answer::Measured { value, lost: failed as f64 / results.len() as f64 })
     }
 
     /// Returns the counter of this node's incarnation, or 0 if the node has stopped.

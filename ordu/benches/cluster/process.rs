@@ -48,6 +48,7 @@ pub(crate) struct Cluster {
     channel: Channel,
     is_observed: bool,
     journal_bytes_max: Option<usize>,
+    rebalances: bool,
 }
 
 impl Cluster {
@@ -65,11 +66,21 @@ impl Cluster {
     /// Like [`Cluster::start`], with a given secret and another size limit for journals.
     pub(crate) fn start_limited(count: usize, secret: &[u8], journal_bytes_max: usize) -> Self {
         let (channel, journal_bytes_max) = (Channel::Noise(secret.into()), Some(journal_bytes_max));
-        Self { nodes: Vec::new(), channel, is_observed: false, journal_bytes_max }.grow(count)
+        Self { journal_bytes_max, ..Self::empty(channel) }.grow(count)
+    }
+
+    /// Like [`Cluster::start`], with nodes that rebalance their children.
+    pub(crate) fn start_rebalancing(count: usize) -> Self {
+        Self { rebalances: true, ..Self::empty(Channel::noise()) }.grow(count)
     }
 
     pub(crate) fn start_with(count: usize, channel: Channel, is_observed: bool) -> Self {
-        Self { nodes: Vec::new(), channel, is_observed, journal_bytes_max: None }.grow(count)
+        Self { is_observed, ..Self::empty(channel) }.grow(count)
+    }
+
+    fn empty(channel: Channel) -> Self {
+        let (nodes, journal_bytes_max) = (Vec::new(), None);
+        Self { nodes, channel, is_observed: false, journal_bytes_max, rebalances: false }
     }
 
     fn grow(mut self, count: usize) -> Self {
@@ -92,8 +103,8 @@ impl Cluster {
                 (None, Some([chain, key, authority.pem()]))
             }
         };
-        let (is_observed, journal_bytes_max) = (self.is_observed, self.journal_bytes_max);
-        let setup = Setup { node, seeds, secret, pem, is_observed, journal_bytes_max };
+        let Self { is_observed, journal_bytes_max, rebalances, .. } = *self;
+        let setup = Setup { node, seeds, secret, pem, is_observed, journal_bytes_max, rebalances };
         self.nodes.push(NodeProcess::start(&setup));
     }
 

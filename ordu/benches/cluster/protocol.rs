@@ -22,6 +22,8 @@ pub(crate) struct Setup {
     pub is_observed: bool,
     /// The size limit for journals, if it is not the default.
     pub journal_bytes_max: Option<usize>,
+    /// Whether the node rebalances its children, without waiting for stable members.
+    pub rebalances: bool,
 }
 
 /// A request to a node process. The process answers each request before it reads the next one.
@@ -56,6 +58,12 @@ pub(crate) enum Request {
     Start { count: usize, concurrency: usize },
     /// Start `count` children with 1 kB of state each, which rebalancing does not move.
     StartStateful { count: usize },
+    /// Pause rebalancing, and start `count` named children with 1 kB of state each.
+    StartMovable { count: usize },
+    /// Resume rebalancing, and call the `count` children of [`Request::StartMovable`] in turn until
+    /// the cluster has converged. The answer has the moves per second, and the share of calls that
+    /// failed or took more than a second.
+    Rebalance { count: usize },
     /// Start a child with 1 kB of state on this node, and change its state by `count` calls.
     CallStateful { count: usize, has_copy: bool },
     /// Call a child on the node `to` every 5 ms. The answer has the number of calls, and the share

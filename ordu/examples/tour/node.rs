@@ -155,7 +155,7 @@ async fn start(setup: &Setup) -> Result<(Node, FaultControl), Failure> {
     let mut builder = Node::builder(&setup.node)
         .cluster(CLUSTER)
         .kind::<Child>()
-        .rebalance(Rebalance::Active { at_once: 500, stable_for: Duration::from_secs(1) })
+        .rebalance(Rebalance::Active { stable_for: Duration::from_secs(1) })
         .seeds(setup.seeds.clone())
         .transport(Arc::new(transport))
         .runtime(net);

@@ -203,7 +203,7 @@ async fn children_wait_for_min_members() {
 
 #[tokio::test]
 async fn children_move_to_a_new_node() {
-    let moving = Rebalance::Active { at_once: 4, stable_for: Duration::from_millis(200) };
+    let moving = Rebalance::Active { stable_for: Duration::from_millis(200) };
     let node_builder = |id| node_builder(id).rebalance(moving);
     let a = started(node_builder("a")).await;
     let supervisor = a.supervisor("default");

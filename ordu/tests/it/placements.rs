@@ -115,7 +115,7 @@ async fn built_in_and_custom_strategies_place_children() {
 async fn moves_can_be_paused_and_are_recorded() {
     use ordu::placement::Rebalance;
 
-    let rebalance = Rebalance::Active { at_once: 5, stable_for: Duration::from_millis(50) };
+    let rebalance = Rebalance::Active { stable_for: Duration::from_millis(50) };
     let node_builder = |id: &str| node_builder(id).rebalance(rebalance);
     let a = started(node_builder("a")).await;
     let supervisor = a.supervisor("default");

@@ -76,7 +76,7 @@ impl Invariant for RingDecidesPlacement {
             && let Message::ChunkRequest(chunk) = &envelope.message
         {
             self.moves.insert((context.host, chunk.child));
-        } else if let Output::Event(Event::MoveAborted { child, next: Some(next), .. }) = output {
+        } else if let Output::Event(Event::MoveAborted { child, next, .. }) = output {
             self.assignments.extend(Host::of(next).map(|next| (next, *child)));
         }
         let Output::Start(start) = output else { return Ok(()) };

@@ -184,8 +184,7 @@ impl Tuning {
 
     /// Returns the rule for children that run on another node than the preferred one.
     pub(crate) fn rebalance(&self) -> Rebalance {
-        self.moves.map_or(Rebalance::Passive, |(at_once, stable_for_ms)| Rebalance::Active {
-            at_once,
+        self.moves.map_or(Rebalance::Passive, |(_, stable_for_ms)| Rebalance::Active {
             stable_for: Duration::from_millis(stable_for_ms),
         })
     }
@@ -204,6 +203,7 @@ impl Tuning {
         config.max_children = self.max_children;
         config.has_store = self.has_store;
         config.rebalance = self.rebalance();
+        config.moves_at_once = self.moves.map_or(config.moves_at_once, |(at_once, _)| at_once);
         if let Some(leases) = self.leases {
             config.voters = Some(leases.voters());
             config.voter_store = VoterStore::Empty;

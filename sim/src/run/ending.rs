@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Node, NodeId, Reply};
+use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Node, NodeId, Reply, StateLoss};
 
 use crate::World;
 use crate::host::Host;
@@ -216,10 +216,11 @@ impl PlanRun<'_> {
         let most = if is_pushed { LEAVE_TIMEOUT } else { REQUEST_TIMEOUT };
         self.world.run_until(most, |world| world.reply(leave).is_some());
         let reply = self.world.reply(leave);
-        // Only a child that cannot run on another node may lose its state.
+        // Only a child that fails, or that cannot run on another node, may lose its state.
         let runs_without_state = self.world.events()[earlier_events..].iter().any(|(.., event)| {
-            let Event::StateLost { child: Some(child), .. } = event else { return false };
-            self.world.running_child(*child).iter().any(|host| core.hosts.contains(host))
+            let Event::StateLost { child: Some(child), reason, .. } = event else { return false };
+            *reason != StateLoss::Failed
+                && self.world.running_child(*child).iter().any(|host| core.hosts.contains(host))
         });
         let has_left =
             matches!(reply, Some(Reply::Leave(Ok(()) | Err(LeaveError::StateLost { .. }))));

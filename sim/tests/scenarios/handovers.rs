@@ -3,21 +3,23 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
+use ordu_core::limits::{CHUNK_BYTES_MAX, LOSER_STATE_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::message::Message;
-use ordu_core::placement::Rebalance;
+use ordu_core::placement::{Cordon, Rebalance};
 use ordu_core::wire::encode;
 use ordu_core::{
-    Blob, ChildId, ChildSpec, Command, Copies, Delay, Event, LeaveError, Reply, StartReason,
-    StateLoss,
+    Blob, ChildId, ChildSpec, Command, Copies, Delay, Domain, Event, LeaveError, Mode, Quorum,
+    Reply, StartReason, StateLoss,
 };
-use ordu_sim::{Behaviour, Host, Model, N1, N2, N3, Starting, World, WorldBuilder, named, seeds};
+use ordu_sim::{
+    Behaviour, Host, Model, N1, N2, N3, Starting, World, WorldBuilder, name, named, scope, seeds,
+};
 
 use crate::drift::run_until_voters_grant;
 use crate::dropped_messages::dropping_nodes;
-use crate::{CONVERGENCE, LONG, SHORT, home, start_children};
+use crate::{CONVERGENCE, LONG, SHORT, home, others, start_children};
 
-/// Longer than the time after which a leaving node discards a state.
+/// The default timeout of a leave.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts `count` counters of `kind`. The counter with the name `n` has the total `n + 1`.
@@ -87,7 +89,8 @@ pub(crate) fn losses(world: &World) -> Vec<StateLoss> {
 
 fn with_rebalancing(builder: WorldBuilder) -> WorldBuilder {
     builder.configure(|_, config| {
-        config.rebalance = Rebalance::Active { at_once: 4, stable_for: Duration::from_secs(1) };
+        config.moves_at_once = 4;
+        config.rebalance = Rebalance::Active { stable_for: Duration::from_secs(1) };
     })
 }
 
@@ -226,7 +229,10 @@ fn leave_reports_states_that_do_not_arrive() {
         let mut world = World::builder(seed, 2).machines(dropping_nodes(is_chunk)).joined();
         let child = start_counters(&mut world, "counter", 1)[0];
         let source = home(&world, child);
+        let began = world.now();
         assert_eq!(leave(&mut world, source), Err(LeaveError::StateLost { children: 1 }));
+        assert!((27..30).contains(&world.now().since(began).as_secs()), "seed {seed}");
+        world.run_for(LONG);
         assert_eq!((losses(&world), total(&world, child)), (vec![StateLoss::TimedOut], 0));
     }
 }
@@ -253,7 +259,7 @@ fn last_member_leaves_at_once() {
         let mut world = World::new(seed, 1);
         start_counters(&mut world, "counter", 1);
         let began = world.now();
-        assert_eq!(leave(&mut world, N1), Ok(()));
+        assert_eq!(leave(&mut world, N1), Err(LeaveError::StateLost { children: 1 }));
         assert!(world.now().since(began) < SHORT);
         assert_eq!(losses(&world), [StateLoss::NoEligibleMember]);
     }
@@ -285,16 +291,128 @@ fn with_unreliable_chunks(builder: WorldBuilder) -> WorldBuilder {
     builder.machines(dropping_nodes(|message| DROPS_CHUNKS.get() && is_chunk(message)))
 }
 
-/// Moves a counter with the total 1, and withholds this state until the counter has counted to 10
-/// on its next node.
+#[test]
+fn child_waits_for_a_stalled_state_while_its_source_is_up() {
+    for seed in seeds(4) {
+        let mut world = with_unreliable_chunks(World::builder(seed, 3)).joined();
+        let children = start_counters(&mut world, "counter", 1);
+        DROPS_CHUNKS.set(true);
+        let request =
+            world.request_within(home(&world, children[0]), Command::Leave, LEAVE_TIMEOUT);
+        world.run_for(Duration::from_secs(20));
+        assert_eq!(world.running_child(children[0]), [], "seed {seed}");
+        DROPS_CHUNKS.set(false);
+        assert_eq!(world.answer(request), Reply::Leave(Ok(())), "seed {seed}");
+        assert_intact(&world, &children);
+    }
+}
+
+#[test]
+fn leave_waits_for_a_member_that_can_run_its_children() {
+    for seed in seeds(4) {
+        let mut world = World::builder(seed, 3).unsupported(N2, "counter").absent(N3).joined();
+        world.run_for(LONG);
+        let children = start_counters(&mut world, "counter", 3);
+        let request = world.request_within(N1, Command::Leave, LEAVE_TIMEOUT);
+        world.run_for(Duration::from_secs(20));
+        world.start(N3);
+        assert_eq!(world.answer(request), Reply::Leave(Ok(())), "seed {seed}");
+        assert_intact(&world, &children);
+    }
+}
+
+/// The whole leave takes longer than its timeout.
+#[test]
+fn leave_moves_few_children_at_once_for_as_long_as_it_makes_progress() {
+    for seed in seeds(4) {
+        let slow = Behaviour::counter().stopping_in(Duration::from_secs(4));
+        let builder = World::builder(seed, 2).kind("slow", slow).absent(N2);
+        let mut world = builder.configure(|_, config| config.moves_at_once = 2).joined();
+        world.run_for(LONG);
+        let children = start_counters(&mut world, "slow", 20);
+        world.start(N2);
+        assert!(world.run_until(LONG, World::all_know_each_other));
+        let request = world.request_within(N1, Command::Leave, LEAVE_TIMEOUT);
+        world.run_for(Duration::from_secs(5));
+        assert_eq!(world.runs().iter().filter(|run| run.stop.is_some()).count(), 4, "seed {seed}");
+        assert_eq!(world.count(N2, "19", 0), Ok(20), "the last child answers; seed {seed}");
+        assert_eq!(world.answer(request), Reply::Leave(Ok(())), "seed {seed}");
+        assert_intact(&world, &children);
+    }
+}
+
+#[test]
+fn leave_reports_a_process_that_outlasts_its_grace_period() {
+    for seed in seeds(2) {
+        let stuck = Behaviour::counter().stopping_in(Duration::from_secs(6));
+        let mut world = World::builder(seed, 2).kind("stuck", stuck).joined();
+        let child = start_counters(&mut world, "stuck", 1)[0];
+        let source = home(&world, child);
+        assert_eq!(leave(&mut world, source), Err(LeaveError::StateLost { children: 1 }));
+        assert_eq!(losses(&world), [StateLoss::Failed], "seed {seed}");
+    }
+}
+
+/// The node leaves between the stop of its loser and the merge.
+#[test]
+fn leave_waits_until_its_loser_is_merged() {
+    thread_local! {
+        static DROPS_LOSERS: Cell<bool> = const { Cell::new(false) };
+    }
+    let drops = |message: &Message| DROPS_LOSERS.get() && matches!(message, Message::LoserState(_));
+    for seed in seeds(4) {
+        let mut world = World::builder(seed, 2).machines(dropping_nodes(drops)).joined();
+        world.partition(&[N1], &[N2]);
+        world.run_for(LONG);
+        for host in [N1, N2] {
+            world.start_child(host, named("counter", "0")).unwrap();
+            assert_eq!(world.count(host, "0", 1), Ok(1));
+        }
+        DROPS_LOSERS.set(true);
+        world.heal();
+        world.run_for(LONG);
+        let loser = world.runs().iter().find(|run| run.ended.is_some()).unwrap().host;
+        let request = world.request_within(loser, Command::Leave, LEAVE_TIMEOUT);
+        world.run_for(SHORT);
+        DROPS_LOSERS.set(false);
+        assert_eq!(world.answer(request), Reply::Leave(Ok(())), "seed {seed}");
+        assert_eq!(world.count(others(&world, loser)[0], "0", 0), Ok(2), "seed {seed}");
+    }
+}
+
+#[test]
+fn state_outlives_a_lost_quorum() {
+    for seed in seeds(4) {
+        let builder = World::builder(seed, 2).configure(|_, config| {
+            config
+                .modes
+                .insert(Domain::Supervisor(scope()), Mode::Stopping(Quorum::Static { size: 2 }));
+        });
+        let mut world = builder.joined();
+        let children = start_counters(&mut world, "counter", 4);
+        world.partition(&[N1], &[N2]);
+        world.run_for(LONG);
+        assert_eq!(world.running_child(children[0]), [], "seed {seed}");
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        assert_intact(&world, &children);
+    }
+}
+
+/// Stops a counter with the total 1 for a move, and cuts its source off until the counter has
+/// counted to 10 on its next node.
 fn move_with_late_state(world: &mut World) -> ChildId {
     let child = start_counters(world, "counter", 1)[0];
-    let source = home(world, child);
+    let (source, rest) = (home(world, child), others(world, home(world, child)));
     DROPS_CHUNKS.set(true);
-    world.request_within(source, Command::Leave, LEAVE_TIMEOUT);
+    world.request_within(source, Command::Leave, 4 * LEAVE_TIMEOUT);
+    world.run_for(SHORT);
+    world.partition(&[source], &rest);
     assert!(world.run_until(LONG, |world| world.runs_of(child).len() == 2));
     assert_eq!(world.count(home(world, child), "0", 10), Ok(10), "seed {}", world.seed());
     DROPS_CHUNKS.set(false);
+    world.heal();
     world.run_for(LONG);
     child
 }
@@ -337,6 +455,59 @@ impl Model for Ballast {
     fn state(&self) -> Option<Vec<u8>> {
         Some(self.0.clone())
     }
+
+    fn merge(&mut self, state: &[u8]) {
+        self.0.extend(state);
+    }
+}
+
+fn ballast(bytes: usize) -> ChildSpec {
+    ChildSpec::new(Ballast::KIND, Blob::from(encode(&bytes)))
+}
+
+#[test]
+fn large_state_of_a_loser_reaches_the_winner_in_chunks() {
+    for seed in seeds(2) {
+        let mut world = World::builder(seed, 2).model::<Ballast>().joined();
+        let bytes = LOSER_STATE_BYTES_MAX + 1;
+        let spec = ChildSpec { name: Some((scope(), name("large"))), ..ballast(bytes) };
+        let child = world.start_child(N1, spec).unwrap().child;
+        world.partition(&[N1], &[N2]);
+        world.run_for(LONG);
+        assert_eq!(world.running_child(child).len(), 2, "seed {seed}");
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
+        let merged = world.models::<Ballast>("large")[0].1.0.len();
+        assert_eq!((merged, losses(&world)), (2 * bytes, vec![]), "seed {seed}");
+    }
+}
+
+/// The first start after the undone move fails, and the second one still receives the state.
+#[test]
+fn oversized_state_tries_to_move_once_for_each_drain() {
+    for seed in seeds(1) {
+        let leased = run_until_voters_grant(oversized_world(seed).exclusive(3));
+        for mut world in [oversized_world(seed).joined(), leased] {
+            let child = world.start_child(N1, ballast(STATE_BYTES_MAX + 1)).unwrap().child;
+            world.run_until_converged(LONG);
+            let host = home(&world, child);
+            for runs in [2, 3] {
+                let cordon = Some(Cordon::Drained);
+                world.request(host, Command::SetCordon { node: host.id(), cordon });
+                world.run_for(LONG);
+                world.run_until_converged(CONVERGENCE);
+                let reasons = Vec::from_iter(world.runs_of(child).iter().map(|run| run.reason));
+                assert_eq!(reasons[1..], vec![Some(StartReason::Resumed); runs - 1], "seed {seed}");
+                assert_eq!((home(&world, child), losses(&world)), (host, vec![]), "seed {seed}");
+                assert_eq!(world.node(host).unwrap().oversized(scope()).count(), 1);
+            }
+        }
+    }
+}
+
+fn oversized_world(seed: u64) -> WorldBuilder {
+    World::builder(seed, 3).model::<Ballast>().kind(Ballast::KIND, Behaviour::fails_on(&[2]))
 }
 
 #[test]
@@ -346,10 +517,7 @@ fn states_move_in_chunks_up_to_the_limit() {
         world.run_for(LONG);
         let (max, bytes) = (STATE_BYTES_MAX, STATE_BYTES_MAX + 1);
         let lengths = [0, 1, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX + 1, max, bytes];
-        let children = lengths.map(|length| {
-            let spec = ChildSpec::new(Ballast::KIND, Blob::from(encode(&length)));
-            world.start_child(N1, spec).unwrap().child
-        });
+        let children = lengths.map(|bytes| world.start_child(N1, ballast(bytes)).unwrap().child);
         world.start(N2);
         assert!(world.run_until(LONG, World::all_know_each_other));
         assert_eq!(leave(&mut world, N1), Err(LeaveError::StateLost { children: 1 }));

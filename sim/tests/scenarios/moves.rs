@@ -14,7 +14,8 @@ const STABLE_FOR: Duration = Duration::from_secs(5);
 
 fn with_redistribution(seed: u64, hosts: u16, at_once: usize) -> WorldBuilder {
     World::builder(seed, hosts).configure(move |_, config| {
-        config.rebalance = Rebalance::Active { at_once, stable_for: STABLE_FOR };
+        config.moves_at_once = at_once;
+        config.rebalance = Rebalance::Active { stable_for: STABLE_FOR };
     })
 }
 
@@ -105,6 +106,21 @@ fn concurrent_moves_are_limited() {
     }
 }
 
+/// The next move does not wait for a heartbeat.
+#[test]
+fn pace_follows_finished_moves() {
+    for seed in seeds(2) {
+        let mut world = with_redistribution(seed, 2, 4).absent(N2).joined();
+        world.run_for(LONG);
+        start_children(&mut world, "ok", 200);
+        world.start(N2);
+        assert!(world.run_until(LONG, |world| 0 < world.load(N2)), "seed {seed}");
+        world.run_for(Duration::from_millis(500));
+        assert!(50 < world.load(N2), "seed {seed}");
+        assert_eq!(world.plan_moves(N1, None), [], "seed {seed}");
+    }
+}
+
 #[test]
 fn children_that_stay_move_only_on_leave() {
     for seed in seeds(5) {
@@ -158,7 +174,8 @@ fn full_cluster_converges() {
         let mut world = World::builder(seed, 3)
             .configure(|_, config| {
                 config.max_children = Some(10);
-                config.rebalance = Rebalance::Active { at_once: 2, stable_for: STABLE_FOR };
+                config.moves_at_once = 2;
+                config.rebalance = Rebalance::Active { stable_for: STABLE_FOR };
             })
             .joined();
         let children = start_children(&mut world, "ok", 30);
@@ -186,7 +203,8 @@ fn unannounced_room_delays_convergence() {
     for seed in seeds(5) {
         let mut world = World::builder(seed, 3)
             .configure(|host, config| {
-                config.rebalance = Rebalance::Active { at_once: 1, stable_for: STABLE_FOR };
+                config.moves_at_once = 1;
+                config.rebalance = Rebalance::Active { stable_for: STABLE_FOR };
                 config.max_children = (host == N1).then_some(1);
             })
             .joined();
@@ -219,7 +237,8 @@ fn unannounced_majority_delays_convergence() {
 fn leases_on_a_full_node_do_not_delay_moves() {
     for seed in seeds(5) {
         let builder = World::builder(seed, 4).exclusive(3).absent(N4).configure(|host, config| {
-            config.rebalance = Rebalance::Active { at_once: 100, stable_for: STABLE_FOR };
+            config.moves_at_once = 100;
+            config.rebalance = Rebalance::Active { stable_for: STABLE_FOR };
             config.max_children = Some(21);
             config.kinds.retain(|_| host == N1 || host == N4);
         });
@@ -239,7 +258,8 @@ fn changes_of_capacity_do_not_delay_moves() {
     for seed in seeds(5) {
         let mut world = World::builder(seed, 4)
             .configure(|host, config| {
-                config.rebalance = Rebalance::Active { at_once: 100, stable_for: STABLE_FOR };
+                config.moves_at_once = 100;
+                config.rebalance = Rebalance::Active { stable_for: STABLE_FOR };
                 config.kinds = vec![if host == N4 { "echo" } else { "ok" }.to_owned()];
                 config.max_children = (host == N4).then_some(1);
             })
@@ -262,7 +282,8 @@ fn children_avoid_a_node_that_is_often_full() {
     for seed in seeds(5) {
         let mut world = World::builder(seed, 3)
             .configure(|host, config| {
-                config.rebalance = Rebalance::Active { at_once: 100, stable_for: STABLE_FOR };
+                config.moves_at_once = 100;
+                config.rebalance = Rebalance::Active { stable_for: STABLE_FOR };
                 config.max_children = (host == N3).then_some(1);
             })
             .absent(N3)
@@ -287,7 +308,8 @@ fn losers_of_name_conflicts_do_not_move() {
     let stable_for = Duration::from_millis(100);
     for seed in seeds(5) {
         let builder = World::builder(seed, 3).configure(move |_, config| {
-            config.rebalance = Rebalance::Active { at_once: 100, stable_for };
+            config.moves_at_once = 100;
+            config.rebalance = Rebalance::Active { stable_for };
         });
         let mut world = builder.joined();
         world.partition(&[N1], &[N2, N3]);

@@ -301,7 +301,8 @@ fn randomly_placed_starts_do_not_delay_rebalancing() {
         let builder = World::builder(seed, 4).exclusive(1).unsupported(N1, "ok").absent(N4);
         let mut world = run_until_voters_grant(builder.configure(|_, config| {
             let stable_for = Duration::from_secs(5);
-            config.rebalance = Rebalance::Active { at_once: 10, stable_for };
+            config.moves_at_once = 10;
+            config.rebalance = Rebalance::Active { stable_for };
         }));
         let distant = Network { delay: Duration::from_millis(20), ..Network::lan() };
         for host in [N2, N3, N4] {
@@ -327,7 +328,8 @@ fn new_member_relieves_overloaded_members() {
     for seed in seeds(3) {
         let mut world = World::builder(seed, 3)
             .configure(|_, config| {
-                config.rebalance = Rebalance::Active { at_once: 2, stable_for: STABLE_FOR };
+                config.moves_at_once = 2;
+                config.rebalance = Rebalance::Active { stable_for: STABLE_FOR };
             })
             .absent(N3)
             .joined();

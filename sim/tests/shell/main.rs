@@ -14,6 +14,7 @@ mod items;
 #[path = "../scenarios/kept_seeds.rs"]
 mod kept_seeds;
 mod mail;
+mod moves;
 mod plans;
 mod releases;
 mod replays;

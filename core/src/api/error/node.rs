@@ -15,8 +15,9 @@ use crate::types::{MemberId, NodeId};
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaveError {
-    /// The deadline passed, and the node has stopped anyway. Other nodes take over the remaining
-    /// children once they consider this node down.
+    /// The leave made no progress within its timeout, and the node has stopped anyway. The states
+    /// of the remaining children are lost. Other nodes take over these children once they consider
+    /// this node down.
     #[error(
         "the node has stopped, and its children start on other nodes; unfinished: {}",
         unfinished_steps(*remaining, unaware, unshared)
@@ -31,8 +32,8 @@ pub enum LeaveError {
         unshared: Vec<NodeId>,
     },
     /// The node has left, but the remaining members did not receive the states of some children.
-    /// [`Event::StateLost`](crate::Event::StateLost) gives the reason for each child. If no other
-    /// member remains, the node does not return this error.
+    /// [`Event::StateLost`](crate::Event::StateLost) gives the reason for each child. The last
+    /// member of a cluster also returns this error, if one of its children has a state.
     #[error("the node has left, but {children} children lost their state; the log has the reasons")]
     StateLost {
         /// Number of children that lost their state.

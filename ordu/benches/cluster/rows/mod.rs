@@ -32,7 +32,8 @@ pub(crate) struct Row {
 type ReportRow<'a> = &'a mut dyn FnMut(Row);
 
 /// The groups of measurements.
-const GROUPS: [&str; 6] = ["messages", "children", "states", "names", "channels", "rotation"];
+const GROUPS: [&str; 7] =
+    ["messages", "children", "states", "rebalancing", "names", "channels", "rotation"];
 
 /// The default number of names in a measurement.
 const COUNT: usize = 10_000;
@@ -54,6 +55,9 @@ pub(crate) fn measure(groups: &[String], mut report: impl FnMut(Row)) {
     if is_chosen("states") {
         states::moves(&mut report);
         states::copies(&mut report);
+    }
+    if is_chosen("rebalancing") {
+        states::rebalancing(&mut report);
     }
     if is_chosen("names") {
         names::on_one_node(&mut report);

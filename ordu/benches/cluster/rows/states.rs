@@ -1,7 +1,7 @@
 //! Measures moves of children with their states, and the cost of copies.
 
 use crate::process::Cluster;
-use crate::protocol::Request;
+use crate::protocol::{Answer, Request};
 use crate::rows::{COUNT, ReportRow, Row, mean_micros, traffic};
 
 fn row(work: &'static str, value: f64, unit: &'static str) -> Row {
@@ -19,6 +19,21 @@ pub(super) fn moves(report: ReportRow<'_>) {
     let bytes = (traffic(&mut cluster) - before) as f64 / COUNT as f64;
     report(row("move 10,000 children with 1 kB of state each to another node", millis, "ms"));
     report(row("… traffic for each child, in both directions", bytes, "bytes"));
+}
+
+/// Measures the rebalancing after a third node has joined, while one node calls all children.
+pub(super) fn rebalancing(report: ReportRow<'_>) {
+    let (mut cluster, count) = (Cluster::start_rebalancing(2), 10 * COUNT);
+    cluster.nodes[0].call(&Request::StartMovable { count });
+    cluster.await_converged();
+    cluster.join();
+    cluster.await_converged();
+    let answer = cluster.nodes[0].call(&Request::Rebalance { count });
+    let Answer::Measured { value, lost } = answer else { panic!("unexpected answer {answer:?}") };
+    let work = "rebalance 100,000 children with 1 kB of state to a third node, 5,000 calls/s";
+    report(Row { target: "≥ 2,000", ..row(work, value, "children/s") });
+    let work = "… calls that fail or take more than 1 s";
+    report(Row { target: "0", ..row(work, lost * 1e6, "per million") });
 }
 
 /// Measures local calls that change a state, without a copy and with a copy before each reply.
