@@ -282,7 +282,9 @@ impl Effects {
         if let Event::StateMoved { number, .. } = &event {
             self.moving_messages.remove(number);
         }
-        if let Event::StateLost { number, .. } = &event
+        // The unread messages of a process still move if it has failed to hand over its state.
+        if let Event::StateLost { number, reason, .. } = &event
+            && *reason != ordu_core::StateLoss::Failed
             && let Some(count) = self.moving_messages.remove(number)
         {
             self.node.record_dropped_messages(*number, count);

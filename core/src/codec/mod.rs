@@ -45,13 +45,17 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     decode_whole::<T, FRAME_BYTES_MAX>(bytes, FRAME_BYTES_MAX)
 }
 
-/// Like [`decode`], but for the state of a process, which can have up to [`STATE_BYTES_MAX`] bytes.
-/// An invalid length prefix in `bytes` makes the decoder allocate at most 256 MiB.
+/// Like [`decode`], but for the state of a process. An invalid length prefix in `bytes` makes the
+/// decoder allocate at most 256 MiB, or 2 GiB if `bytes` exceed [`STATE_BYTES_MAX`]. Such a large
+/// state never comes from a peer: its child could not move, and resumes on the same node.
 ///
 /// # Errors
 ///
-/// Fails if `bytes` exceed the limit, do not encode a `T`, or have trailing data.
+/// Fails if `bytes` do not encode a `T`, or have trailing data.
 pub fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
+    if STATE_BYTES_MAX < bytes.len() {
+        return decode_whole::<T, 0x7fff_ffff>(bytes, usize::MAX);
+    }
     // The memory limit is 16 times the input limit, because one byte can decode to a 16-byte
     // `u128`.
     decode_whole::<T, { 16 * STATE_BYTES_MAX }>(bytes, STATE_BYTES_MAX)

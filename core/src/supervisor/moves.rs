@@ -29,6 +29,7 @@ use crate::supervisor::loads::{ChildLocation, Loads};
 use crate::supervisor::place::describe_candidates;
 use crate::supervisor::runs::{AfterStop, RunPhase};
 use crate::supervisor::{Context, Supervisor};
+use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Map, NodeId, Scope, Set, Time, hash64};
 use crate::wire::entry::{DeletionReason, SharedKey};
 
@@ -224,6 +225,7 @@ impl Supervisor {
         } else {
             matches!(instance.phase, RunPhase::Running | RunPhase::Waiting { .. })
                 && !is_in_conflict
+                && instance.own_state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX)
                 && self.has_target(context, instance.key)
         };
         if can_move {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use ordu::{
-    CallError, CallFailure, ChildSpec, Context, Event, ExitReason, Incoming, MemberStatus,
-    NameEvent, Node, NodeBuilder, Process, Replicas, RequestError, Restart, Role, StartChildError,
-    StartError, StartReason, State, ValueChange, WriteError,
+    CallError, CallFailure, ChildSpec, Context, Event, ExitReason, Incoming, LeaveError,
+    MemberStatus, NameEvent, Node, NodeBuilder, Process, Replicas, RequestError, Restart, Role,
+    StartChildError, StartError, StartReason, State, ValueChange, WriteError,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -86,6 +86,15 @@ pub(crate) async fn wait_until(what: &str, mut is_so: impl AsyncFnMut() -> bool)
     }
 }
 
+/// Lets the nodes leave in turn. The last one loses the states of the remaining children.
+async fn leave_all<const N: usize>(nodes: [Node; N]) {
+    for (node, later) in nodes.iter().zip((0..N).rev()) {
+        let left = node.leave().await;
+        let is_lost = matches!(left, Err(LeaveError::StateLost { .. }));
+        assert!(left.is_ok() || is_lost && later == 0, "{left:?}");
+    }
+}
+
 #[tokio::test]
 async fn named_child_can_be_called_from_every_node() {
     let [a, b, c] = three_nodes().await;
@@ -137,9 +146,7 @@ async fn named_child_can_be_called_from_every_node() {
         let call = names.call::<Counter>("cart/7", &CounterMessage::StartCause);
         assert_eq!(call.await, Err(CallError::NotFound));
     }
-    for node in [a, b, c] {
-        node.leave().await.unwrap();
-    }
+    leave_all([a, b, c]).await;
 }
 
 /// B139. The handle of a child remains valid after a restart, but the id of its old process does
@@ -176,7 +183,7 @@ async fn panicked_child_restarts_but_finished_child_does_not() {
     let error = supervisor.start_child(ChildSpec::new::<Counter>(&None)).await.map(|_| ());
     let reason = "missing initial value".to_owned();
     assert_eq!(error, Err(StartChildError::Failed { reason }));
-    a.leave().await.unwrap();
+    leave_all([a]).await;
 }
 
 /// B136. A process that does not stop by itself is stopped by force.
@@ -194,7 +201,7 @@ async fn call_to_hanging_process_times_out() {
 
     // The process still hangs, so it is stopped after its grace period.
     child.terminate().await.unwrap();
-    a.leave().await.unwrap();
+    leave_all([a]).await;
 }
 
 #[tokio::test]
@@ -220,9 +227,7 @@ async fn children_of_departed_node_start_elsewhere() {
     }
     a.wait_converged().timeout(TIMEOUT).await.unwrap();
     assert_eq!(supervisor.count(), 30);
-    for node in [a, b] {
-        node.leave().await.unwrap();
-    }
+    leave_all([a, b]).await;
 }
 
 #[tokio::test]
@@ -246,9 +251,7 @@ async fn children_of_crashed_node_start_elsewhere() {
     }
     let down = a.members().into_iter().find(|member| member.node == *c.id()).unwrap();
     assert_eq!(down.status, MemberStatus::Down);
-    for node in [a, b] {
-        node.leave().await.unwrap();
-    }
+    leave_all([a, b]).await;
 }
 
 #[tokio::test]
@@ -285,9 +288,7 @@ async fn names_of_unsupervised_process_end_with_it() {
         wait_until("the names to be released", async || node.registry("tools").count() == 0).await;
         assert_eq!(node.registry("tools").lookup("echo"), None);
     }
-    for node in [a, b, c] {
-        node.leave().await.unwrap();
-    }
+    leave_all([a, b, c]).await;
 }
 
 /// B127. A node that has caught up with the token of a write shows this write.
@@ -308,9 +309,7 @@ async fn causal_token_makes_writes_visible_elsewhere() {
             }
         }
     }
-    for node in [a, b, c] {
-        node.leave().await.unwrap();
-    }
+    leave_all([a, b, c]).await;
 }
 
 /// * B69. A process holds the names that it gets through different nodes.
@@ -369,9 +368,7 @@ async fn names_and_groups_are_equal_on_every_node() {
     let members = c.groups("rooms").members("lobby").unwrap();
     let of_child = members.iter().find(|member| member.process == child.process()).unwrap();
     assert_eq!(&*of_child.metadata, b"a child");
-    for node in [a, b, c] {
-        node.leave().await.unwrap();
-    }
+    leave_all([a, b, c]).await;
 }
 
 #[tokio::test]
@@ -399,7 +396,7 @@ async fn client_can_start_and_call_children() {
     assert_eq!(cart.process().node(), a.id());
     let total = a.registry("default").call::<Counter>("cart/7", &CounterMessage::Add(0)).await;
     assert_eq!(total, Ok(CounterReply::Total(42)));
-    a.leave().await.unwrap();
+    leave_all([a]).await;
 }
 
 /// `ensure` returns the existing child with the name, even if the specification differs.

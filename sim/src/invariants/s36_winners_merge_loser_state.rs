@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::{Blob, Event, Input, Output, ProcessEvent, ProcessId, StopReason};
+use ordu_core::limits::LOSER_STATE_BYTES_MAX;
+use ordu_core::{Blob, Event, Input, Output, ProcessEvent, ProcessId, StateLoss, StopReason};
 
 use crate::host::Host;
 use crate::invariants::{CheckResult, Invariant, NodeContext, Promise};
@@ -61,11 +62,20 @@ impl Invariant for WinnersMergeLoserState {
                 self.discarded.remove(&key);
             }
         }
+        if let Output::Event(Event::StateLost {
+            number, reason: StateLoss::TooLarge { .. }, ..
+        }) = output
+        {
+            self.states.remove(&(context.host, context.incarnation, *number));
+        }
         let Output::Event(Event::Merged { winner, loser }) = output else { return Ok(()) };
         let Some(state) = self.states.get(&(context.host, context.incarnation, *loser)) else {
             return Ok(());
         };
-        if self.merged.contains(&(winner.clone(), state.clone())) {
+        // The winner fetches a large state after the release, as in a move.
+        let is_offered =
+            LOSER_STATE_BYTES_MAX < state.len() && context.node.kept_states().next().is_some();
+        if is_offered || self.merged.contains(&(winner.clone(), state.clone())) {
             return Ok(());
         }
         Err(format!(

@@ -44,9 +44,17 @@ struct Run {
 
 impl MovedStatesArrive {
     /// Returns whether the run has left a state that has not arrived, and is not reported as lost.
-    fn is_open(&self, run: &Run) -> bool {
+    /// The state need not arrive if the child has ended, or if the node has it on its disk.
+    fn is_open(&self, context: &NodeContext<'_>, run: &Run) -> bool {
+        let is_needed = || {
+            let spec = context.node.spec(run.child.0, run.child.1);
+            spec.is_some_and(|spec| spec.copies.is_none() || !context.config.has_store)
+        };
         let is_due = |(hash, _)| !self.received.contains(&(run.child.1, hash));
-        run.is_moving && !run.is_reported && (run.has_failed || run.state.is_some_and(is_due))
+        run.is_moving
+            && !run.is_reported
+            && (run.has_failed || run.state.is_some_and(is_due))
+            && is_needed()
     }
 
     fn check_start(&mut self, context: &NodeContext<'_>, start: &Start) -> CheckResult {
@@ -160,12 +168,7 @@ impl Invariant for MovedStatesArrive {
             node.check_loss(context, *number, *reason)?;
         } else if let Output::Reply { reply: Reply::Leave(Ok(())), .. } = output {
             let node = &self.nodes[&key];
-            // A state on the node's disk is not lost.
-            let is_kept = |run: &Run| {
-                let spec = context.node.spec(run.child.0, run.child.1);
-                spec.is_none_or(|spec| spec.copies.is_some() && context.config.has_store)
-            };
-            let is_dropped = |run: &Run| self.is_open(run) && !is_kept(run);
+            let is_dropped = |run: &Run| self.is_open(context, run);
             if node.has_lost_on_leave || node.processes.values().any(is_dropped) {
                 return Err(format!("{host} leaves without an error, but a state has not arrived"));
             }
@@ -179,12 +182,11 @@ impl Invariant for MovedStatesArrive {
         let node = self.nodes.get(&(context.host, context.incarnation));
         let run = node.and_then(|node| node.processes.get(number));
         let Some(run @ &Run { child: (scope, child), .. }) = run else { return Ok(()) };
-        let is_needed = self.is_open(run) && context.node.spec(scope, child).is_some();
         let is_kept = || {
             context.node.kept_states().any(|kept| kept == run.child)
                 || context.node.oversized(scope).any(|(oversized, _)| oversized == child)
         };
-        if is_needed && (run.has_failed || !is_kept()) {
+        if self.is_open(context, run) && (run.has_failed || !is_kept()) {
             return Err(format!("{} drops the state of {child} in silence", context.host));
         }
         Ok(())

@@ -493,8 +493,9 @@ fn oversized_state_tries_to_move_once_for_each_drain() {
             world.run_until_converged(LONG);
             let host = home(&world, child);
             for runs in [2, 3] {
-                let cordon = Some(Cordon::Drained);
-                world.request(host, Command::SetCordon { node: host.id(), cordon });
+                for cordon in [Some(Cordon::Closed), Some(Cordon::Drained)] {
+                    world.request(host, Command::SetCordon { node: host.id(), cordon });
+                }
                 world.run_for(LONG);
                 world.run_until_converged(CONVERGENCE);
                 let reasons = Vec::from_iter(world.runs_of(child).iter().map(|run| run.reason));

@@ -319,7 +319,7 @@ fn model_processes_follow_their_kind() {
     world.terminate(N1, slow.child).unwrap();
     let took = world.now().since(before);
     assert!(took >= Duration::from_millis(500) && took < Duration::from_millis(600), "{took:?}");
-    let stopped = ProcessEvent::Stopped { state: None, is_state_lost: false };
+    let stopped = ProcessEvent::Stopped { state: None, is_state_lost: true };
     let number = slow.process.number;
     assert!(take_inputs(&input_log, N1).contains(&Input::Process { number, event: stopped }));
 
