@@ -49,15 +49,16 @@ async fn boot(log: &Log) -> Cluster {
         let table = move |context: Context| {
             let threads = Arc::clone(&threads);
             async move {
-                let runs = context.take_state::<u64>().unwrap().unwrap_or(0) + 1;
+                let runs =
+                    context.take_state::<u64>().expect("the state is a number").unwrap_or(0) + 1;
                 let node = context.node().clone();
-                let name = format!("{runs}/{}", context.child_id().unwrap());
+                let name = format!("{runs}/{}", context.child_id().expect("a table is a child"));
                 node.registry("default")
                     .register(name, context.process_id().clone())
                     .await
                     .unwrap();
                 context.stopped().await;
-                let _thread = threads.acquire().await.unwrap();
+                let _thread = threads.acquire().await.expect("the semaphore stays open");
                 sleep(Duration::from_millis(60)).await;
                 context.set_state(&runs);
             }
@@ -65,20 +66,20 @@ async fn boot(log: &Log) -> Cluster {
         builder.kind::<Document>().kind_fn("table", table).rebalance(Rebalance::ACTIVE)
     });
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-    cluster.node(N1).cordon(&N2.id()).await.unwrap();
+    cluster.node(N1).cordon(&N2.id()).await.expect("n2 is a member");
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     cluster
 }
 
 async fn uncordon(cluster: &Cluster) {
-    cluster.node(N1).uncordon(&N2.id()).await.unwrap();
+    cluster.node(N1).uncordon(&N2.id()).await.expect("n1 is ready");
     cluster.pass(Duration::from_secs(1)).await;
 }
 
 async fn grow(node: &Node, name: &str, bytes: usize) -> usize {
     let spec = ChildSpec::new::<Document>(&());
-    let document = node.supervisor("default").ensure(name, spec).await.unwrap();
-    document.call(&bytes).await.unwrap()
+    let document = node.supervisor("default").ensure(name, spec).await.expect("the child starts");
+    document.call(&bytes).await.expect("the child answers")
 }
 
 /// All stops together take 9 s. That exceeds the grace period, and the timeout of the leave.
