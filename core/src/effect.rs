@@ -53,6 +53,8 @@ pub(crate) enum Effect {
     /// process lost a conflict over a child or name. The winner or the loser then dropped its
     /// claim, so the winner did not merge that state.
     Resume { number: u64 },
+    /// Start the new child `key` from the `state` of a child that has ended because of its name.
+    Inherit { key: ChildKey, state: Option<Blob> },
     /// The process `number` has won a conflict and merged the loser's state. The winner gets a
     /// higher epoch (run number) than all other processes that run the same child.
     Merged { number: u64 },

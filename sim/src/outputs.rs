@@ -62,6 +62,9 @@ impl World {
                 if let Event::Joined { member_id } = &event {
                     self.route(host, RouterInput::Joined(member_id.clone()));
                 }
+                if let Event::ChildReplaced { child, by } = event {
+                    self.oracle.children.handle_replaced(host, child, by);
+                }
                 self.observe_for_copies(&event);
                 self.events.push((self.now, host, event));
             }

@@ -60,6 +60,15 @@ pub enum Event {
         /// Local id of the process that lost the conflict.
         loser: u64,
     },
+    /// Another node has ended a child because its name was taken, and did not know that the child
+    /// ran on this node. A new child continues from the state of that process. It then wins the
+    /// name, or is merged into the holder of the name.
+    ChildReplaced {
+        /// The child that has ended.
+        child: ChildId,
+        /// The new child, which has the same specification.
+        by: ChildId,
+    },
     /// A child has moved. Its old process ran on this node, and its new process has received the
     /// state of the old process.
     StateMoved {

@@ -140,7 +140,8 @@ pub enum StopReason {
     Leaving,
     /// The child restarts, because a user requested it or its specification was replaced.
     Restarting,
-    /// Rebalancing moves the child and its state to another node.
+    /// Rebalancing moves the child and its state to another node. Rarely, the state moves to a
+    /// [new child](crate::Event::ChildReplaced) on this node.
     Moving,
     /// A child of this process has failed too often and is no longer restarted. The failure
     /// [escalates](crate::ChildSpec::escalates), so this process fails too.

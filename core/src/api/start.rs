@@ -70,6 +70,7 @@ pub enum StartReason {
     /// The process was stopped because it lost a conflict with another process for the same child
     /// or name. The conflict has since ended, for example because the winning process has stopped.
     /// The losing process now starts again from its final state. A process also resumes if it was
-    /// stopped for a move, but its state is too large.
+    /// stopped for a move, but its state is too large. A child that
+    /// [replaces](crate::Event::ChildReplaced) another one starts with this reason, too.
     Resumed,
 }

@@ -434,6 +434,5 @@ impl Node {
 
 /// Returns whether `error` means that the child has lost its name to another process or child.
 fn is_name_conflict(error: &StartChildError) -> bool {
-    let StartChildError::Ended { outcome } = error else { return false };
-    matches!(outcome, Outcome::MergedInto { .. } | Outcome::NameLost)
+    matches!(error, StartChildError::Ended { outcome } if outcome.is_name_conflict())
 }

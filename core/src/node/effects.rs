@@ -212,6 +212,9 @@ impl Node {
                     self.with_supervisor(|supervisor, context| supervisor.resume(context, number));
                 }
             }
+            Effect::Inherit { key, state } => {
+                self.with_supervisor(|supervisor, context| supervisor.inherit(context, key, state));
+            }
             Effect::Merged { number } => self.supervisor.handle_merged(number),
             Effect::GiveUp { number, failures, reason } => {
                 self.give_up(number, failures, reason);

@@ -159,3 +159,10 @@ pub enum Outcome {
         parent: ChildId,
     },
 }
+
+impl Outcome {
+    /// Returns whether the child has ended because another child or process holds its name.
+    pub(crate) fn is_name_conflict(&self) -> bool {
+        matches!(self, Self::MergedInto { .. } | Self::NameLost)
+    }
+}

@@ -218,7 +218,7 @@ impl Supervisor {
     /// should have passed the state to the winner.
     pub(super) fn loss_by_end(&self, key: &ChildKey) -> StateLoss {
         let outcome = self.child(key).and_then(|child| Some(&child.end.as_ref()?.outcome));
-        let has_lost = matches!(outcome, Some(Outcome::MergedInto { .. } | Outcome::NameLost));
+        let has_lost = outcome.is_some_and(Outcome::is_name_conflict);
         if has_lost { StateLoss::NotMerged } else { StateLoss::ChildEnded }
     }
 

@@ -134,7 +134,11 @@ impl Supervisor {
             }
             self.reconcile_nested(context, key);
             if let Some(number) = self.process_of(&key) {
-                self.stop_nested_first(context.now, number, StopReason::Terminated);
+                if end.outcome.is_name_conflict() {
+                    self.handle_name_end(context, number);
+                } else {
+                    self.stop_nested_first(context.now, number, StopReason::Terminated);
+                }
             }
         } else if let Some(parent) = self.ended_parent(&key)
             && (is_specified_here || self.process_of(&key).is_some())

@@ -26,6 +26,7 @@ mod nested;
 mod place;
 mod quarantine;
 mod recovery;
+mod replace;
 mod runs;
 mod saves;
 mod transfers;
@@ -336,6 +337,9 @@ impl Supervisor {
             self.keep_own_state(context, number);
             return self.drop_instance(number, DeletionReason::NoQuorum);
         }
+        if self.children.child(&instance.key).is_some_and(|child| child.end.is_some()) {
+            return self.replace(context, number);
+        }
         let mut instance = self.take(number).expect("the process is on this node");
         instance.reason = StartReason::Resumed;
         self.start_or_request_lease(context, number, instance);
@@ -600,7 +604,10 @@ impl Supervisor {
                 self.set_frozen(number, state);
             }
             // The process is already stopping, has stopped, or has not started yet.
-            (_, AfterStop::Frozen | AfterStop::Restarted | AfterStop::Failed) => (),
+            (
+                _,
+                AfterStop::Frozen | AfterStop::Replaced | AfterStop::Restarted | AfterStop::Failed,
+            ) => (),
         }
     }
 }

@@ -146,7 +146,7 @@ impl Supervisor {
         // have released the name. Skip the wait only if this node sees all members and runs the
         // name's holder. The child must also be younger than the failure timeout, and younger than
         // the last membership change. An older child may run in another cluster that this node is
-        // just discovering.
+        // just discovering. A wrong guess costs a restart, but no state: see `replace.rs`.
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let stable_for = context.now.since(context.membership.changed_at());

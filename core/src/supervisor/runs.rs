@@ -101,6 +101,8 @@ pub(crate) enum AfterStop {
     /// The process has lost a conflict. This node keeps the `Instance` until the winning process
     /// has merged this process's state.
     Frozen,
+    /// Another node has ended the child because of its name. A new child continues from the state.
+    Replaced,
     Restarted,
     /// The stop is handled as a failure of the child.
     Failed,
@@ -184,6 +186,16 @@ impl Supervisor {
             (RunPhase::Stopping { .. }, ProcessEvent::Started) => {}
             (RunPhase::Stopping { then: AfterStop::Removed(reason) }, event) => {
                 self.handle_stopped(context, number, reason, event);
+            }
+            (RunPhase::Stopping { then: AfterStop::Replaced }, event) => {
+                let has_exited = matches!(event, ProcessEvent::Exited { .. });
+                let state = self.take_final_state(number, event);
+                if has_exited {
+                    self.drop_instance(number, DeletionReason::Ended);
+                } else {
+                    self.change(number, |instance| instance.own_state = state);
+                    self.replace(context, number);
+                }
             }
             (RunPhase::Stopping { then: AfterStop::Failed }, _) => {
                 let reason = String::from("a nested child is in quarantine");
@@ -307,6 +319,16 @@ impl Supervisor {
     /// Claims the child `key` for this node, and starts its process. If the child needs a lease,
     /// requests the lease first.
     pub(super) fn claim(&mut self, context: &mut Context<'_>, key: ChildKey) {
+        let (number, instance) = self.new_instance(context, key);
+        self.start_or_request_lease(context, number, instance);
+    }
+
+    /// Returns the number and the record of the next process of the unclaimed child `key`.
+    pub(super) fn new_instance(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ChildKey,
+    ) -> (u64, Instance) {
         let (child, entry) = self.children.unclaimed_child(&key);
         let (reason, takeovers, moves) = child.succession();
         let is_exclusive = context.config.is_exclusive(key.0);
@@ -342,7 +364,7 @@ impl Supervisor {
             since: context.now,
             deferred_stop: None,
         };
-        self.start_or_request_lease(context, number, instance);
+        (number, instance)
     }
 
     /// Starts the process with the given `number`. If the process needs a lease, `until` is the

@@ -159,6 +159,11 @@ impl Invariant for MovedStatesArrive {
             && let Some(run) = node.processes.get(number)
         {
             self.received.insert((run.child.1, hash64(state)));
+        } else if let Output::Event(Event::ChildReplaced { child, by }) = output {
+            // The new child takes over the states of the old one.
+            let states = self.left.range((*child, 0)..=(*child, u64::MAX));
+            self.left.extend(states.map(|(_, state)| (*by, *state)).collect::<Vec<_>>());
+            node.processes.values_mut().for_each(|run| run.is_moving &= run.child.1 != *child);
         } else if let Output::Event(Event::StateMoved { child, number, .. }) = output {
             let is_missing = |(hash, _)| !self.received.contains(&(*child, hash));
             if node.processes.get(number).is_some_and(|run| run.state.is_none_or(is_missing)) {

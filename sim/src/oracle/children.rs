@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordu_core::message::ClaimKey;
 use ordu_core::{
-    ChildId, ChildSpec, Command, MemberStatus, MemberView, Name, ProcessEvent, Reply, Restart,
+    ChildId, ChildSpec, Command, MemberStatus, Name, NodeId, ProcessEvent, Reply, Restart,
     StartChildError, StopReason, ViewChange,
 };
 
@@ -35,8 +36,10 @@ pub(crate) struct ChildOracle {
     /// another process. The key `None` stands for all machines that the caller does not
     /// distinguish.
     holders: BTreeMap<(Option<Host>, Name), Option<ChildId>>,
-    /// Whether any node has ever considered another one down.
-    any_node_was_down: bool,
+    /// The nodes that another node has ever considered down.
+    were_down: BTreeSet<NodeId>,
+    /// The machine of each child that has started on only one, and was never told to stop.
+    homes: BTreeMap<ChildId, Option<Host>>,
     seen: BTreeSet<ChildId>,
 }
 
@@ -95,6 +98,7 @@ impl ChildOracle {
         event: &ProcessEvent,
     ) {
         let Some(child) = child else { return };
+        self.homes.entry(child).or_insert(Some(host)).take_if(|home| *home != host);
         if matches!(event, ProcessEvent::Stopped { .. })
             && self.stopping_without_quorum.remove(&child)
             && self.has_lost_name(child, host)
@@ -119,6 +123,7 @@ impl ChildOracle {
         reason: &StopReason,
         runs: &[Run],
     ) {
+        self.homes.extend(child.map(|child| (child, None)));
         if let (StopReason::NodeDown, Some(child)) = (reason, child)
             && self.has_lost_name(child, host)
         {
@@ -144,10 +149,20 @@ impl ChildOracle {
         let is_winner =
             |run: &&Run| Some(run.host) == winner && run.number == conflict.winner.number;
         let winner = runs.iter().rev().find(is_winner).and_then(|run| run.child);
-        if let Some(child) = child
+        // A child survives the loss of a name that is not in its specification.
+        if let (Some(child), ClaimKey::Name(_, name)) = (child, &conflict.claim_key)
+            && self.name_of(child) == Some(name)
             && winner != Some(child)
         {
             self.name_losers.insert(child);
+        }
+    }
+
+    /// Records that the new child `by` on `host` must run in place of `child`.
+    pub(crate) fn handle_replaced(&mut self, host: Host, child: ChildId, by: ChildId) {
+        self.name_losers.insert(child);
+        if let Some(Accepted { spec, .. }) = self.accepted.get(&child) {
+            self.accept(by, &spec.clone(), Some(host));
         }
     }
 
@@ -192,9 +207,10 @@ impl ChildOracle {
         change: &ViewChange,
         runs: impl Fn(ChildId) -> bool,
     ) {
-        if let ViewChange::Member { view, .. } = change {
-            let is_there = |view: &MemberView| view.status != MemberStatus::Down;
-            self.any_node_was_down |= !view.as_ref().is_some_and(is_there);
+        if let ViewChange::Member { node, view } = change
+            && view.as_ref().is_none_or(|view| view.status == MemberStatus::Down)
+        {
+            self.were_down.insert(node.clone());
         }
         if let ViewChange::Name { name, holder, .. } = change {
             let at = (host, name.clone());
@@ -253,12 +269,20 @@ impl ChildOracle {
         self.names.insert(child, name);
     }
 
+    /// Returns whether a node that may have claimed `child` was ever considered down.
+    fn may_be_lost(&self, child: ChildId) -> bool {
+        match self.homes.get(&child) {
+            Some(Some(home)) => self.were_down.contains(&home.id()),
+            Some(None) | None => !self.were_down.is_empty(),
+        }
+    }
+
     fn may_end(&self, child: ChildId, accepted: &Accepted) -> bool {
         let by_itself = match accepted.spec.restart {
             Restart::Permanent => false,
             Restart::Transient => self.finished.contains(&child),
             Restart::Temporary => {
-                self.any_node_was_down
+                self.may_be_lost(child)
                     || [&self.finished, &self.failed, &self.orphaned]
                         .iter()
                         .any(|ended| ended.contains(&child))

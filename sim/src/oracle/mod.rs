@@ -40,8 +40,8 @@ impl Oracle {
             return;
         }
         self.children.handle_answer(host, answered);
-        if let (Command::Register { scope, name, process, .. }, Reply::Write(Ok(_))) =
-            (&answered.command, &answered.reply)
+        if let Command::Register { scope, name, process, .. }
+        | Command::Unregister { scope, name, process } = &answered.command
         {
             self.names.handle_answer(now, answered, processes.is_running(process));
             let given = (*scope, name.clone(), process.clone());

@@ -40,10 +40,11 @@ pub(crate) struct NameOracle {
     visible: BTreeMap<(Host, Scope, Name), ProcessId>,
     /// Every registration that any reader has seen.
     read: BTreeSet<Registration>,
-    /// Every registration that a caller has asked to remove. Such a request may arrive late and
-    /// remove a newer registration of the same process, so the oracle expects nothing of it any
-    /// more.
+    /// The registrations that a caller has asked to remove. Such a request may arrive late, and
+    /// remove a registration that was requested after it.
     unregistered: BTreeSet<Registration>,
+    /// The number of requests to add or remove each registration that have not succeeded.
+    unsettled: BTreeMap<Registration, usize>,
     registered: u64,
     never_read: u64,
     latencies: Vec<Duration>,
@@ -59,22 +60,26 @@ impl NameOracle {
     /// Records a request. A registration is no longer expected once its removal is requested, even
     /// if the request fails.
     pub(crate) fn handle_request(&mut self, command: &Command) {
-        if let Command::Unregister { scope, name, process } = command {
-            let unregistered = (*scope, name.clone(), process.clone());
-            self.end(|held| *held == unregistered);
-            self.unregistered.insert(unregistered);
+        let Some(held) = registration_of(command) else { return };
+        let unsettled = self.unsettled.entry(held.clone()).or_default();
+        *unsettled += 1;
+        if let Command::Unregister { .. } = command {
+            self.end(|other| *other == held);
+            self.unregistered.insert(held);
+        } else if *unsettled == 1 {
+            self.unregistered.remove(&held);
         }
     }
 
     /// Records a reply. `runs` tells whether the registered process still runs.
     pub(crate) fn handle_answer(&mut self, now: Time, answered: &Answered, runs: bool) {
-        let (Command::Register { scope, name, process, .. }, Reply::Write(Ok(_))) =
-            (&answered.command, &answered.reply)
+        let (Some(held), Reply::Write(Ok(_))) =
+            (registration_of(&answered.command), &answered.reply)
         else {
             return;
         };
+        self.unsettled.entry(held.clone()).and_modify(|unsettled| *unsettled -= 1);
         // The process may stop, or lose the name again, before the reply arrives.
-        let held = (*scope, name.clone(), process.clone());
         if runs && !self.unregistered.contains(&held) {
             self.registered += 1;
             self.held.insert(held, Visibility { answered: now, is_stable: false });
@@ -166,6 +171,16 @@ impl NameOracle {
             stays
         });
     }
+}
+
+/// Returns the registration that `command` adds or removes.
+fn registration_of(command: &Command) -> Option<Registration> {
+    let (Command::Register { scope, name, process, .. }
+    | Command::Unregister { scope, name, process }) = command
+    else {
+        return None;
+    };
+    Some((*scope, name.clone(), process.clone()))
 }
 
 fn is_on(host: Host, held: &Registration) -> bool {

@@ -71,6 +71,8 @@ pub(crate) struct Records {
     /// When each host was last frozen, thawed, killed or stopped. An earlier request may be
     /// answered late.
     disturbed: BTreeMap<Host, Time>,
+    /// When the node of each host last died or stopped.
+    ended: BTreeMap<Host, Time>,
 }
 
 struct PendingRequest {
@@ -168,6 +170,9 @@ impl Ledger {
             NodeReport::Event(Event::MemberRetired { member_id }) => {
                 records.suspect(member_id.node())
             }
+            NodeReport::Event(Event::ChildReplaced { child, by }) => {
+                records.oracle.children.handle_replaced(host, *child, *by);
+            }
             // No other event changes what must hold.
             NodeReport::Event(_) => {}
             NodeReport::Name(event) => records.handle_name_event(host, event),
@@ -238,7 +243,7 @@ impl Ledger {
         let ProcessEnd { process, reason, .. } = end;
         self.log.note(format_args!("monitor {monitor} reports the end of {process}: {reason:?}"));
         let mut records = self.records();
-        let (open, _) = records.finish_request(monitor);
+        let open = records.finish_request(monitor);
         // A loser that resumes under its old id runs again.
         let still_runs = |run: &Run| run.ended.is_none() && run.started <= open.at;
         // After a split, a process can run although its node is considered down.
@@ -253,18 +258,21 @@ impl Ledger {
         self.log.note(format_args!("request {request_id} gets the reply {reply:?}"));
         let mut records = self.records();
         let now = records.now;
-        let (open, was_disturbed) = records.finish_request(request_id);
+        let open = records.finish_request(request_id);
         let (Some(reply), Some(command)) = (reply, open.command) else { return };
         let answered = Answered { command, reply };
         if !records.oracle.is_binding(open.host, &answered) {
             return;
         }
-        if let Command::Register { process, .. } = &answered.command {
+        if let Command::Register { process, .. } | Command::Unregister { process, .. } =
+            &answered.command
+        {
             let runs = records.is_running(process);
             records.oracle.names.handle_answer(now, &answered, runs);
         }
         // If the node died after its reply, no other node may know of the child.
-        if !was_disturbed || !matches!(answered.reply, Reply::Start(_)) {
+        let has_ended = records.ended.get(&open.host).is_some_and(|&at| open.at <= at);
+        if !has_ended || !matches!(answered.reply, Reply::Start(_)) {
             records.oracle.children.handle_answer(open.host, &answered);
         }
     }
@@ -286,13 +294,11 @@ impl Records {
         }
     }
 
-    /// Removes an open request, and checks its deadline. Also returns whether the node was
-    /// disturbed since the request.
-    fn finish_request(&mut self, request_id: u64) -> (PendingRequest, bool) {
+    /// Removes an open request, and checks its deadline.
+    fn finish_request(&mut self, request_id: u64) -> PendingRequest {
         self.tally.answers += 1;
         let open = self.open.remove(&request_id).expect("a request gets only one reply");
-        let was_disturbed = self.was_disturbed(&open);
-        if open.until + ANSWER_DELAY_MAX < self.now && !was_disturbed {
+        if open.until + ANSWER_DELAY_MAX < self.now && !self.was_disturbed(&open) {
             let (late, host) = (self.now.since(open.until), open.host);
             let reason =
                 format!("{} on {host} was answered {late:?} after its deadline", open.description);
@@ -301,7 +307,7 @@ impl Records {
                 None => self.record_violation(Class::Safety, "S46", reason),
             }
         }
-        (open, was_disturbed)
+        open
     }
 
     /// Records that `host` was frozen, thawed or stopped, which excuses late replies.
@@ -402,6 +408,7 @@ impl Records {
     fn end_all(&mut self, host: Host) {
         self.disturb(host);
         let now = self.now;
+        self.ended.insert(host, now);
         for run in self.runs.iter_mut().filter(|run| run.host == host) {
             run.ended.get_or_insert(now);
         }

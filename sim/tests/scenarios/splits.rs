@@ -113,24 +113,69 @@ fn long_partition_heals_as_union_of_clusters() {
 }
 
 /// After a heal, a node can learn of a new child before it sees the node that runs the child. If
-/// the child's name is taken, the node must not conclude that the child has never started.
+/// the child's name is taken, the node may end the child. Its process must not be terminated for
+/// that, whatever the wall clocks show.
 #[test]
-fn new_child_of_a_forgotten_node_is_not_terminated() {
-    for seed in seeds(10) {
+fn child_of_a_forgotten_node_is_not_terminated() {
+    for seed in seeds(12) {
+        let offset_ms = [60_000, -60_000, 0][(seed % 3) as usize];
         let forget = |_, config: &mut Config| config.forget_after = Duration::from_secs(30);
         let mut world = World::builder(seed, 4).configure(forget).joined();
         world.partition(&[N1, N2], &[N3, N4]);
+        for host in [N3, N4] {
+            world.set_wall_offset_ms(host, offset_ms);
+        }
         world.run_for(Duration::from_secs(90));
-        for number in 0..40 {
-            for host in [N1, N3] {
-                world.start_child(host, named("counter", &format!("name/{number}"))).unwrap();
+        let names: Vec<String> = (0..40).map(|number| format!("name/{number}")).collect();
+        for name in &names {
+            for (host, more) in [(N1, 1), (N3, 10)] {
+                world.start_child(host, named("counter", name)).unwrap();
+                assert_eq!(world.count(host, name, more), Ok(more), "seed {seed}");
             }
         }
+
+        // The sides meet at one link first.
+        world.heal_link(N1, N3);
+        world.run_for(LONG);
         world.heal();
         world.run_for(LONG * 2);
         world.run_until_converged(CONVERGENCE);
         let mut stops = world.runs().iter().map(|run| &run.stop);
         assert!(stops.all(|stop| *stop != Some(StopReason::Terminated)), "seed {seed}");
+        for name in &names {
+            assert_eq!(world.running_name(name).len(), 1, "{name}; seed {seed}");
+        }
+    }
+}
+
+/// A child runs on two nodes, and one of its processes loses the name to another child. That ends
+/// the child. The state of its second process must reach the winner, too.
+#[test]
+fn second_process_of_a_merged_child_is_merged_too() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed, 3);
+        world.partition(&[N1], &[N2, N3]);
+        world.run_for(LONG);
+        world.start_child(N1, named("counter", "cart")).unwrap();
+        world.run_for(SHORT);
+        let younger = world.start_child(N2, named("counter", "cart")).unwrap().child;
+        world.run_for(SHORT);
+        world.partition(&[N2], &[N3]);
+        world.run_for(LONG);
+        assert_eq!(world.running_child(younger), [N2, N3], "seed {seed}");
+        for (host, more) in [(N1, 1), (N2, 10), (N3, 100)] {
+            assert_eq!(world.count(host, "cart", more), Ok(more), "seed {seed}");
+        }
+
+        world.heal_link(N1, N2);
+        world.run_for(LONG * 2);
+        assert_eq!(world.count(N1, "cart", 0), Ok(11), "seed {seed}");
+
+        world.heal();
+        world.run_for(LONG * 2);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.count(N1, "cart", 0), Ok(111), "seed {seed}");
+        assert_eq!(world.children(N1).len(), 1, "seed {seed}");
     }
 }
 
