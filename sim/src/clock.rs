@@ -20,6 +20,8 @@ pub(crate) struct Clock {
     reading: Time,
     rate_ppm: u32,
     wall_offset_ms: i64,
+    /// The lowest and the highest offset that the wall clock has had.
+    wall_offsets_ms: (i64, i64),
 }
 
 impl Clock {
@@ -27,7 +29,13 @@ impl Clock {
     /// microseconds a second on true time.
     pub(crate) fn new(origin: Time, gain_ppm: i32) -> Self {
         let rate_ppm = rate_of(gain_ppm);
-        Self { since: Time::ZERO, reading: origin, rate_ppm, wall_offset_ms: 0 }
+        Self {
+            since: Time::ZERO,
+            reading: origin,
+            rate_ppm,
+            wall_offset_ms: 0,
+            wall_offsets_ms: (0, 0),
+        }
     }
 
     /// Makes the clock gain `gain_ppm` microseconds a second from `now` on. If it stands still, the
@@ -56,6 +64,16 @@ impl Clock {
     /// Sets the wall clock to `offset_ms` milliseconds ahead of true time.
     pub(crate) fn set_wall_offset_ms(&mut self, offset_ms: i64) {
         self.wall_offset_ms = offset_ms;
+        let (least, most) = self.wall_offsets_ms;
+        self.wall_offsets_ms = (least.min(offset_ms), most.max(offset_ms));
+    }
+
+    /// Returns the largest difference between two errors that the wall clocks have had so far.
+    pub(crate) fn wall_spread<'a>(clocks: impl Iterator<Item = &'a Self>) -> Duration {
+        let (least, most) = clocks.fold((0, 0), |(least, most), clock| {
+            (clock.wall_offsets_ms.0.min(least), clock.wall_offsets_ms.1.max(most))
+        });
+        Duration::from_millis(most.abs_diff(least))
     }
 
     /// Returns the reading of the monotonic clock at `now`, which must not be before the last

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ordu_core::crdt::Version;
 use ordu_core::{ChildId, Domain, FencingToken, Lease, MemberId, Node, Scope, Start, Time};
 
+use crate::clock::Clock;
 use crate::host::Host;
 use crate::tokens::Tokens;
 use crate::verdict::Class;
@@ -214,7 +215,8 @@ impl World {
     /// time.
     ///
     /// A voter forgets its promises when it restarts, and a down voter may restart. A new voter
-    /// does not know the promises made before it joined.
+    /// does not know the promises made before it joined. Tokens then depend on the wall clocks, and
+    /// may only fall if these have differed by a lease.
     pub(crate) fn may_forget(&self, host: Host) -> impl Fn(Time) -> bool + use<> {
         let voters = self.state(host).config.voters.as_ref();
         let is_voter = |host: &Host| {
@@ -226,6 +228,8 @@ impl World {
         // A lease can be granted one lease duration before the process starts, on a clock that is
         // 10% slow.
         let lease = voters.map_or(Duration::ZERO, |voters| voters.lease);
+        let spread = Clock::wall_spread(self.hosts.values().map(|state| &state.clock));
+        let last_loss = last_loss.filter(|_| lease <= spread);
         move |given| last_loss.is_some_and(|at| given <= at + lease + lease / 10)
     }
 

@@ -394,7 +394,7 @@ fn all_invariants() -> Vec<Box<dyn Invariant>> {
         Box::new(s03_incarnations_are_unique::IncarnationsAreUnique::default()),
         Box::new(s04_deleted_entries_stay_deleted::DeletedEntriesStayDeleted::default()),
         Box::new(s05_deltas_match_the_journal::DeltasMatchTheJournal),
-        Box::new(s06_indices_match_entries::IndicesMatchEntries::default()),
+        Box::new(s06_indices_match_entries::IndicesMatchEntries),
         Box::new(s08_callers_read_their_writes::CallersReadTheirWrites::default()),
         Box::new(s09_views_match_the_state::ViewsMatchTheState),
         Box::new(s10_one_claim_per_name::OneClaimPerName),

@@ -4,13 +4,7 @@ use crate::World;
 use crate::invariants::{CheckResult, Invariant, Promise};
 use crate::verdict::Class;
 
-/// Runs the check in one of so many audits, since it reads the whole state of a node.
-const AUDITS_PER_CHECK: u64 = 1;
-
-#[derive(Default)]
-pub(crate) struct IndicesMatchEntries {
-    audits: u64,
-}
+pub(crate) struct IndicesMatchEntries;
 
 impl Invariant for IndicesMatchEntries {
     fn promise(&self) -> Promise {
@@ -23,10 +17,6 @@ impl Invariant for IndicesMatchEntries {
     }
 
     fn audit(&mut self, world: &World) -> CheckResult {
-        self.audits += 1;
-        if !self.audits.is_multiple_of(AUDITS_PER_CHECK) {
-            return Ok(());
-        }
         for (host, _, node) in world.nodes() {
             node.audit().map_err(|wrong| format!("{host}: {wrong}"))?;
         }

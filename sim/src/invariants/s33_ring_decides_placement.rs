@@ -83,7 +83,7 @@ impl Invariant for RingDecidesPlacement {
         let key = (context.host, start.child);
         let has_moved = self.moves.remove(&key) || self.assignments.contains(&key);
         // The members can also change while the node searches for copies.
-        if has_moved || start.state.is_some() || start.copies.is_some() {
+        if has_moved || start.copies.is_some() {
             return Ok(());
         }
         let is_placed = matches!(

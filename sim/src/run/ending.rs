@@ -194,8 +194,9 @@ impl PlanRun<'_> {
             return;
         }
         let process = self.world.spawn(host);
-        if self.world.register(host, LATE_NAME, &process).is_err() {
-            return;
+        if let Err(error) = self.world.register(host, LATE_NAME, &process) {
+            let reason = format!("{host} has converged, but cannot register a name: {error}");
+            self.world.violate(Class::Liveness, "L3", reason);
         }
         let earlier_events = self.world.events().len();
         let leave = self.world.request_within(host, Command::Leave, CONVERGENCE_TIMEOUT);

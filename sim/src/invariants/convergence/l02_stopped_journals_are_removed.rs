@@ -13,9 +13,9 @@ pub(super) const PROMISE: Promise = promise(
 /// Compares the journals of each node with its members.
 ///
 /// Nodes keep a journal until all members acknowledge it. The check is skipped while a machine is
-/// outside of the core or has a flapping link.
+/// outside of the core.
 pub(super) fn check(world: &World, core: &Core) -> CheckResult {
-    if core.hosts.len() < world.hosts.len() || !core.flapping.is_empty() {
+    if core.hosts.len() < world.hosts.len() {
         return Ok(());
     }
     for (host, _, node) in world.nodes() {

@@ -9,11 +9,7 @@ use crate::invariants::{CheckResult, Promise};
 pub(super) const PROMISE: Promise =
     promise("L10", "a converged node has no pending work", "ordu_core::Tables");
 
-/// Skipped while a link flaps, since that causes new requests for journals.
 pub(super) fn check(world: &World, core: &Core) -> CheckResult {
-    if !core.flapping.is_empty() {
-        return Ok(());
-    }
     for (host, _, node) in world.nodes().filter(|(host, ..)| core.hosts.contains(host)) {
         let has_failing_children =
             world.view(host).children.values().any(|v| !world.is_steady(&v.kind));

@@ -22,7 +22,7 @@ pub(super) fn check(world: &World, core: &Core) -> CheckResult {
         let mut first = None;
         for (host, node) in nodes {
             let view = node.quorum_of(domain);
-            let Some(quorum) = view.mode.quorum() else { return Ok(()) };
+            let Some(quorum) = view.mode.quorum() else { break };
             let judged = (view.may_run, view.up, view.of);
             let (other, alike) = *first.get_or_insert((host, judged));
             if judged != alike {
