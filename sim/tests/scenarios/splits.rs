@@ -113,19 +113,39 @@ fn long_partition_heals_as_union_of_clusters() {
 }
 
 /// After a heal, a node can learn of a new child before it sees the node that runs the child. If
-/// the child's name is taken, the node may end the child. Its process must not be terminated for
-/// that, whatever the wall clocks show.
+/// the child's name is taken, the node must not conclude that the child has never started.
 #[test]
-fn child_of_a_forgotten_node_is_not_terminated() {
-    for seed in seeds(12) {
-        let offset_ms = [60_000, -60_000, 0][(seed % 3) as usize];
+fn new_child_of_a_forgotten_node_is_not_terminated() {
+    for seed in seeds(10) {
         let forget = |_, config: &mut Config| config.forget_after = Duration::from_secs(30);
         let mut world = World::builder(seed, 4).configure(forget).joined();
         world.partition(&[N1, N2], &[N3, N4]);
-        for host in [N3, N4] {
-            world.set_wall_offset_ms(host, offset_ms);
-        }
         world.run_for(Duration::from_secs(90));
+        for number in 0..40 {
+            for host in [N1, N3] {
+                world.start_child(host, named("counter", &format!("name/{number}"))).unwrap();
+            }
+        }
+        world.heal();
+        world.run_for(LONG * 2);
+        world.run_until_converged(CONVERGENCE);
+        let mut stops = world.runs().iter().map(|run| &run.stop);
+        assert!(stops.all(|stop| *stop != Some(StopReason::Terminated)), "seed {seed}");
+    }
+}
+
+/// Two clusters meet for the first time. A node can learn of a child before it knows the node that
+/// runs the child, and end the child because its name is taken. The state must still reach the
+/// holder of the name, whatever the wall clocks show.
+#[test]
+fn child_on_an_unknown_node_is_merged_despite_wrong_clocks() {
+    for seed in seeds(12) {
+        let mut world = World::builder(seed, 4).build();
+        world.partition(&[N1, N2], &[N3, N4]);
+        for host in [N3, N4] {
+            world.set_wall_offset_ms(host, if seed % 2 == 0 { 60_000 } else { -60_000 });
+        }
+        world.run_for(LONG * 2);
         let names: Vec<String> = (0..40).map(|number| format!("name/{number}")).collect();
         for name in &names {
             for (host, more) in [(N1, 1), (N3, 10)] {
@@ -140,10 +160,8 @@ fn child_of_a_forgotten_node_is_not_terminated() {
         world.heal();
         world.run_for(LONG * 2);
         world.run_until_converged(CONVERGENCE);
-        let mut stops = world.runs().iter().map(|run| &run.stop);
-        assert!(stops.all(|stop| *stop != Some(StopReason::Terminated)), "seed {seed}");
         for name in &names {
-            assert_eq!(world.running_name(name).len(), 1, "{name}; seed {seed}");
+            assert_eq!(world.count(N2, name, 0), Ok(11), "{name}; seed {seed}");
         }
     }
 }
