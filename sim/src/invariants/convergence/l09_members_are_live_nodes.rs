@@ -17,8 +17,8 @@ pub(super) fn check(world: &World, core: &Core) -> CheckResult {
         for &other in world.hosts.keys() {
             let status = world.status(host, other);
             let alive = status == Some(MemberStatus::Alive);
-            // A node need not list itself.
-            let itself = host == other && status.is_none();
+            // A real node lists itself once it has joined. Other state machines need not.
+            let itself = host == other && status.is_none() && world.node(host).is_none();
             // A flapping link delays the heartbeats between its ends. A relayed heartbeat takes two
             // intervals, which may exceed half of the failure timeout. That causes a suspicion, but
             // never a `Down`.
