@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::interval;
 
-use crate::fleet::Balancer;
+use crate::fleet::{Balancer, Refused};
 use crate::{Failure, Options};
 
 /// The results of the requests. Each request adds another article.
@@ -18,6 +18,8 @@ pub(crate) struct Orders {
     next: u64,
     /// The articles that the shop has confirmed since its start.
     pub(crate) confirmed: BTreeSet<u64>,
+    /// The articles that the shop has reported as not added.
+    pub(crate) refused: BTreeSet<u64>,
     /// The duration of each confirmed request, since these fields were last taken.
     pub(crate) latencies: Vec<Duration>,
     pub(crate) errors: Vec<String>,
@@ -69,7 +71,10 @@ impl Customers {
                 orders.confirmed.insert(article);
                 orders.latencies.push(began.elapsed());
             }
-            Err(error) => orders.errors.push(error.to_string()),
+            Err(error) => {
+                orders.refused.extend(error.is::<Refused>().then_some(article));
+                orders.errors.push(error.to_string());
+            }
         }
     }
 
@@ -92,7 +97,7 @@ impl Customers {
     }
 
     /// Reads all carts. Returns how many confirmed articles are missing, and how many articles
-    /// occur more than once.
+    /// occur more than once. Fails if a cart contains a refused article.
     pub(crate) async fn audit(&self) -> Result<(usize, usize), Failure> {
         let (mut missing, mut found) = (self.orders().confirmed.clone(), Vec::new());
         for cart in 0..self.carts {
@@ -102,6 +107,9 @@ impl Customers {
             }
         }
         let distinct = BTreeSet::from_iter(&found);
+        if let Some(article) = self.orders().refused.iter().find(|one| distinct.contains(one)) {
+            return Err(format!("article {article} was refused, but is in its cart").into());
+        }
         missing.retain(|article| !distinct.contains(article));
         Ok((missing.len(), found.len() - distinct.len()))
     }

@@ -50,8 +50,17 @@ async fn http(port: u16, request: &str) -> Result<String, Failure> {
     let mut response = String::new();
     timeout(PATIENCE, stream.read_to_string(&mut response)).await??;
     let (head, body) = response.split_once("\r\n\r\n").ok_or("the connection was closed")?;
-    if head.contains(" 200 ") { Ok(body.to_owned()) } else { Err(body.trim().into()) }
+    match head.split(' ').nth(1) {
+        Some("200") => Ok(body.to_owned()),
+        Some("503") => Err(Refused(body.trim().to_owned()).into()),
+        _ => Err(body.trim().into()),
+    }
 }
+
+/// The shop says that the request had no effect.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Refused(String);
 
 impl Fleet {
     pub(crate) fn new(options: Options) -> Result<Self, Failure> {
@@ -122,13 +131,18 @@ impl Fleet {
         ended
     }
 
-    /// Waits for the requests to a process, and then lets it leave by SIGTERM.
-    pub(crate) async fn terminate(&mut self, number: u16) -> Result<(), Failure> {
+    /// Sends no more requests to a process, and waits for the open ones.
+    pub(crate) async fn close(&self, number: u16) {
         *self.balancer.0[usize::from(number)].1.write().await = false;
+    }
+
+    /// Lets a process leave by SIGTERM, and waits until it has ended.
+    pub(crate) async fn terminate(&mut self, number: u16) -> Result<(), Failure> {
         let id = self.process_id(number).ok_or("the process has ended")?;
         Command::new("sh").args(["-c", &format!("kill -TERM {id}")]).status().await?;
         let mut child = self.processes[usize::from(number)].take().ok_or("no process")?;
         let status = child.wait().await?;
+        self.close(number).await;
         if status.success() { Ok(()) } else { Err(format!("n{number} ended: {status}").into()) }
     }
 

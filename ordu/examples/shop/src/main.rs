@@ -39,6 +39,7 @@ Usage: shop [OPTIONS]
   --rate N      the requests per second (default: 500)
   --port N      the first of 100 ports on localhost (default: 7700)
   --no-store    keep no states on disk
+  --restarts N  only restart a process N times, without a warning to the load balancer
 ";
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -53,6 +54,7 @@ struct Options {
     /// The directory of the stores.
     directory: PathBuf,
     watches: bool,
+    restarts: Option<usize>,
     /// The number of this process and the version of its code, if it is a process of the shop.
     serves: Option<(u16, u8)>,
 }
@@ -69,6 +71,7 @@ impl Options {
             has_store,
             directory,
             watches,
+            restarts: None,
             serves,
         };
         let mut parser = lexopt::Parser::from_env();
@@ -79,6 +82,7 @@ impl Options {
                 Long("rate") => options.rate = parser.value()?.parse()?,
                 Long("port") => options.port = parser.value()?.parse()?,
                 Long("no-store") => options.has_store = false,
+                Long("restarts") => options.restarts = Some(parser.value()?.parse()?),
                 Long("watch") => options.watches = true,
                 Long("serve") => {
                     options.serves = Some((parser.value()?.parse()?, parser.value()?.parse()?));
@@ -158,6 +162,10 @@ async fn operate(options: &Options) -> Result<(), Failure> {
     }
 
     println!("act        requests  failed  lost  twice  request p99/max   moves   pause p99/max");
+    if let Some(restarts) = options.restarts {
+        let numbers = Vec::from_iter(all.into_iter().cycle().take(restarts));
+        return restart_unannounced(&mut fleet, &customers, &numbers).await;
+    }
     let acts = [Act::Restart, Act::Upgrade, Act::Kill, Act::KillAll];
     for act in acts.into_iter().filter(|act| options.has_store || *act != Act::KillAll) {
         let load = customers.start();
@@ -168,12 +176,33 @@ async fn operate(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Restarts the processes `numbers` while they receive requests, and prints the errors.
+async fn restart_unannounced(
+    fleet: &mut Fleet,
+    customers: &Customers,
+    numbers: &[u16],
+) -> Result<(), Failure> {
+    let load = customers.start();
+    Act::Surprise.play(fleet, numbers).await?;
+    load.stop().await?;
+    let mut errors = customers.orders().errors.clone();
+    report("Surprise", Act::Surprise, fleet, customers).await?;
+    errors.sort_unstable();
+    for equal in errors.chunk_by(|one, other| one == other) {
+        println!("{:>6} times: {}", equal.len(), equal[0]);
+    }
+    println!("{} refused articles, none of them in a cart", customers.orders().refused.len());
+    Ok(())
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Act {
     /// Each process leaves and starts again, one after the other.
     Restart,
     /// The same, but each process starts with the second version of the code.
     Upgrade,
+    /// Like `Restart`, but each process receives requests until it has ended.
+    Surprise,
     /// Each process is killed and starts again, one after the other.
     Kill,
     /// All processes are killed at once, and start again.
@@ -185,11 +214,16 @@ impl Act {
         for numbers in all.chunks(if self == Self::KillAll { all.len() } else { 1 }) {
             sleep(Duration::from_secs(1)).await;
             if self.is_planned() {
-                fleet.terminate(numbers[0]).await?;
-            } else {
-                fleet.kill(numbers).await?;
+                fleet.close(numbers[0]).await;
             }
-            fleet.start(numbers, if self == Self::Restart { 1 } else { 2 }).await?;
+            match self {
+                Self::Restart | Self::Upgrade | Self::Surprise => {
+                    fleet.terminate(numbers[0]).await?
+                }
+                Self::Kill | Self::KillAll => fleet.kill(numbers).await?,
+            }
+            let is_old = matches!(self, Self::Restart | Self::Surprise);
+            fleet.start(numbers, if is_old { 1 } else { 2 }).await?;
         }
         sleep(Duration::from_secs(1)).await;
         Ok(())

@@ -1,6 +1,7 @@
 //! One process of the shop: a node of the cluster, and an HTTP server.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
@@ -9,6 +10,8 @@ use axum::routing::{get, post};
 use ordu::{CallError, ChildSpec, Event, MemberStatus, Node, Process};
 use ordu_console::Console;
 use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::{Failure, Options};
 
@@ -45,9 +48,15 @@ where
             post(|node, Path((cart, article))| call::<P, I>(node, cart, Some(article))),
         );
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.http_port(number))).await?;
-    tokio::spawn(axum::serve(listener, routes.with_state(node.clone())).into_future());
-    leave.await?;
-    Ok(())
+    let (stop, stopped) = oneshot::channel::<()>();
+    let server = axum::serve(listener, routes.with_state(node.clone()));
+    let server = server.with_graceful_shutdown(async { drop(stopped.await) });
+    let server = tokio::spawn(server.into_future());
+    let left = leave.await;
+    // Send the last responses. The event stream of an open console would never end.
+    drop(stop);
+    drop(timeout(Duration::from_secs(1), server).await);
+    Ok(left?)
 }
 
 /// Adds `article` to a cart, if there is one. Returns the articles in the cart, one in each line.
@@ -65,7 +74,7 @@ where
         Err(CallError::NotFound) => return Err((StatusCode::NOT_FOUND, "no such cart\n".into())),
         items => items,
     };
-    Ok(items.map_err(unavailable)?.into_iter().map(|item| format!("{}\n", item.into())).collect())
+    Ok(items.map_err(failed_call)?.into_iter().map(|item| format!("{}\n", item.into())).collect())
 }
 
 /// Returns the version of the code, the number of members, and the number of carts on this node.
@@ -77,6 +86,14 @@ async fn status<P: Process>(State(node): State<Node>) -> Response {
     let processes = node.supervisor("default").children().into_iter().filter_map(|of| of.process);
     let carts = processes.filter(|process| process.node() == node.id()).count();
     Ok(format!("{up} members, {carts} of {}\n", P::KIND))
+}
+
+/// A client may repeat its request after the status 503, but not after 504.
+fn failed_call(error: CallError) -> (StatusCode, String) {
+    if error.is_safe_to_retry() {
+        return unavailable(error);
+    }
+    (StatusCode::GATEWAY_TIMEOUT, format!("{error}\n"))
 }
 
 fn unavailable(error: impl ToString) -> (StatusCode, String) {
