@@ -10,8 +10,8 @@ use ordu_core::message::Envelope;
 use ordu_core::transport::{BoxFuture, SendError, Transport};
 use ordu_core::wire::encode_frame;
 use ordu_core::{
-    Blob, Event, ExitReason, Input, MemberId, NodeId, Output, ProcessEvent, ProcessId, Reply,
-    Start, StopReason, Time, ViewChange,
+    Blob, ChildId, Event, ExitReason, Input, MemberId, NodeId, Output, ProcessEvent, ProcessId,
+    Reply, Start, StateLoss, StopReason, Time, ViewChange,
 };
 use tokio::sync::oneshot;
 use tracing::Span;
@@ -40,10 +40,10 @@ pub(crate) struct Effects {
     transport: Arc<dyn Transport>,
     kinds: Kinds,
     leased: BTreeSet<u64>,
-    /// The enabled spans of the processes that stop for a move.
-    moves: BTreeMap<u64, Span>,
-    /// For each stopped process, how many of its unread messages are on their way to the next one.
-    moving_messages: BTreeMap<u64, u64>,
+    /// The processes that stop for a move, each with its child and the span of the move.
+    moves: BTreeMap<u64, (ChildId, Span)>,
+    /// For each moving child, how many unread messages are on their way to its next process.
+    moving_messages: BTreeMap<ChildId, u64>,
     /// Watches the processes of supervisors with `OnLeaseExpiry::Abort`.
     watchdog: Option<Watchdog>,
     /// Grace period of a process that has lost a name.
@@ -112,16 +112,22 @@ impl Effects {
     /// Removes the process `number` if `event` reports its end. Must be called before the state
     /// machine handles `event`.
     pub(crate) fn remove_if_ended(&mut self, number: u64, event: &ProcessEvent) {
-        if *event != ProcessEvent::Started {
-            let is_first = self.node.shared.processes.remove(number);
-            assert!(is_first, "process {number} has not ended before");
-            self.leased.remove(&number);
-            self.moves.remove(&number);
+        if *event == ProcessEvent::Started {
+            // The child has resumed with its messages, if its move was undone.
+            let instance = self.node.shared.processes.get(number);
+            if let Some((_, child)) = instance.and_then(|instance| instance.child()) {
+                self.moving_messages.remove(&child);
+            }
+            return;
         }
-        if let ProcessEvent::Stopped { state: Some(state), .. } = event
+        let is_first = self.node.shared.processes.remove(number);
+        assert!(is_first, "process {number} has not ended before");
+        self.leased.remove(&number);
+        if let Some((child, _span)) = self.moves.remove(&number)
+            && let ProcessEvent::Stopped { state: Some(state), .. } = event
             && let count @ 1.. = Luggage::count_messages(state)
         {
-            self.moving_messages.insert(number, count);
+            self.moving_messages.insert(child, count);
         }
     }
 
@@ -134,7 +140,7 @@ impl Effects {
             Output::Start(start) => self.start(start),
             Output::Stop { number, reason, grace } => {
                 if let Some(instance) = self.node.shared.processes.get(number) {
-                    self.trace_move(&instance, &reason);
+                    self.record_move(&instance, &reason);
                     instance.stop(reason, now + grace);
                 }
             }
@@ -167,14 +173,14 @@ impl Effects {
         }
     }
 
-    /// Opens a span if the process stops because its child moves.
-    fn trace_move(&mut self, instance: &Instance, reason: &StopReason) {
+    /// Records that the process stops because its child moves, if that is the reason.
+    fn record_move(&mut self, instance: &Instance, reason: &StopReason) {
         let number = instance.process.number;
         if let (Some(start), StopReason::Moving | StopReason::Leaving) = (&instance.start, reason)
             && !self.moves.contains_key(&number)
         {
             let span = spans::moving(&instance.process, start, reason);
-            self.moves.extend((!span.is_disabled()).then_some((number, span)));
+            self.moves.insert(number, (start.child, span));
         }
     }
 
@@ -279,13 +285,13 @@ impl Effects {
             self.node.shared.me.store(member_id.key().0, Ordering::Release);
             self.member_id = Some(member_id.clone());
         }
-        if let Event::StateMoved { number, .. } = &event {
-            self.moving_messages.remove(number);
+        if let Event::StateMoved { child, .. } = &event {
+            self.moving_messages.remove(child);
         }
         // The unread messages of a process still move if it has failed to hand over its state.
-        if let Event::StateLost { number, reason, .. } = &event
-            && *reason != ordu_core::StateLoss::Failed
-            && let Some(count) = self.moving_messages.remove(number)
+        if let Event::StateLost { child: Some(child), number, reason } = &event
+            && *reason != StateLoss::Failed
+            && let Some(count) = self.moving_messages.remove(child)
         {
             self.node.record_dropped_messages(*number, count);
         }

@@ -65,7 +65,9 @@ fn only_runtimes_use_clocks_and_tasks() {
         for path in sources(&root().join(package).join("src"), &["rs"]) {
             let name = path.strip_prefix(root()).unwrap().to_owned();
             let is_runtime = RUNTIME_FILES.iter().any(|file| name == Path::new(file));
-            let is_test = path.ends_with("tests.rs") || path.ends_with("testing.rs");
+            let is_test = ["tests", "tests.rs", "testing.rs"]
+                .iter()
+                .any(|of| name.iter().any(|part| part == *of));
             if is_runtime || is_test {
                 continue;
             }

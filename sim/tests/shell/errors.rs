@@ -73,7 +73,7 @@ async fn boot_under_load(log: &Log, medium: Medium) -> Cluster {
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     for number in 0..CHILDREN {
         let spec = ChildSpec::new::<Clerk>(&()).named(format!("clerk/{number}"));
-        cluster.node(N1).supervisor("default").start_child(spec).await.unwrap();
+        cluster.node(N1).supervisor("default").start_child(spec).await.expect("the child starts");
     }
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     [N1, N2, N3].into_iter().for_each(|host| add_load(&cluster, host));

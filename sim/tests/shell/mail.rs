@@ -50,7 +50,8 @@ async fn boot(log: &Log, medium: Medium) -> (Cluster, Host, Host) {
     let cluster = Cluster::boot(log, medium, 2, |_, builder| builder.kind::<Slow>());
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     let spec = ChildSpec::new::<Slow>(&()).named("slow").restart(Restart::Transient);
-    let child = cluster.node(N1).supervisor("default").start_child(spec).await.unwrap();
+    let child =
+        cluster.node(N1).supervisor("default").start_child(spec).await.expect("the child starts");
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     let is_on_n1 = cluster.node(N1).resolve(&child).is_some_and(|of| *of.node() == N1.id());
     if is_on_n1 { (cluster, N1, N2) } else { (cluster, N2, N1) }
@@ -63,17 +64,17 @@ async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: 
     let (old, new) = (cluster.node(source), cluster.node(target));
     let add = |number| Message::Add(number, "x".repeat(bytes));
     for number in 0..count {
-        old.registry("default").send::<Slow>("slow", &add(number)).await.unwrap();
+        old.registry("default").send::<Slow>("slow", &add(number)).await.expect("there is room");
     }
     let registry = new.registry("default");
     let sender = madsim::task::spawn(async move {
         for number in count..count + 20 {
             let message = Message::Add(number, String::new());
-            registry.send::<Slow>("slow", &message).wait_for_room().await.unwrap();
+            registry.send::<Slow>("slow", &message).wait_for_room().await.expect("it arrives");
         }
     });
     cluster.leave(source).await;
-    sender.await.unwrap();
+    sender.await.expect("no send fails");
 
     let list = new.registry("default").call::<Slow>("slow", &Message::List);
     assert_eq!(list.timeout(CONVERGENCE_TIMEOUT).await, Ok(Vec::from_iter(0..count + 20)));

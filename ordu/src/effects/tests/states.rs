@@ -66,8 +66,8 @@ async fn messages_of_a_lost_state_are_counted() {
     harness.send_one_way(&Do::Add(2));
     harness.stop_for_move();
     harness.process().await;
-    let reason = ordu_core::StateLoss::ChildEnded;
-    harness.handle_output(Output::Event(Event::StateLost { child: None, number: 1, reason }));
+    let (child, reason) = (Some(start().child), StateLoss::ChildEnded);
+    harness.handle_output(Output::Event(Event::StateLost { child, number: 1, reason }));
     assert_eq!(harness.test_node.node.dropped_messages(), 2);
 }
 
