@@ -56,7 +56,7 @@ async fn boot(log: &Log) -> Cluster {
                 node.registry("default")
                     .register(name, context.process_id().clone())
                     .await
-                    .unwrap();
+                    .expect("the name is free");
                 context.stopped().await;
                 let _thread = threads.acquire().await.expect("the semaphore stays open");
                 sleep(Duration::from_millis(60)).await;
