@@ -1,4 +1,4 @@
-//! Saves the state of a process whose child another node has ended because of its name.
+//! Saves the state of a process after another node has ended its child because of the name.
 //!
 //! A node ends a child if another process holds the child's name. That node cannot know all
 //! processes of the child, because one may run on a node that it has not met. No wait is long

@@ -23,14 +23,14 @@ pub(crate) struct MovedStatesArrive {
 
 #[derive(Default)]
 struct NodeRecord {
-    processes: BTreeMap<u64, Run>,
+    processes: BTreeMap<u64, ProcessRecord>,
     /// The earliest time at which a request to leave can time out.
     leave_ends: Option<(Time, Duration)>,
     /// Whether the node has reported a lost state since the first request to leave.
     has_lost_on_leave: bool,
 }
 
-struct Run {
+struct ProcessRecord {
     child: (Scope, ChildId),
     /// Whether the process was told to stop for a move.
     is_moving: bool,
@@ -45,7 +45,7 @@ struct Run {
 impl MovedStatesArrive {
     /// Returns whether the run has left a state that has not arrived, and is not reported as lost.
     /// The state need not arrive if the child has ended, or if the node has it on its disk.
-    fn is_open(&self, context: &NodeContext<'_>, run: &Run) -> bool {
+    fn is_open(&self, context: &NodeContext<'_>, run: &ProcessRecord) -> bool {
         let is_needed = || {
             let spec = context.node.spec(run.child.0, run.child.1);
             spec.is_some_and(|spec| spec.copies.is_none() || !context.config.has_store)
@@ -146,7 +146,13 @@ impl Invariant for MovedStatesArrive {
         if let Output::Start(start) = output {
             let child = (start.scope, start.child);
             let state = start.state.as_ref().map(|state| (hash64(state), state.len()));
-            let run = Run { child, is_moving: false, state, has_failed: false, is_reported: false };
+            let run = ProcessRecord {
+                child,
+                is_moving: false,
+                state,
+                has_failed: false,
+                is_reported: false,
+            };
             node.processes.insert(start.number, run);
             self.check_start(context, start)?;
         } else if let Output::Stop { number, reason, .. } = output
@@ -173,7 +179,7 @@ impl Invariant for MovedStatesArrive {
             node.check_loss(context, *number, *reason)?;
         } else if let Output::Reply { reply: Reply::Leave(Ok(())), .. } = output {
             let node = &self.nodes[&key];
-            let is_dropped = |run: &Run| self.is_open(context, run);
+            let is_dropped = |run: &ProcessRecord| self.is_open(context, run);
             if node.has_lost_on_leave || node.processes.values().any(is_dropped) {
                 return Err(format!("{host} leaves without an error, but a state has not arrived"));
             }
@@ -186,7 +192,7 @@ impl Invariant for MovedStatesArrive {
         let Input::Process { number, .. } = input else { return Ok(()) };
         let node = self.nodes.get(&(context.host, context.incarnation));
         let run = node.and_then(|node| node.processes.get(number));
-        let Some(run @ &Run { child: (scope, child), .. }) = run else { return Ok(()) };
+        let Some(run @ &ProcessRecord { child: (scope, child), .. }) = run else { return Ok(()) };
         let is_kept = || {
             context.node.kept_states().any(|kept| kept == run.child)
                 || context.node.oversized(scope).any(|(oversized, _)| oversized == child)

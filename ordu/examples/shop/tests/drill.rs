@@ -9,7 +9,8 @@ fn run_shop(offset: u32, arguments: &str) -> String {
     // Use ports below those that the system assigns, because a restarted process needs its port.
     let port = (10_000 + std::process::id() % 100 * 200 + offset).to_string();
     let mut shop = Command::new(env!("CARGO_BIN_EXE_shop"));
-    let output = shop.args(arguments.split(' ')).args(["--port", &port]).output().unwrap();
+    shop.args(arguments.split(' ')).args(["--port", &port]);
+    let output = shop.output().expect("cargo has built the shop");
     let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{out}\n{errors}");
     out.into_owned()
