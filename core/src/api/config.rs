@@ -34,7 +34,7 @@ pub struct Config {
     /// starts a cluster. The wait lasts at most `failure_timeout`. Default: `false`.
     pub awaits_seeds: bool,
     /// Whether the node starts a new cluster if no seed answers within `failure_timeout`. Default:
-    /// `true`. With `false`, the node waits until a seed answers. Clients never start a cluster,
+    /// `true`. With `false`, the node waits until a member answers. Clients never start a cluster,
     /// and neither does a node that has heard from a member.
     pub may_create_cluster: bool,
     /// The kinds of processes that the node can run. A kind is the name under which nodes register
@@ -104,8 +104,8 @@ pub struct Config {
     pub clock_tolerance: Duration,
     /// How long the start function of a process may take. Default: 10 s.
     pub start_timeout: Duration,
-    /// How long a process may take to stop after it has lost a conflict over a child or name. After
-    /// this time, the process is stopped by force. Default: 1 s.
+    /// How long an unsupervised process may take to stop after it has lost a name. A child has its
+    /// own [grace period](crate::ChildSpec::grace). Default: 1 s.
     pub conflict_grace: Duration,
     /// The delay before the first restart of a failed child. Default: 100 ms. The delay doubles
     /// with each failure, up to `backoff_max`, and has jitter.

@@ -36,10 +36,9 @@ impl Membership {
 
     /// Handles the answer of the peer `from` to [`Message::Join`].
     pub(crate) fn handle_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
-        // A node with the client role cannot start a cluster, so it waits for a peer that has
-        // already joined.
+        // To join through a peer that is joining too would start a cluster.
         let has_joined = welcome.members.iter().any(|(node, _)| node == from);
-        if !self.settings.role.counts() && !has_joined {
+        if !self.settings.may_create_cluster && !has_joined {
             return;
         }
         let session = self.session_mut(from).filter(|session| session.verified);
@@ -51,6 +50,7 @@ impl Membership {
             JoinPhase::Stopped => return,
         };
         joining.first_welcome.get_or_insert(self.now);
+        joining.has_met_member |= has_joined;
         joining.stamp = joining.stamp.max(welcome.stamp);
         // Ignore `welcome.replaces` if the earlier incarnation had this node's address. That
         // incarnation has stopped, because two processes cannot listen at one address. This
@@ -203,12 +203,22 @@ impl Membership {
     /// The limit is one failure timeout if the node may start alone, or if a peer has refused
     /// it. The wait restarts when the first session opens, so that the peer has time to answer the
     /// join request. After the first `Welcome` from a peer, the node waits at most one heartbeat
-    /// interval.
+    /// interval, unless it [awaits a seed](Self::awaits_seed).
     pub(super) fn join_deadline(&self, joining: &Joining) -> Option<Time> {
         let gives_up = self.may_start_alone(joining) || joining.refusal.is_some();
         let silent = gives_up.then(|| joining.since + self.settings.failure_timeout);
         let welcomed = joining.first_welcome.map(|first| first + self.settings.heartbeat_interval);
-        silent.into_iter().chain(welcomed).min()
+        silent.into_iter().chain(welcomed.filter(|_| !self.awaits_seed(joining))).min()
+    }
+
+    /// Returns whether this node has met no member, and a seed that may be one is still silent.
+    fn awaits_seed(&self, joining: &Joining) -> bool {
+        let has_answered = |seed| {
+            let mut here = self.nodes.values().filter(|known| known.address.as_ref() == Some(seed));
+            here.any(|known| known.session.as_ref().is_some_and(|session| session.has_answered))
+        };
+        self.may_start_alone(joining)
+            && self.seeds.iter().any(|(seed, is_refused)| !is_refused && !has_answered(seed))
     }
 
     /// Ends the join phase if the node expects no more answers to its `Join` messages. The node
@@ -216,6 +226,8 @@ impl Membership {
     ///
     /// * After the first `Welcome`, the node joins as soon as all connected peers have answered. It
     ///   waits at most one heartbeat interval for these answers.
+    /// * Joining nodes start a cluster together once each seed has answered or refused, or else
+    ///   after the failure timeout.
     /// * If peers have refused the node and none has accepted it, the node exits.
     /// * A node without seeds may start a cluster at once. A node with seeds waits for the failure
     ///   timeout first, because its seeds may still be starting.
@@ -226,7 +238,7 @@ impl Membership {
         let has_seeds = !self.seeds.is_empty() || self.settings.awaits_seeds;
         let tried = || self.seeds.values().filter(|is_refused| !**is_refused).count();
         let is_time = match (joining.first_welcome, &joining.refusal) {
-            (Some(_), _) => have_answered(),
+            (Some(_), _) => have_answered() && !self.awaits_seed(joining),
             (None, Some(_)) => have_answered() && tried() <= self.sessions().count(),
             (None, None) => {
                 self.may_start_alone(joining) && !has_seeds && self.sessions().next().is_none()

@@ -63,7 +63,7 @@ use crate::supervisor::failover_pace::FailoverPace;
 use crate::supervisor::handover::KeptStates;
 use crate::supervisor::moves::Moves;
 pub(crate) use crate::supervisor::place::describe_candidates;
-use crate::supervisor::place::name_conflict_outcome;
+use crate::supervisor::place::{NameWait, name_conflict_outcome};
 use crate::supervisor::recovery::Recoveries;
 use crate::supervisor::runs::{AfterStop, Instance, InstanceIndex, RunPhase};
 use crate::supervisor::saves::Saves;
@@ -101,7 +101,6 @@ impl Context<'_> {
 /// The children of all supervisors, and their processes on this node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Supervisor {
-    conflict_grace: Duration,
     starts_at_once: usize,
     children_max: usize,
     /// Whether the journal of this node has no room for more claims.
@@ -133,9 +132,8 @@ pub(crate) struct Supervisor {
     /// Processes left over from this node's earlier incarnations. They were told to stop, but may
     /// still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
-    /// Children that cannot start because another process has registered their name. The value is a
-    /// deadline: the child ends if its name is still taken at that time.
-    blocked_by_name: Map<ChildKey, Time>,
+    /// Children that cannot start because another process has registered their name.
+    blocked_by_name: Map<ChildKey, NameWait>,
     /// The children that have exceeded their restart budget on this incarnation of the node. Each
     /// child maps to its new process on another node, and the time when this node first saw that
     /// process.
@@ -158,7 +156,6 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     pub(crate) fn new(config: &Config, random: Random, secret: TableSecret) -> Self {
         Self {
-            conflict_grace: config.conflict_grace,
             starts_at_once: config.starts_at_once,
             children_max: config.max_children.unwrap_or(usize::MAX),
             is_journal_full: false,
@@ -570,10 +567,7 @@ impl Supervisor {
     /// process has stopped.
     fn stop(&mut self, number: u64, reason: StopReason, then: AfterStop) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
-        let mut grace = instance.spec.grace;
-        if let StopReason::Conflict(_) = reason {
-            grace = grace.min(self.conflict_grace);
-        }
+        let grace = instance.spec.grace;
         match (instance.phase, then) {
             // The process was already told to stop immediately, because its lease has expired.
             (RunPhase::Stopping { then: AfterStop::Removed(DeletionReason::LeaseExpired) }, _) => {}

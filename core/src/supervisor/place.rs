@@ -24,6 +24,8 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 use core::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::api::Event;
 use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
@@ -38,6 +40,15 @@ use crate::types::{ChildId, ChildKey, Name, NodeId, Scope, Time};
 use crate::wire::entry::{AssignedEntry, Key, SpecEntry};
 use crate::wire::message::ClaimKey;
 
+/// The wait of a child for its name.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct NameWait {
+    /// The child ends if the name is still taken at this time.
+    until: Time,
+    /// The child that ran under the name on this node, before the waiting child has ever run.
+    winner: Option<ChildId>,
+}
+
 impl Supervisor {
     /// Checks the next unclaimed child, and claims the child if this node should run it. Call this
     /// only if [`may_place`](Self::may_place) returns `true`.
@@ -48,7 +59,7 @@ impl Supervisor {
     /// children each node runs.
     pub(crate) fn place(&mut self, context: &mut Context<'_>) {
         let Some(key) = self.next_due() else { return };
-        let end = self.blocked_by_name.remove(&key);
+        let wait = self.blocked_by_name.remove(&key);
         let has_process =
             self.process_of(&key).is_some() || self.previous_processes.contains_key(&key);
         if has_process || !self.children.unclaimed.contains(&key) {
@@ -59,9 +70,9 @@ impl Supervisor {
         {
             self.postponed.insert(key);
         } else if !self.may_be_duplicate(context, key) {
-            self.place_child(context, key, end);
+            self.place_child(context, key, wait);
         } else if self.failover_pace.admits(self.starts_at_once) {
-            self.place_child(context, key, end);
+            self.place_child(context, key, wait);
             if self.process_of(&key).is_some() {
                 self.failover_pace.count();
             }
@@ -91,8 +102,8 @@ impl Supervisor {
 
     /// Claims the unclaimed child `key` if it is this node's turn. Ends the child if it cannot
     /// start. If another process holds the child's name, this node first waits for the name to
-    /// become free. `end` is the deadline of that wait, or `None` if no wait has begun.
-    fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey, end: Option<Time>) {
+    /// become free. `wait` is `None` if that wait has not begun.
+    fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey, wait: Option<NameWait>) {
         let tally = context.quorums.tally(key.0);
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
             return;
@@ -108,7 +119,7 @@ impl Supervisor {
             return;
         }
         let turn = self.turn(context, key);
-        let (child, SpecEntry { spec, stamp, .. }) = self.children.unclaimed_child(&key);
+        let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
         match turn {
             ClaimTurn::Owns => (),
             // The preferred member for the child has not claimed it in time, so this node claims
@@ -130,11 +141,29 @@ impl Supervisor {
         if let Some(parent) = self.ended_parent(&key) {
             return self.end(context, key, Outcome::ParentEnded { parent });
         }
-        let name = spec.name.as_ref();
-        let outcome = name_conflict_outcome(context.claim_index, key, name, end.is_some());
-        let Some(outcome) = outcome else {
-            return self.claim_if_free(context, key, turn);
-        };
+        // An `ensure` has returned the winner. This child must not bring the name back
+        // after the end of that winner.
+        if let Some(winner) = wait.and_then(|wait| wait.winner)
+            && let Some(end) = self.child(&(key.0, winner)).and_then(|child| child.end.as_ref())
+            && !end.outcome.is_name_conflict()
+        {
+            return self.end(context, key, Outcome::MergedInto { winner });
+        }
+        match name_conflict_outcome(context.claim_index, key, spec.name.as_ref(), wait.is_some()) {
+            Some(outcome) => self.wait_for_name(context, key, wait, outcome),
+            None => self.claim_if_free(context, key, turn),
+        }
+    }
+
+    /// Ends the unclaimed child `key` with `outcome`, unless its name becomes free in time.
+    fn wait_for_name(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ChildKey,
+        wait: Option<NameWait>,
+        outcome: Outcome,
+    ) {
+        let (child, SpecEntry { spec, stamp, .. }) = self.children.unclaimed_child(&key);
         if child.may_run_unseen(context) {
             // Another process holds the child's name. Do not end the child, because it may still be
             // running on an unreachable member. Once that member is reachable, conflict resolution
@@ -150,17 +179,21 @@ impl Supervisor {
         let age_ms =
             context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
         let stable_for = context.now.since(context.membership.changed_at());
+        let is_held_here = is_held_here(context, spec.name.as_ref());
         let is_certain = u128::from(age_ms) < self.detection_time.min(stable_for).as_millis()
             && context.candidate_set.cluster_health().is_complete
-            && is_held_here(context, name);
-        let wait = if is_certain { Duration::ZERO } else { self.detection_time };
-        let end = end.unwrap_or(context.now + wait);
-        if end <= context.now {
-            self.end(context, key, outcome);
-        } else {
-            self.blocked_by_name.insert(key, end);
-            self.lease_retries.set_timer(key, end);
+            && is_held_here;
+        let patience = if is_certain { Duration::ZERO } else { self.detection_time };
+        let until = wait.map_or(context.now + patience, |wait| wait.until);
+        if until <= context.now {
+            return self.end(context, key, outcome);
         }
+        let winner = if let Outcome::MergedInto { winner } = outcome { Some(winner) } else { None };
+        let is_active = |id| self.child(&(key.0, id)).is_some_and(|child| child.end.is_none());
+        let winner =
+            winner.filter(|&id| is_held_here && child.deleted_claim.is_none() && is_active(id));
+        self.blocked_by_name.insert(key, NameWait { until, winner });
+        self.lease_retries.set_timer(key, until);
     }
 
     /// Claims the child `key` for this node, or assigns the child to another member. The child's

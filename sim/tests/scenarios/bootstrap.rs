@@ -292,3 +292,28 @@ fn forgotten_node_bootstraps_again() {
         world.run_until_converged(CONVERGENCE + LONG);
     }
 }
+
+/// The only member is frozen while three new nodes find each other.
+#[test]
+fn new_nodes_wait_for_a_silent_seed() {
+    for seed in seeds(10) {
+        for (may_create, freeze) in [(true, Duration::from_secs(2)), (false, LONG)] {
+            let new = [N2, N3, N4];
+            let builder = World::builder(seed, 4).configure(move |host, config| {
+                config.may_create_cluster = may_create || host == N1;
+            });
+            let mut world = builder.absent(N2).absent(N3).absent(N4).joined();
+            let child = world.start_child(N1, spec("ok")).expect("the child starts").child;
+            world.pause(N1);
+            new.iter().for_each(|&host| world.start(host));
+            let is_any_ready = |world: &World| new.iter().any(|&host| is_ready(world, host));
+            assert!(!world.run_until(freeze, is_any_ready), "seed {seed}");
+
+            world.thaw(N1);
+            for host in new {
+                wait_until_ready(&mut world, host, LONG);
+                assert!(world.children(host).contains_key(&child), "seed {seed}");
+            }
+        }
+    }
+}
