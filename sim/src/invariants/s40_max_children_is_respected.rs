@@ -42,13 +42,12 @@ impl Invariant for MaxChildrenIsRespected {
         let Output::Start(start) = output else { return Ok(()) };
         let (host, incarnation) = (context.host, context.incarnation);
         self.running.insert((host, incarnation, start.number));
+        let Some(most) = context.config.max_children else { return Ok(()) };
         let here =
             self.running.range((host, incarnation, 0)..=(host, incarnation, u64::MAX)).count();
-        match context.config.max_children {
-            Some(most) if most < here => {
-                Err(format!("{host} runs {here} children, but its limit is {most}"))
-            }
-            Some(_) | None => Ok(()),
+        if most < here {
+            return Err(format!("{host} runs {here} children, but its limit is {most}"));
         }
+        Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! L8. The visible children are the running children.
 
+use std::collections::BTreeMap;
 use std::slice;
 
 use ordu_core::{ChildId, ChildView};
@@ -18,6 +19,8 @@ pub(super) const PROMISE: Promise = promise(
 pub(super) fn check(world: &World, core: &Core) -> CheckResult {
     let Some(first) = core.first() else { return Ok(()) };
     let children = world.children(first);
+    let mut hosts_of = BTreeMap::<Option<ChildId>, Vec<Host>>::new();
+    core.runs(world).for_each(|run| hosts_of.entry(run.child).or_default().push(run.host));
     for (child, view) in &children {
         let Some(process) = &view.process else {
             let must_run = world.is_steady(&view.kind) && core.can_run(world, *child);
@@ -27,8 +30,7 @@ pub(super) fn check(world: &World, core: &Core) -> CheckResult {
             continue;
         };
         check_process(world, core, process).map_err(|wrong| format!("child {child}: {wrong}"))?;
-        let runs = core.runs(world).filter(|run| run.child == Some(*child));
-        let hosts: Vec<Host> = runs.map(|run| run.host).collect();
+        let hosts = hosts_of.remove(&Some(*child)).unwrap_or_default();
         if Host::of(process.node()).as_ref().map(slice::from_ref) != Some(&hosts) {
             return Err(format!("child {child} runs on {hosts:?}, not as {process}"));
         }
