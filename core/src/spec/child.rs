@@ -89,6 +89,9 @@ impl ChildSpec {
 /// operator releases it ([`Command::Release`](crate::Command::Release)), or until one of these
 /// nodes stops.
 ///
+/// A move causes no quarantine while its source keeps the state and can run the child. The child
+/// then tries further nodes, and returns to the source at the latest.
+///
 /// A node counts only while the incarnation on which the child failed is up. So a rolling restart,
 /// such as the rollback of a bad release, tries each quarantined child again.
 ///

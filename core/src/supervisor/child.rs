@@ -357,9 +357,11 @@ impl Child {
         self.given_up.binary_search_by(|given_up| given_up.node.cmp(node)).is_ok()
     }
 
+    /// A child that has run well until its move can always return to the source of that move.
     fn has_spent_node_budget(&self) -> bool {
         let budget = self.spec.as_ref().and_then(|entry| entry.spec.budget);
         budget.is_some_and(|budget| usize::from(budget.nodes.max(1)) <= self.given_up.len())
+            && self.open_handovers().all(|of| self.is_given_up_by(of.member_id.node()))
     }
 
     pub(crate) fn placement_key(&self, id: ChildId) -> Blob {

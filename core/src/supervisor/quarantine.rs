@@ -62,21 +62,31 @@ impl Supervisor {
     }
 
     pub(crate) fn failing(&self, scope: Scope, now: Time, config: &Config) -> Vec<Failing> {
-        let instances = self.instances.values().filter(|instance| {
-            FAILING_MIN <= instance.failures
-                && instance.key.0 == scope
-                && !instance.has_recovered(now, config)
-        });
+        let instances = self.instances.values();
+        let instances = instances.filter(|of| of.key.0 == scope && !of.has_recovered(now, config));
         let mut failed: Vec<_> = instances
-            .filter_map(|of| Some((&of.spec.kind, of.last_failure.as_deref()?, of.key.1)))
+            .filter_map(|of| Some((&of.spec.kind, self.repeated_failure(of)?, of.key.1)))
             .collect();
-        failed.sort_by_key(|&(kind, (at, _), _)| (kind, Reverse(*at)));
+        failed.sort_by_key(|&(kind, (at, _), _)| (kind, Reverse(at)));
         let kinds = failed.chunk_by(|one, other| one.0 == other.0).map(|of_kind| {
             let (kind, (_, reason), _) = of_kind[0];
             let children = of_kind.iter().map(|&(.., child)| child).collect();
-            Failing { kind: kind.clone(), children, reason: reason.clone() }
+            Failing { kind: kind.clone(), children, reason: reason.into() }
         });
         kinds.collect()
+    }
+
+    /// Returns the time and the reason of the last failure, if the child has failed several times
+    /// in a row here, or has come from a node that gave it up.
+    fn repeated_failure<'a>(&'a self, instance: &'a Instance) -> Option<(Time, &'a str)> {
+        let own = instance.last_failure.as_deref().map(|(at, reason)| (*at, reason.as_str()));
+        if FAILING_MIN <= instance.failures {
+            return own;
+        }
+        let child = self.child(&instance.key)?;
+        let from = &child.deleted_claim.as_ref()?.node;
+        let given_up = child.given_up.iter().find(|by| by.node == *from)?;
+        own.or(Some((Time::ZERO, &given_up.reason)))
     }
 
     /// Counts the children that exceeded their restart budget here, but have recovered on another

@@ -140,3 +140,25 @@ fn children_without_a_budget_are_a_problem_while_they_keep_failing() {
         });
     }
 }
+
+/// Rebalancing tries the bad node, and one node is the whole budget.
+#[test]
+fn children_return_from_a_bad_node_instead_of_going_into_quarantine() {
+    for seed in seeds(2) {
+        simulate(seed, async move |log| {
+            let budget = Budget { nodes: 1, ..Budget::default() };
+            let mut deployment = Deployment::boot(&log, Some(budget)).await;
+            deployment.is_bad.store(true, Ordering::Relaxed);
+            deployment.cluster.leave(N3).await;
+            deployment.cluster.restart(N3);
+            deployment.cluster.pass(Duration::from_secs(25)).await;
+            deployment.assert_totals_are_kept().await;
+
+            // The children have not run for long since their last failure.
+            let problems = deployment.problems().await;
+            assert!(problems.iter().any(|problem| problem["code"] == "failing"), "{problems:?}");
+            deployment.cluster.pass(Duration::from_secs(30)).await;
+            assert_eq!(deployment.problems().await, [Value::Null; 0]);
+        });
+    }
+}
