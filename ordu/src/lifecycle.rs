@@ -1,9 +1,9 @@
 //! The lifecycle phase of a node, and notifications when it changes.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
 
-use ordu_core::{BootstrapProgress, ExitReason};
+use ordu_core::{BootstrapProgress, ExitReason, LeaveError};
 use tokio::sync::Notify;
 
 use crate::locks::{lock, wait_for};
@@ -33,6 +33,7 @@ pub(crate) struct Lifecycle {
     is_ready: AtomicBool,
     changed: Notify,
     progress: Mutex<Option<BootstrapProgress>>,
+    leave_loss: OnceLock<LeaveError>,
 }
 
 impl Lifecycle {
@@ -63,6 +64,15 @@ impl Lifecycle {
 
     pub(crate) fn set_progress(&self, progress: Option<BootstrapProgress>) {
         *lock(&self.progress) = progress;
+    }
+
+    /// Fails if the node has stopped after a leave that lost states.
+    pub(crate) fn check_leave(&self) -> Result<(), LeaveError> {
+        self.leave_loss.get().cloned().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn set_leave_loss(&self, loss: LeaveError) {
+        self.leave_loss.get_or_init(|| loss);
     }
 
     /// Waits until `is_it` returns true for the phase, and returns the phase.

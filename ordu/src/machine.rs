@@ -204,6 +204,9 @@ impl Handler<Mail> for Machine {
     /// a grace period unless the node was aborted.
     fn finish(mut self: Box<Self>) -> BoxFuture<()> {
         Box::pin(async move {
+            if let Some(loss) = self.core.leave_loss() {
+                self.node.shared.lifecycle.set_leave_loss(loss);
+            }
             let reason = self.effects.exit.take();
             if reason.is_some() {
                 self.effects.stop_all(self.node.shared.runtime.now() + Self::EXIT_GRACE).await;

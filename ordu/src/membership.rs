@@ -31,14 +31,16 @@ impl Node {
     /// children move at a time, and the others keep running. The node runs until all states have
     /// arrived, until all connected members know that it leaves, and until another member has a
     /// copy of all data that this node stores for stopped nodes. The leave returns an error if a
-    /// state is lost, even on the last member of a cluster.
+    /// state is lost, even on the last member of a cluster. A voter also waits until the other
+    /// voters can renew the leases without it.
     ///
     /// The node serves calls and sends until its children have moved. It then refuses new ones to
     /// other nodes with [`RequestError::NotReady`], and waits for the open ones. This wait takes at
     /// most half of the remaining timeout.
     ///
     /// The operation completes when the node has stopped. Leaving has no effect if the node had
-    /// already stopped. Dropping the future does not cancel the leave.
+    /// already stopped, but reports the states that an earlier leave or an eviction has lost.
+    /// Dropping the future does not cancel the leave.
     pub fn leave(&self) -> Operation<Result<(), LeaveError>> {
         let node = self.clone();
         Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
@@ -48,14 +50,14 @@ impl Node {
                 Ok(Reply::Leave(result)) => result,
                 Err(RequestError::Interrupted) if is_aborted => Err(LeaveError::Aborted),
                 // The node had already stopped.
-                Ok(_) | Err(_) => Ok(()),
+                Ok(_) | Err(_) => node.shared.lifecycle.check_leave(),
             }
         })
     }
 
     /// Returns a future that waits for SIGTERM or SIGINT, and then [leaves](Node::leave). On
     /// Windows, the future waits for Ctrl-C. It also completes if the node stops earlier. It
-    /// returns `Ok` only if the node has left or was evicted, and else an [`ExitError`].
+    /// returns `Ok` only if the node has left or was evicted, and has lost no state.
     ///
     /// From this call on, the signals no longer end the program. Await the future at the end of
     /// `main`:
@@ -97,7 +99,9 @@ impl Node {
                 () = signal => node.leave().await?,
             }
             match node.stopped().await {
-                Some(ExitReason::Left | ExitReason::Evicted) => Ok(()),
+                Some(ExitReason::Left | ExitReason::Evicted) => {
+                    Ok(node.shared.lifecycle.check_leave()?)
+                }
                 reason => Err(ExitError::Stopped { reason }),
             }
         })
@@ -215,7 +219,7 @@ pub enum ExitError {
         /// Why the node has stopped; `None` if it was aborted or has panicked.
         reason: Option<ExitReason>,
     },
-    /// The node did not leave cleanly after the signal.
+    /// The node did not leave cleanly after the signal or the eviction.
     #[error(transparent)]
     Leave(#[from] LeaveError),
 }

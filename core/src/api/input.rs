@@ -102,6 +102,9 @@ pub enum Input {
     /// announces its departure. Peers close their sessions when they learn of the departure, so
     /// open calls must end first. See [`Node::held_leave`](crate::Node::held_leave). Default:
     /// `false`.
+    ///
+    /// Each `true` also restarts the timeout of a leave. Repeat it when a stopping process has made
+    /// progress.
     HoldLeave(bool),
 }
 

@@ -253,6 +253,11 @@ impl Voter {
         });
     }
 
+    /// Returns whether `member_id` holds or requests a lease.
+    pub(crate) fn has_claim_of(&self, member_id: &MemberId) -> bool {
+        self.key_states.values().any(|key_state| key_state.claims.contains_key(member_id))
+    }
+
     /// Returns the remaining time of the startup period in which the voter grants no leases.
     pub(crate) fn abstains_for(&self, now: Time) -> Duration {
         self.abstains_until.since(now)

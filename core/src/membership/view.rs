@@ -185,6 +185,11 @@ impl Membership {
         })
     }
 
+    /// Returns when `node` appeared or returned, or `None` if it is not up.
+    pub(crate) fn up_since(&self, node: &NodeId) -> Option<Time> {
+        self.present(node).filter(|record| record.state.is_up()).map(|record| record.since)
+    }
+
     /// Returns whether `node` is alive or suspect.
     pub(crate) fn is_up(&self, node: &NodeId) -> bool {
         self.present(node).is_some_and(|record| record.state.is_up())

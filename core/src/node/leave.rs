@@ -32,6 +32,7 @@ impl Node {
     /// have acknowledged the announcement, and the exit would lose no journal entries.
     pub(super) fn check_leave(&mut self) {
         if self.has_handed_over() && !self.own.is_leave_held {
+            self.own.has_ended_leases = self.is_needed_as_voter();
             self.write_member(Presence::Left);
         }
         let is_acknowledged = || {
@@ -54,7 +55,41 @@ impl Node {
     }
 
     fn has_handed_over(&self) -> bool {
-        self.own.presence == Presence::Leaving && self.remaining_children() == 0
+        // The others of one or two voters are never a majority.
+        let may_be_relieved = || 2 < self.voters_up().1 && !self.supervisor.is_overdue(self.now);
+        self.own.presence == Presence::Leaving
+            && self.remaining_children() == 0
+            && !(may_be_relieved() && self.is_needed_as_voter())
+    }
+
+    /// Returns whether the leases of members that stay would expire without this leaving voter.
+    ///
+    /// Another voter counts once it has been up for longer than it abstains, and knows of this
+    /// leave. Voters that leave together go in the order of their ids.
+    fn is_needed_as_voter(&self) -> bool {
+        let (Some(voters), Some(voter)) = (&self.config.voters, &self.leasing.voter) else {
+            return false;
+        };
+        let (me, membership, unaware) = (&self.config.id, &self.membership, self.unaware());
+        let remains = |node: &&NodeId| {
+            let has_abstained = |since| since + voters.promise() <= self.now;
+            membership.up_since(node).is_some_and(has_abstained)
+                && !unaware.contains(node)
+                && (me < *node || membership.staying().any(|member| member.node() == *node))
+        };
+        voters.nodes.contains(me)
+            && voters.majority() <= self.voters_up().0
+            && voters.nodes.iter().filter(remains).count() < voters.majority()
+            && membership.staying().any(|member| voter.has_claim_of(member))
+    }
+
+    /// Returns what the leave of this node has lost so far, whether a request or an eviction began
+    /// that leave.
+    pub fn leave_loss(&self) -> Option<LeaveError> {
+        match self.supervisor.lost_on_leave() {
+            0 => self.own.has_ended_leases.then_some(LeaveError::LeasesExpire),
+            children => Some(LeaveError::StateLost { children }),
+        }
     }
 
     /// Returns when a [leave](crate::Command::Leave) times out, unless it makes further progress.
@@ -133,12 +168,8 @@ impl Node {
             && remaining == 0
             && unaware.is_empty()
             && unshared.is_empty();
-        let children = self.supervisor.lost_on_leave();
-        if is_complete && 0 < children {
-            return Reply::Leave(Err(LeaveError::StateLost { children }));
-        }
         let error = LeaveError::TimedOut { remaining, unaware, unshared };
-        Reply::Leave(if is_complete { Ok(()) } else { Err(error) })
+        Reply::Leave(if is_complete { self.leave_loss().map_or(Ok(()), Err) } else { Err(error) })
     }
 
     /// Answers all open requests and stops the node.

@@ -262,7 +262,11 @@ impl Node {
             Input::Tick | Input::Load { .. } => (),
             Input::Stored { number, result } => self.handle_stored(number, result),
             Input::Persisted { number, is_stored } => self.handle_persisted(number, is_stored),
-            Input::HoldLeave(is_held) => self.own.is_leave_held = is_held,
+            Input::HoldLeave(true) => {
+                self.own.is_leave_held = true;
+                self.supervisor.record_progress(now);
+            }
+            Input::HoldLeave(false) => self.own.is_leave_held = false,
             Input::Seeds(addresses) => self.membership.handle_seeds(&addresses),
         }
         // A timer that fires can make other timers due.

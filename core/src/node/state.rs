@@ -49,6 +49,8 @@ pub(super) struct OwnStatus {
     pub(super) exit_reason: Option<ExitReason>,
     /// The value of the last [`Input::HoldLeave`](crate::Input::HoldLeave).
     pub(super) is_leave_held: bool,
+    /// Whether the node has left although the leases of other members needed its vote.
+    pub(super) has_ended_leases: bool,
     pub(super) has_stopped: bool,
     /// How many steps the node has made in the current input, at most `STEPS_MAX`.
     pub(super) steps: usize,

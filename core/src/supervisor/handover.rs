@@ -188,7 +188,7 @@ impl Supervisor {
         state: &KeptState,
     ) -> Option<StateLoss> {
         let mut running = child.visible_claims().filter(|claim| claim.entry.running);
-        let is_overdue = self.moves.discard_at() <= context.now;
+        let is_overdue = self.is_overdue(context.now);
         if child.active_spec().is_none() {
             Some(self.loss_by_end(&key))
         } else if running.clone().any(|claim| state.epoch.is_some_and(|of| of < claim.entry.epoch))

@@ -77,12 +77,6 @@ impl Moves {
     fn leave_timeout(&self) -> Duration {
         self.leave_timeout.unwrap_or(LEAVE_TIMEOUT)
     }
-
-    /// Returns when a leave without further progress discards its states. The last tenth of the
-    /// timeout remains for telling the members that this node has left.
-    pub(super) fn discard_at(&self) -> Time {
-        self.progress_at + self.leave_timeout() / 10 * 9
-    }
 }
 
 impl Supervisor {
@@ -359,6 +353,17 @@ impl Supervisor {
         if self.moves.leave_timeout.is_none_or(|earlier| timeout < earlier) {
             (self.moves.leave_timeout, self.moves.progress_at) = (Some(timeout), now);
         }
+    }
+
+    /// Restarts the timeout of a leave.
+    pub(crate) fn record_progress(&mut self, now: Time) {
+        self.moves.record_progress(now);
+    }
+
+    /// Returns whether a leave must stop waiting, because it has made no progress. The last tenth
+    /// of the timeout remains for telling the members that this node has left.
+    pub(crate) fn is_overdue(&self, now: Time) -> bool {
+        self.moves.progress_at + self.moves.leave_timeout() / 10 * 9 <= now
     }
 
     /// Returns when the leave times out, unless it makes further progress.

@@ -278,7 +278,8 @@ impl Supervisor {
                 None => (),
             }
         } else if reason == DeletionReason::LeaseExpired {
-            if is_active && (self.is_leaving || self.moves.contains(&key)) {
+            let has_copies = self.instances[&number].spec.copies.is_some();
+            if is_active && (!has_copies || self.is_leaving || self.moves.contains(&key)) {
                 self.report_loss(key, number, StateLoss::Interrupted);
             }
         } else if is_active && self.take_final_state(number, event).is_some() {

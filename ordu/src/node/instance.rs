@@ -93,8 +93,8 @@ struct InstanceState {
     /// What an earlier process has passed on. This process takes the state, and receives the
     /// messages once it has started.
     luggage: Luggage,
-    /// Whether the last request to stop was for a move.
-    is_moving: bool,
+    /// Set if the last request to stop was for a move.
+    departure: Option<Departure>,
     /// States of losers of conflicts, which this process has not merged yet.
     loser_states: VecDeque<Blob>,
     messages: VecDeque<Delivery>,
@@ -109,6 +109,18 @@ struct InstanceState {
     rejects_calls: bool,
     /// The tasks that wait for the end of the process.
     watchers: Vec<Watcher>,
+}
+
+/// The stop of a process that hands over its unread messages.
+#[derive(Clone, Copy, Debug, Default)]
+struct Departure {
+    /// Whether the node leaves, so that it cannot undo the move.
+    is_final: bool,
+    grace: Duration,
+    /// How many more bytes of messages fit into the luggage, once the size of the state is known.
+    room: Option<usize>,
+    /// Whether the process is handling a one-way message that did not fit.
+    handles_excess: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -185,13 +197,19 @@ impl Instance {
         // This fails the calls that the process has not read.
         unread.retain(Delivery::outlives_process);
         let watchers = std::mem::take(&mut last.watchers);
-        let has_luggage = last.is_moving && last.phase == ProcessPhase::Running;
+        let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
         let mut event = self.final_event(last, outcome);
-        if has_luggage && let ProcessEvent::Stopped { state, .. } = &mut event {
-            *state = Luggage::new(&self.kind, state.take(), unread.iter()).encode();
-        } else {
-            self.node.record_dropped_messages(process.number, unread.len() as u64);
+        let mut dropped = unread.len();
+        if let (Some(departure), ProcessEvent::Stopped { state, .. }) = (departure, &mut event) {
+            let mut luggage = Luggage::new(&self.kind, state.take(), unread.iter());
+            // The saved state lacks the effect of a message that was cut off.
+            dropped = usize::from(departure.handles_excess);
+            if departure.is_final {
+                dropped += luggage.drop_excess();
+            }
+            *state = luggage.encode();
         }
+        self.node.record_dropped_messages(process.number, dropped as u64);
         drop(unread);
         let reason = event.end_reason().expect("the last event of a process is its end");
         self.report(event).await;
@@ -311,6 +329,14 @@ impl Instance {
                 delivery.since.get_or_insert_with(|| self.runtime().now());
                 let mut state = lock(&self.state);
                 let is_rejected = state.rejects_calls && delivery.reply.is_some();
+                if !is_rejected
+                    && let Some(Departure { room: Some(room), .. }) = &mut state.departure
+                {
+                    match room.checked_sub(Luggage::bytes_of(&self.kind, &delivery)) {
+                        Some(rest) => *room = rest,
+                        None => state.rejects_messages = true,
+                    }
+                }
                 if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
                 } else if self.node.shared.messages_max <= state.messages.len() {
@@ -365,7 +391,11 @@ impl Instance {
         }
         state.rejects_messages |= reason.rejects_messages();
         state.record_stop(&reason, self.runtime());
-        state.is_moving = matches!(reason, StopReason::Leaving | StopReason::Moving);
+        let is_final = reason == StopReason::Leaving;
+        state.departure = (is_final || reason == StopReason::Moving).then(|| {
+            let grace = stop_by.since(self.runtime().now());
+            Departure { is_final, grace, ..state.departure.unwrap_or_default() }
+        });
         if state.stop_by.is_none() {
             state.drops_on_name_expiry = reason != StopReason::NameLeaseExpired;
             state.stop = Some(reason);
@@ -410,7 +440,7 @@ impl Instance {
 
     /// Returns whether the process was told to stop because its child moves.
     pub(crate) fn is_moving(&self) -> bool {
-        self.is_limited.load(Ordering::Acquire) && lock(&self.state).is_moving
+        self.is_limited.load(Ordering::Acquire) && lock(&self.state).departure.is_some()
     }
 
     pub(crate) fn reject_calls(&self) {
@@ -418,18 +448,29 @@ impl Instance {
     }
 
     /// Takes the next message of a moving process if the unread messages do not fit into its
-    /// luggage, beside the saved state. The inbox then accepts no more messages.
+    /// luggage, beside the saved state. From now on, the inbox accepts only messages that fit.
+    ///
+    /// Each such message restarts the grace period, and the timeout of a leave.
     pub(crate) fn take_excess_message(&self) -> Option<Request> {
-        let mut state = lock(&self.state);
+        let mut guard = lock(&self.state);
+        let state = &mut *guard;
+        let is_closed = state.is_closed(self.runtime());
+        let departure = state.departure.as_mut()?;
+        departure.handles_excess = false;
         let saved = state.saved_state.as_ref().map_or(0, |saved| saved.len());
-        let room = STATE_BYTES_MAX.checked_sub(saved)?;
         let unread = state.messages.iter().filter(|unread| unread.outlives_process());
-        let bytes: usize = unread.map(|unread| Luggage::bytes_of(&self.kind, unread)).sum();
-        if bytes <= room || !state.is_moving || state.is_closed(self.runtime()) {
+        let bytes = unread.map(|unread| Luggage::bytes_of(&self.kind, unread)).sum();
+        departure.room = STATE_BYTES_MAX.checked_sub(saved)?.checked_sub(bytes);
+        if departure.room.is_some() || is_closed {
             return None;
         }
+        let next = state.messages.pop_front()?;
+        departure.handles_excess = next.outlives_process();
+        state.stop_by = Some(self.runtime().now() + departure.grace);
         state.rejects_messages = true;
-        state.messages.pop_front().map(Request::taken)
+        drop(guard);
+        self.node.shared.engine.post(Mail::Input(Input::HoldLeave(true)));
+        Some(Request::taken(next))
     }
 
     /// Takes the state that an earlier process of the child has passed on.

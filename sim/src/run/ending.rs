@@ -198,6 +198,11 @@ impl PlanRun<'_> {
             let reason = format!("{host} has converged, but cannot register a name: {error}");
             self.world.violate(Class::Liveness, "L3", reason);
         }
+        // A voter that the majority needs waits for other voters, and then reports the loss.
+        let is_needed = self.world.node(host).and_then(Node::voter_set).is_some_and(|voters| {
+            let up = core.hosts.iter().filter(|host| voters.nodes.contains(&host.id()));
+            voters.nodes.contains(&host.id()) && up.count() == voters.nodes.len() / 2 + 1
+        });
         let earlier_events = self.world.events().len();
         let leave = self.world.request_within(host, Command::Leave, CONVERGENCE_TIMEOUT);
         let is_emptied = |world: &World| {
@@ -215,6 +220,7 @@ impl PlanRun<'_> {
         // Without pushes, the announcement waits for the next digest.
         let is_pushed = self.plan.profile != Profile::DigestsOnly;
         let most = if is_pushed { LEAVE_TIMEOUT } else { REQUEST_TIMEOUT };
+        let most = if is_needed { CONVERGENCE_TIMEOUT } else { most };
         self.world.run_until(most, |world| world.reply(leave).is_some());
         let reply = self.world.reply(leave);
         // Only a child that fails, or that cannot run on another node, may lose its state.
@@ -224,7 +230,8 @@ impl PlanRun<'_> {
                 && self.world.running_child(*child).iter().any(|host| core.hosts.contains(host))
         });
         let has_left =
-            matches!(reply, Some(Reply::Leave(Ok(()) | Err(LeaveError::StateLost { .. }))));
+            matches!(reply, Some(Reply::Leave(Ok(()) | Err(LeaveError::StateLost { .. }))))
+                || is_needed && reply == Some(&Reply::Leave(Err(LeaveError::LeasesExpire)));
         if !has_left || runs_without_state {
             let reason = format!("{host} cannot leave, although nothing prevents it: {reply:?}");
             self.world.violate(Class::Liveness, "L16", reason);

@@ -11,7 +11,9 @@ use std::time::Duration;
 use ordu_core::limits::REFUSALS_MAX;
 use ordu_core::message::ClaimKey;
 use ordu_core::placement::Placement;
-use ordu_core::{ChildId, ChildSpec, Command, Event, StartReason, StopReason, Time};
+use ordu_core::{
+    ChildId, ChildSpec, Command, Event, LeaveError, Node, Reply, StartReason, StopReason, Time,
+};
 use ordu_sim::{
     Behaviour, Host, N1, N2, N3, N4, N5, Network, Topology, World, WorldBuilder, named, scope,
     seeds, spec,
@@ -108,6 +110,48 @@ fn leaving_node_releases_its_leases() {
         let took = world.now().since(at);
         assert!(took < Duration::from_secs(2), "{took:?}; seed {seed}");
         assert_eq!(count_expired_leases(&world), 0, "seed {seed}");
+    }
+}
+
+/// Each voter leaves as soon as the one before it is ready. That one still abstains.
+#[test]
+fn rolling_restart_of_voters_expires_no_lease() {
+    for seed in seeds(10) {
+        let mut world = run_until_voters_grant(with_clock_drift(seed, 4).exclusive(3));
+        let children = start(&mut world, 12);
+        for host in [N1, N2, N3, N1, N2, N3] {
+            assert_eq!(world.leave(host), Ok(()), "seed {seed}");
+            world.run_for(Duration::from_secs(7));
+            world.restart(host);
+            let is_ready = |world: &World| world.node(host).is_some_and(Node::is_ready);
+            assert!(world.run_until(TAKEOVER, is_ready), "seed {seed}");
+        }
+        assert!(world.run_until(TAKEOVER, all_run(&children)), "seed {seed}");
+        assert_eq!(count_expired_leases(&world), 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn second_of_two_leaving_voters_waits_for_the_first_or_reports_the_loss() {
+    for (seed, returns) in seeds(10).flat_map(|seed| [(seed, true), (seed, false)]) {
+        let mut world = world(seed, 3);
+        let children = start(&mut world, 12);
+        let timeout = Duration::from_secs(30);
+        let [first, second] =
+            [N1, N2].map(|host| world.request_within(host, Command::Leave, timeout));
+        world.run_for(2 * LEASE);
+        assert_eq!(world.reply(first), Some(&Reply::Leave(Ok(()))), "seed {seed}");
+        assert_eq!(world.reply(second), None, "seed {seed}");
+
+        if returns {
+            world.restart(N1);
+        }
+        world.run_for(timeout);
+        let (result, lost) =
+            if returns { (Ok(()), 0) } else { (Err(LeaveError::LeasesExpire), children.len()) };
+        assert_eq!(world.reply(second), Some(&Reply::Leave(result)), "seed {seed}");
+        let losses = world.events().iter().filter(|(.., of)| matches!(of, Event::StateLost { .. }));
+        assert_eq!((losses.count(), count_expired_leases(&world)), (lost, lost), "seed {seed}");
     }
 }
 

@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
-use ordu::{ChildSpec, Context, Process, Restart, StartError, State};
+use ordu::{ChildSpec, Context, Process, Restart, StartError, State, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{Host, N1, N2, seeds};
 use serde::{Deserialize, Serialize};
 
 use crate::counter::CONVERGENCE_TIMEOUT;
 
-/// Lists the numbers that it receives, and needs 10 ms for each.
+/// Lists the numbers that it receives, and needs 10 ms for each. Its stop takes a second.
 struct Slow(Vec<u32>);
 
 #[derive(Serialize, Deserialize)]
 enum Message {
     /// The text only takes up space.
     Add(u32, String),
+    /// Takes this many seconds. The text only takes up space.
+    Sleep(u64, String),
     List,
     End,
 }
@@ -34,6 +36,7 @@ impl Process for Slow {
         context.sleep(Duration::from_millis(10)).await;
         match message {
             Message::Add(number, _) => self.0.push(number),
+            Message::Sleep(seconds, _) => context.sleep(Duration::from_secs(seconds)).await,
             Message::List => return self.0.clone(),
             Message::End => context.stop(),
         }
@@ -41,7 +44,11 @@ impl Process for Slow {
     }
 
     fn state(&mut self) -> State<'_> {
-        State::new(&mut self.0)
+        State::with_merge(&mut self.0, |own, other| own.extend(other))
+    }
+
+    async fn stop(&mut self, _: StopReason, context: &mut Context<Self>) {
+        context.sleep(Duration::from_secs(1)).await;
     }
 }
 
@@ -108,6 +115,81 @@ fn confirmed_message_to_an_ending_child_is_counted() {
             }
             cluster.pass(Duration::from_secs(1)).await;
             assert_eq!(cluster.node(host).dropped_messages(), 1);
+        });
+    }
+}
+
+/// Lets the node of a child with a state leave, while it receives 700 kB for each of `sleeps`. The
+/// messages follow the leave by `delay`. Returns how many messages were dropped.
+async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Duration>) -> u64 {
+    let (cluster, source, target) = boot(&log, Medium::Mem).await;
+    let (old, new) = (cluster.node(source), cluster.node(target));
+    let registry = old.registry("default");
+    registry.call::<Slow>("slow", &Message::Add(7, String::new())).await.expect("the child runs");
+    let send = async {
+        madsim::time::sleep(delay.unwrap_or_default()).await;
+        for seconds in sleeps {
+            let message = Message::Sleep(seconds, "x".repeat(700_000));
+            // A refused message is neither handled nor dropped.
+            drop(registry.send::<Slow>("slow", &message).fail_fast().await);
+        }
+    };
+    let left = if delay.is_some() {
+        tokio::join!(old.leave().into_future(), send).0
+    } else {
+        send.await;
+        old.leave().await
+    };
+    let list = new.registry("default").call::<Slow>("slow", &Message::List);
+    assert_eq!((left, list.timeout(Duration::from_secs(100)).await), (Ok(()), Ok(vec![7])));
+    old.dropped_messages() + new.dropped_messages()
+}
+
+/// The excess takes longer than the grace period, and than the timeout of the leave.
+#[test]
+fn slow_excess_messages_lose_nothing() {
+    for seed in seeds(1) {
+        simulate(seed, async |log| {
+            assert_eq!(leave_with_large_messages(log, vec![3; 36], None).await, 0);
+        });
+    }
+}
+
+#[test]
+fn stopping_child_refuses_messages_that_do_not_fit() {
+    for seed in seeds(1) {
+        simulate(seed, async |log| {
+            let delay = Some(Duration::from_millis(500));
+            assert_eq!(leave_with_large_messages(log, vec![0; 30], delay).await, 0);
+        });
+    }
+}
+
+/// The first message is handled, the second one hangs, and 23 fit beside the state.
+#[test]
+fn hanging_excess_message_does_not_cost_the_state() {
+    for seed in seeds(1) {
+        simulate(seed, async |log| {
+            let sleeps = [vec![2, 1_000], vec![0; 28]].concat();
+            assert_eq!(leave_with_large_messages(log, sleeps, None).await, 6);
+        });
+    }
+}
+
+/// The frozen node returns while the replacement is in a message of four seconds.
+#[test]
+fn busy_loser_has_its_whole_grace_period() {
+    for seed in seeds(4) {
+        simulate(seed, async |log| {
+            let (cluster, first, second) = boot(&log, Medium::Mem).await;
+            let registry = cluster.node(second).registry("default");
+            cluster.pause(first);
+            cluster.pass(Duration::from_secs(10)).await;
+            registry.call::<Slow>("slow", &Message::Add(7, String::new())).await.unwrap();
+            registry.send::<Slow>("slow", &Message::Sleep(4, String::new())).await.unwrap();
+            cluster.thaw(first);
+            cluster.pass(Duration::from_secs(10)).await;
+            assert_eq!(registry.call::<Slow>("slow", &Message::List).await, Ok(vec![7]));
         });
     }
 }

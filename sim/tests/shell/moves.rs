@@ -120,6 +120,7 @@ fn leave_reports_a_process_that_outlasts_its_grace_period() {
             a.registry("default").send::<Document>("busy", &1).await.unwrap();
             uncordon(&cluster).await;
             assert_eq!(a.leave().await, Err(LeaveError::StateLost { children: 1 }));
+            assert_eq!(a.leave().await, Err(LeaveError::StateLost { children: 1 }), "again");
             assert_eq!(a.stats().totals.lost_states, 1);
         });
     }

@@ -39,6 +39,14 @@ pub enum LeaveError {
         /// Number of children that lost their state.
         children: usize,
     },
+    /// The node has left, and too few voters remain to renew the leases of the other members. Their
+    /// exclusive children stop, and lose their states. A leaving voter first waits for the others,
+    /// until nine tenths of its timeout have passed.
+    #[error(
+        "the node has left, but too few voters remain, so exclusive children stop and lose their \
+         states; start the missing voters"
+    )]
+    LeasesExpire,
     /// The node was aborted or has panicked before it had left. The other members treat this as a
     /// crash.
     #[error("the node was aborted before it had left; its remaining children lost their states")]

@@ -6,6 +6,7 @@
 use std::iter::once;
 
 use ordu_core::Blob;
+use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::message::CallFailure;
 use ordu_core::wire::{decode_state, encode_onto};
 
@@ -47,6 +48,17 @@ impl Luggage {
     /// conversion makes it longer.
     pub(super) fn bytes_of(kind: &Kind, message: &Delivery) -> usize {
         (1 + kind.replaced.len()) * (message.payload.len() + OVERHEAD_BYTES)
+    }
+
+    /// Drops the last messages until the luggage is within the limit of a state, so that they do
+    /// not cost the state. Returns their number.
+    pub(super) fn drop_excess(&mut self) -> usize {
+        let mut bytes = self.state.as_ref().map_or(0, |state| state.len());
+        let fitting = self.messages.iter().take_while(|versions| {
+            bytes += versions.iter().map(|one| one.len() + OVERHEAD_BYTES).sum::<usize>();
+            bytes <= STATE_BYTES_MAX
+        });
+        self.messages.drain(fitting.count()..).count()
     }
 
     /// Returns `None` if there is neither a state nor a message.
