@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ordu_core::message::CallFailure;
+use ordu_core::transport::Lane;
 use ordu_core::{Address, Blob, CallId, StoredValue, Time, VoterRecord};
 
 use crate::Host;
@@ -46,6 +47,7 @@ pub(crate) enum Event {
     Frame {
         session: u64,
         from: Host,
+        lane: Lane,
         frame: Vec<u8>,
     },
     /// A withheld frame arrives. Its session and both incarnations may have ended long ago.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ordu_core::Time;
+use ordu_core::transport::Lane;
 use serde::{Deserialize, Serialize};
 
 use crate::World;
@@ -28,6 +29,8 @@ pub struct Pace {
     per_input: Duration,
     #[serde(default, skip_serializing_if = "Duration::is_zero")]
     per_output: Duration,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_control_first: bool,
 }
 
 impl Pace {
@@ -43,13 +46,19 @@ impl Pace {
 
     /// Returns the pace of a machine that takes `duration` for each input.
     pub const fn per_input(duration: Duration) -> Self {
-        Self { per_input: duration, per_output: Duration::ZERO }
+        Self { per_input: duration, per_output: Duration::ZERO, is_control_first: false }
     }
 
     /// Returns this pace for a machine that also stays busy for `duration` after each output of its
     /// node, so that an input costs more the more it changes. Has no effect at full pace.
     pub const fn per_output(self, duration: Duration) -> Self {
         Self { per_output: duration, ..self }
+    }
+
+    /// Returns this pace for a machine on which control frames, such as heartbeats, overtake the
+    /// other inputs in the queue. The node of the crate `ordu` works so.
+    pub const fn control_first(self) -> Self {
+        Self { is_control_first: true, ..self }
     }
 
     /// Returns whether the machine handles all input at once.
@@ -96,7 +105,15 @@ impl HostState {
             | Event::Answer { .. }
             | Event::Resume => false,
         };
-        if self.paused || !is_frame || self.waiting.len() < QUEUE_MAX {
+        let is_control = |event: &Event| matches!(event, Event::Frame { lane: Lane::Control, .. });
+        if self.pace.is_control_first && is_control(&due.event) {
+            let stays_ahead = |(_, other): &(Time, ScheduledEvent)| {
+                is_control(&other.event)
+                    || matches!(other.event, Event::Opened { .. } | Event::Closed { .. })
+            };
+            let place = self.waiting.iter().rposition(stays_ahead).map_or(0, |last| last + 1);
+            self.waiting.insert(place, (now, due));
+        } else if self.paused || !is_frame || self.waiting.len() < QUEUE_MAX {
             self.waiting.push_back((now, due));
         }
     }

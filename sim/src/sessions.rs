@@ -221,20 +221,24 @@ impl World {
 
     /// Sends an envelope of a node. Without a session it is lost, as with a real transport.
     pub(crate) fn send_envelope(&mut self, host: Host, to: &NodeId, envelope: &Envelope) {
-        let frame = wire::encode_frame(envelope);
+        let (frame, lane) = (wire::encode_frame(envelope), envelope.message.lane());
         let Some((peer, session)) = self.session_with(host, to, &frame) else { return };
         match self.sessions.tampering.handle_message(host, peer, &envelope.message) {
             Some(Tamper::Lose) => return,
             Some(Tamper::Delay) => {
-                return self.plan(MESSAGE_DELAY, peer, Event::Frame { session, from: host, frame });
+                return self.plan(
+                    MESSAGE_DELAY,
+                    peer,
+                    Event::Frame { session, from: host, lane, frame },
+                );
             }
             Some(Tamper::Repeat) => {
                 let (delay, frame) = (self.links.network(host, peer).delay, frame.clone());
-                self.plan(delay * 2, peer, Event::Frame { session, from: host, frame });
+                self.plan(delay * 2, peer, Event::Frame { session, from: host, lane, frame });
             }
             Some(Tamper::KillSender | Tamper::KillReceiver | Tamper::Cut) | None => {}
         }
-        let is_sent = self.transmit(host, peer, envelope.message.lane(), &frame);
+        let is_sent = self.transmit(host, peer, lane, &frame);
         if !is_sent || needs_session(&envelope.message) {
             return;
         }
@@ -285,7 +289,7 @@ impl World {
             let current = self.sessions.between_mut(host, peer).expect("the session exists");
             let arrival = current.arrival(peer, (host, lane), self.now + trip, network.in_order);
             let (session, frame) = (current.number, frame.to_vec());
-            self.plan_at(arrival, peer, Event::Frame { session, from: host, frame });
+            self.plan_at(arrival, peer, Event::Frame { session, from: host, lane, frame });
         }
         true
     }

@@ -324,7 +324,9 @@ impl World {
             }
             Event::Opened { session, peer } => self.opened(host, session, peer),
             Event::Closed { session, peer } => self.closed(host, session, peer),
-            Event::Frame { session, from, frame } => self.handle_frame(host, session, from, &frame),
+            Event::Frame { session, from, frame, .. } => {
+                self.handle_frame(host, session, from, &frame)
+            }
             Event::Withheld { from, frame } => self.handle_withheld_frame(host, from, &frame),
             Event::Resume => self.resume(host),
             Event::Stored { number, record } => self.stored(host, number, *record),

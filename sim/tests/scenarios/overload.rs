@@ -11,7 +11,7 @@ const HOSTS: [Host; 3] = [N1, N2, N3];
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 /// A machine on which 4,000 children cost as much as 100,000 do on a sixth of a core.
-const SLOW: Pace = Pace::slowed(1).per_output(Duration::from_micros(700));
+const SLOW: Pace = Pace::slowed(1).per_output(Duration::from_micros(700)).control_first();
 
 /// Returns three nodes with `count` children, all started through n1. n4 is absent.
 fn world_with(seed: u64, count: usize) -> (World, Vec<ChildId>) {
