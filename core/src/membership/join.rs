@@ -50,7 +50,7 @@ impl Membership {
             JoinPhase::Stopped => return,
         };
         joining.first_welcome.get_or_insert(self.now);
-        joining.has_met_member |= has_joined;
+        joining.is_invited |= has_joined;
         joining.stamp = joining.stamp.max(welcome.stamp);
         // Ignore `welcome.replaces` if the earlier incarnation had this node's address. That
         // incarnation has stopped, because two processes cannot listen at one address. This
@@ -203,22 +203,31 @@ impl Membership {
     /// The limit is one failure timeout if the node may start alone, or if a peer has refused
     /// it. The wait restarts when the first session opens, so that the peer has time to answer the
     /// join request. After the first `Welcome` from a peer, the node waits at most one heartbeat
-    /// interval, unless it [awaits a seed](Self::awaits_seed).
+    /// interval, unless it [awaits a member](Self::awaits_member).
     pub(super) fn join_deadline(&self, joining: &Joining) -> Option<Time> {
+        if self.awaits_member(joining) {
+            // The bootstrap cannot wait for a member that has only greeted this node.
+            let may_give_up = !joining.has_met_member || !self.incarnations.is_empty();
+            return may_give_up.then(|| joining.since + self.settings.failure_timeout);
+        }
         let gives_up = self.may_start_alone(joining) || joining.refusal.is_some();
         let silent = gives_up.then(|| joining.since + self.settings.failure_timeout);
         let welcomed = joining.first_welcome.map(|first| first + self.settings.heartbeat_interval);
-        silent.into_iter().chain(welcomed.filter(|_| !self.awaits_seed(joining))).min()
+        silent.into_iter().chain(welcomed).min()
     }
 
-    /// Returns whether this node has met no member, and a seed that may be one is still silent.
-    fn awaits_seed(&self, joining: &Joining) -> bool {
-        let has_answered = |seed| {
-            let mut here = self.nodes.values().filter(|known| known.address.as_ref() == Some(seed));
-            here.any(|known| known.session.as_ref().is_some_and(|session| session.has_answered))
-        };
-        self.may_start_alone(joining)
-            && self.seeds.iter().any(|(seed, is_refused)| !is_refused && !has_answered(seed))
+    /// Returns whether only joining nodes have welcomed this node, and a seed is still silent.
+    fn awaits_member(&self, joining: &Joining) -> bool {
+        // Joining nodes do not tell their addresses, so only the numbers can be compared.
+        let answered = self.sessions().filter(|session| session.has_answered);
+        joining.first_welcome.is_some()
+            && !joining.is_invited
+            && answered.count() < self.open_seeds()
+    }
+
+    /// Counts the seeds that have not refused a connection.
+    fn open_seeds(&self) -> usize {
+        self.seeds.values().filter(|is_refused| !**is_refused).count()
     }
 
     /// Ends the join phase if the node expects no more answers to its `Join` messages. The node
@@ -236,10 +245,9 @@ impl Membership {
         let is_late = self.join_deadline(joining).is_some_and(|at| at <= self.now);
         let have_answered = || self.sessions().all(|session| session.has_answered);
         let has_seeds = !self.seeds.is_empty() || self.settings.awaits_seeds;
-        let tried = || self.seeds.values().filter(|is_refused| !**is_refused).count();
         let is_time = match (joining.first_welcome, &joining.refusal) {
-            (Some(_), _) => have_answered() && !self.awaits_seed(joining),
-            (None, Some(_)) => have_answered() && tried() <= self.sessions().count(),
+            (Some(_), _) => have_answered() && !self.awaits_member(joining),
+            (None, Some(_)) => have_answered() && self.open_seeds() <= self.sessions().count(),
             (None, None) => {
                 self.may_start_alone(joining) && !has_seeds && self.sessions().next().is_none()
             }

@@ -210,6 +210,8 @@ struct Joining {
     /// Whether a member of a cluster has sent a frame. The node then starts no cluster alone.
     has_met_member: bool,
     first_welcome: Option<Time>,
+    /// Whether a member has sent a `Welcome`. Other joining nodes send one too.
+    is_invited: bool,
     /// The first reason for which a peer refused this node. If no peer accepts the node, the node
     /// exits with this reason.
     refusal: Option<ExitReason>,

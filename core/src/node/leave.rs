@@ -65,7 +65,7 @@ impl Node {
     /// Returns whether the leases of members that stay would expire without this leaving voter.
     ///
     /// Another voter counts once it has been up for longer than it abstains, and knows of this
-    /// leave. Voters that leave together go in the order of their ids.
+    /// leave. Of two voters that know of each other's leave, the lower id goes first.
     fn is_needed_as_voter(&self) -> bool {
         let (Some(voters), Some(voter)) = (&self.config.voters, &self.leasing.voter) else {
             return false;

@@ -317,3 +317,11 @@ fn new_nodes_wait_for_a_silent_seed() {
         }
     }
 }
+
+#[test]
+fn new_nodes_found_a_cluster_at_once_if_all_seeds_answer() {
+    for seed in seeds(10) {
+        let mut world = World::builder(seed, 3).build();
+        wait_until_ready(&mut world, N1, Duration::from_secs(1));
+    }
+}

@@ -56,6 +56,20 @@ fn ensure_on_all_members(world: &mut World, placement: &Placement) -> ChildId {
     children[0]
 }
 
+/// To a member with a fast clock, the spare children look old, so it does not end them at once.
+#[test]
+fn spare_child_of_an_ensure_does_not_revive_a_terminated_name() {
+    for (seed, fast) in seeds(5).flat_map(|seed| [N1, N2, N3].map(|host| (seed, host))) {
+        let mut world = World::new(seed, 3);
+        world.run_until_converged(CONVERGENCE);
+        world.set_wall_offset_ms(fast, 5_000);
+        let child = ensure_on_all_members(&mut world, &Placement::Ring);
+        assert_eq!(world.terminate(N1, child), Ok(()), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.running_name("cart"), [], "seed {seed}");
+    }
+}
+
 /// One member decides which of the children runs. Nothing else of that name runs, neither at the
 /// same time nor after the child has ended.
 #[test]

@@ -137,14 +137,16 @@ fn second_of_two_leaving_voters_waits_for_the_first_or_reports_the_loss() {
         let mut world = world(seed, 3);
         let children = start(&mut world, 12);
         let timeout = Duration::from_secs(30);
-        let [first, second] =
-            [N1, N2].map(|host| world.request_within(host, Command::Leave, timeout));
+        let mut leaves =
+            [N1, N2].map(|host| (host, world.request_within(host, Command::Leave, timeout)));
         world.run_for(2 * LEASE);
+        leaves.sort_by_key(|&(_, leave)| world.reply(leave).is_none());
+        let [(gone, first), (_, second)] = leaves;
         assert_eq!(world.reply(first), Some(&Reply::Leave(Ok(()))), "seed {seed}");
         assert_eq!(world.reply(second), None, "seed {seed}");
 
         if returns {
-            world.restart(N1);
+            world.restart(gone);
         }
         world.run_for(timeout);
         let (result, lost) =
