@@ -210,7 +210,14 @@ impl PlanRun<'_> {
             let keeps_state = world.node(host).is_some_and(|node| 0 < node.kept_states().count());
             world.reply(leave).is_some() || !keeps_state && children.all(|run| run.host != host)
         };
-        self.world.run_until(CONVERGENCE_TIMEOUT, is_emptied);
+        if !self.world.run_until(CONVERGENCE_TIMEOUT, is_emptied) {
+            // Each move has restarted the timeout of the leave.
+            let mut events = self.world.events()[earlier_events..].iter();
+            let last = events
+                .rfind(|(_, of, event)| *of == host && matches!(event, Event::StateMoved { .. }));
+            let rest = last.map(|(at, ..)| (*at + CONVERGENCE_TIMEOUT).since(self.world.now()));
+            self.world.run_until(rest.unwrap_or_default(), is_emptied);
+        }
         // By now the node has sent its announcement, and no peer has received it.
         self.world.run_for(Duration::from_micros(100));
         if self.world.reply(leave).is_none() {
