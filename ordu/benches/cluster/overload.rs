@@ -102,7 +102,7 @@ fn drill(turn: Duration, has_newcomer: bool) -> Result<String, String> {
     }
 }
 
-/// Lets each process run in one of [`TURNS`] turns, until the time is over or `is_released` is set.
+/// Lets each process run in one of [`TURNS`] turns, for a minute or until `is_released` is set.
 fn throttle(pids: &[Pid], turn: Duration, is_released: &AtomicBool) {
     let signal = |pid: Pid, signal| kill_process(pid, signal).expect("the node process exists");
     let began = Instant::now();
