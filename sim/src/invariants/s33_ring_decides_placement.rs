@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::message::Message;
 use ordu_core::placement::{Exclusion, Ring, Weight};
 use ordu_core::{
     CandidateView, ChildId, Event, MemberStatus, MemberView, NodeId, Output, Start, StartReason,
@@ -18,9 +17,6 @@ use crate::verdict::Class;
 pub(crate) struct RingDecidesPlacement {
     /// The last ring. It is reused while the members stay the same.
     ring: Ring,
-    /// The machines that fetch the state of a child. The members can change between the claim and
-    /// the start of such a child.
-    moves: BTreeSet<(Host, ChildId)>,
     /// The machines to which an aborted move has assigned a child. A machine that misses the
     /// deletion of the assignment can follow it again.
     assignments: BTreeSet<(Host, ChildId)>,
@@ -72,18 +68,14 @@ impl Invariant for RingDecidesPlacement {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        if let Output::Send { envelope, .. } = output
-            && let Message::ChunkRequest(chunk) = &envelope.message
-        {
-            self.moves.insert((context.host, chunk.child));
-        } else if let Output::Event(Event::MoveAborted { child, next, .. }) = output {
+        if let Output::Event(Event::MoveAborted { child, next, .. }) = output {
             self.assignments.extend(Host::of(next).map(|next| (next, *child)));
         }
         let Output::Start(start) = output else { return Ok(()) };
-        let key = (context.host, start.child);
-        let has_moved = self.moves.remove(&key) || self.assignments.contains(&key);
-        // The members can also change while the node searches for copies.
-        if has_moved || start.copies.is_some() {
+        // The members can change while the node searches for copies or fetches a state. A node
+        // that takes a child back fetches the state from itself, without a message.
+        let has_waited = start.state.is_some() || start.copies.is_some();
+        if has_waited || self.assignments.contains(&(context.host, start.child)) {
             return Ok(());
         }
         let is_placed = matches!(

@@ -139,6 +139,8 @@ impl PlanRun<'_> {
         };
         if core.hosts.iter().all(|&host| self.world.node(host).is_some_and(waits)) {
             core.hosts.iter().for_each(|&host| self.world.restart(host));
+            // The restarted nodes have forgotten the part of the state that they had copied.
+            self.world.handle_isolation(&Vec::from_iter(core.hosts.iter().copied()));
         }
     }
 
