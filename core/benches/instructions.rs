@@ -13,8 +13,8 @@ mod cluster;
 use std::process::Command as Program;
 use std::time::Duration;
 
-use ordu_core::message::Message;
 use ordu_core::placement::Requirement;
+use ordu_core::wire::message::Message;
 use ordu_core::{
     Blob, ChildSpec, Command, Input, Name, Node, NodeId, Precedence, ProcessEvent, ProcessId,
     Replicas, Reply, Scope, Time,

@@ -12,7 +12,7 @@ use core::mem;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Config, Holder};
-use crate::spec::{FencingToken, Outcome, Precedence, Rank, Rule};
+use crate::spec::{Outcome, Precedence, Rank, Rule};
 use crate::types::limits::CLAIMANTS_MAX;
 use crate::types::{Blob, ChildId, MemberId, ProcessId, Scope, Set, Stamp, Table, TableSecret};
 use crate::wire::entry::{DeletionReason, RankInputs};
@@ -32,18 +32,15 @@ pub(crate) struct Claimant {
     /// the process waits for a restart.
     pub(crate) has_run: bool,
     pub(crate) value: Blob,
-    /// The fencing token of the lease on the claimed name. The token is set even before the lease
-    /// is granted. `None` if the claim needs no lease, or is a claim on a child.
-    pub(crate) token: Option<FencingToken>,
 }
 
 impl Claimant {
-    /// Returns the simplest claimant of a name: an unsupervised process with no value, no lease and
-    /// no user-defined priority. `stamp` is the spawn time of the process.
+    /// Returns the simplest claimant of a name: an unsupervised process with no value and no
+    /// user-defined priority. `stamp` is the spawn time of the process.
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
         let inputs = RankInputs::unsupervised(process.number, stamp, Precedence::default());
         let (rank, value) = (inputs.rank(&process.member_id), Blob::default());
-        Self { rank, child: None, running: true, has_run: true, value, token: None }
+        Self { rank, child: None, running: true, has_run: true, value }
     }
 
     /// Returns the outcome to record for a child that loses its name to this claimant.
@@ -57,14 +54,14 @@ impl Claimant {
     fn holder(&self) -> Holder {
         let child = self.child.map(|(_, child)| child);
         let (process, value) = (self.rank.process.clone(), self.value.clone());
-        Holder { process, child, value, fencing_token: self.token }
+        Holder { process, child, value }
     }
 }
 
 /// The claimants of one key, in a compact form. The claimant with the best rank comes first.
 ///
-/// Most names have a single unsupervised claimant with no value, lease or priority. The `Plain`
-/// variant stores such a claimant in 24 bytes instead of 200.
+/// Most names have a single unsupervised claimant with no value or priority. The `Plain` variant
+/// stores such a claimant in 24 bytes instead of 200.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Vec<Claimant>", into = "Vec<Claimant>")]
 enum Claimants {
@@ -147,15 +144,11 @@ impl ClaimIndex {
         after: Option<Claimant>,
         loss: DeletionReason,
     ) -> Option<(Option<Holder>, Option<DeletionReason>)> {
-        // For a leased name, the latest lease must win, whatever conflict rule is configured. So
-        // use the default rule, which picks the lease with the highest ballot.
-        let by_ballot = Rule::default();
         let is_name = matches!(claim_key, ClaimKey::Name(..));
-        let rule = if is_name && is_leased(config, claim_key) { &by_ballot } else { &config.rule };
         let stored = self.claim_keys.get_or_default(claim_key);
         let mut claimants: Vec<Claimant> = mem::take(stored).into();
         let was = first_running(&claimants).filter(|_| is_name).map(Claimant::holder);
-        replace(rule, &mut claimants, before, after);
+        replace(&config.rule, &mut claimants, before, after);
         if is_contested(config, claim_key, &claimants) {
             self.contested.insert(claim_key.clone());
         } else {
@@ -302,14 +295,8 @@ fn sort_by_rule(rule: &Rule, claimants: &mut [Claimant]) {
 /// a lease never conflict, because the voters grant the lease to only one claimant.
 fn is_contested(config: &Config, claim_key: &ClaimKey, claimants: &[Claimant]) -> bool {
     let mut pairs = claimants.windows(2);
-    !is_leased(config, claim_key) && pairs.any(|pair| are_rivals(claim_key, &pair[0], &pair[1]))
-}
-
-pub(crate) fn is_leased(config: &Config, claim_key: &ClaimKey) -> bool {
-    match claim_key {
-        ClaimKey::Child(scope, _) => config.is_exclusive(*scope),
-        ClaimKey::Name(scope, _) => config.leases_names(*scope),
-    }
+    let is_leased = matches!(claim_key, ClaimKey::Child(scope, _) if config.is_exclusive(*scope));
+    !is_leased && pairs.any(|pair| are_rivals(claim_key, &pair[0], &pair[1]))
 }
 
 /// Returns whether `a` and `b` conflict, so that only one of them can keep `claim_key`.

@@ -172,7 +172,6 @@ impl<T: Clone + Ord> Driver<T> {
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::Store { .. }
-            | Output::Hold { .. }
             | Output::Merge { .. }
             | Output::Reply { .. }
             | Output::Event(_)

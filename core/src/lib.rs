@@ -15,6 +15,7 @@ mod api;
 mod claims;
 mod codec;
 mod conflicts;
+#[doc(hidden)]
 pub mod crdt;
 mod driver;
 mod effect;
@@ -35,20 +36,24 @@ pub mod testing;
 mod types;
 pub mod wire;
 
+#[doc(hidden)]
+pub use crate::api::Tuning;
 pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
     ChildView, ClaimView, Command, Config, ConfigError, Conflict, CopyError, Delay, Event,
-    EvictError, ExitReason, Explanation, Export, Failing, GivenUp, Holder, Input, Lease,
-    LeaveError, LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published,
-    Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartReason, StartedChild,
-    StateLoss, StopReason, StoredValue, Target, UnknownRegistry, ViewChange, WaitError, WriteError,
-    transport,
+    EvictError, ExitReason, Explanation, Failing, GivenUp, Holder, Input, Lease, LeaveError,
+    LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined,
+    Replicas, Reply, RequestError, Start, StartChildError, StartReason, StartedChild, StateLoss,
+    StopReason, StoredValue, Target, UnknownRegistry, ViewChange, WaitError, WriteError, transport,
 };
+#[cfg(feature = "flight")]
 pub use crate::codec::DecodeError;
 pub use crate::crdt::CausalToken;
 pub use crate::driver::{Driver, DriverOutput};
-pub use crate::node::{Node, Tables, TimerKind};
-pub use crate::quorum::{Domain, Mode, Quorum, QuorumView, SharedSettings};
+#[doc(hidden)]
+pub use crate::node::Tables;
+pub use crate::node::{Node, TimerKind};
+pub use crate::quorum::{Mode, Quorum, QuorumView, SharedSettings};
 pub use crate::spec::{
     Budget, ChildSpec, ConflictRule, Contender, Copies, CopyTrigger, FencingToken, Origin, Outcome,
     Precedence, Rank, Restart, Rule, VoterChange, VoterRecord, VoterRecordError, VoterSet,
@@ -58,8 +63,11 @@ pub use crate::testing::laws;
 #[cfg(feature = "proptest")]
 pub use crate::testing::strategies;
 pub use crate::types::{
-    Address, Blob, ChildId, HybridClock, IdError, Incarnation, LabelError, Labels, MemberId,
-    MemberKey, Name, NameError, NameHolder, NodeId, ProcessId, Random, Role, Scope, Stamp, Time,
-    WallTime, hash64, hash64_seeded, hash128, limits,
+    Address, Blob, ChildId, IdError, Incarnation, LabelError, Labels, MemberId, MemberKey, Name,
+    NameError, NameHolder, NodeId, ProcessId, Role, Scope, Stamp, Time, WallTime, limits,
 };
-pub use crate::wire::{entry::DeletionReason, message};
+#[doc(hidden)]
+pub use crate::types::{HybridClock, Random, hash64, hash64_seeded, hash128};
+pub use crate::wire::entry::DeletionReason;
+#[doc(inline)]
+pub use crate::wire::message::{CallFailure, ClaimKey, Envelope, Link};

@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
-use ordu_core::message::{
+use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Peer, TraceContext};
+use ordu_core::wire::message::{
     Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, CopyHeader,
     CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion, Digest, DigestRow, Envelope, Excluded,
     Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply, LeaseRequest, Link, LoserState,
     Message, Need, Operation, Probe, Proposal, Refusal, StateChunk, UngrantedClaim, Vote,
     VoteAnswer, VoterSet, Welcome,
 };
-use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Peer, TraceContext};
 use ordu_core::wire::{
     Greeting, PROTOCOL_MAX, PROTOCOL_MIN, Plane, ProtocolRange, WireError, decode, decode_frame,
     encode, encode_frame, plane_of,

@@ -17,13 +17,13 @@ use std::time::Duration;
 use ordu_core::placement::{PlacementStrategy, Rebalance, Weight};
 use ordu_core::transport::{Runtime, Transport};
 use ordu_core::{
-    Address, Blob, Config, ConfigError, Domain, Export, Name, NameError, NodeId, Role, Rule, Scope,
-    Time, VoterStore,
+    Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Rule, Scope, Time,
+    VoterStore,
 };
 
 use crate::blocking::run_blocking;
 pub use crate::builder::error::StartNodeError;
-pub use crate::builder::modes::{RegistryConfig, SupervisorConfig};
+pub use crate::builder::modes::SupervisorConfig;
 use crate::builder::tcp::TcpParts;
 use crate::builder::thread::NodeThread;
 use crate::context::Context;
@@ -73,8 +73,6 @@ pub struct NodeBuilder {
     groups: Scopes,
     supervisors: Scopes,
     voter_store: Option<Arc<dyn RecordStore>>,
-    /// The supervisors and registries with a configured mode, each with its description for errors.
-    domains: BTreeMap<Domain, String>,
     /// The supervisors with [`OnLeaseExpiry::Abort`](crate::OnLeaseExpiry::Abort).
     watched: BTreeSet<Scope>,
     discoveries: Vec<Box<dyn Discovery>>,
@@ -113,7 +111,6 @@ impl Node {
             groups: Scopes::default(),
             supervisors: Scopes::default(),
             voter_store: None,
-            domains: BTreeMap::new(),
             watched: BTreeSet::new(),
             discoveries: Vec::new(),
             flight: None,
@@ -254,16 +251,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds the state of an earlier cluster ([`Node::export`]) once the node is
-    /// [ready](Node::wait_ready), except for entries that the cluster already knows.
-    ///
-    /// Several nodes of a new cluster can restore the same export: each child starts only once. Do
-    /// not restore an export into a running cluster: children that ended more than ten minutes ago
-    /// could start again.
-    pub fn restore(self, export: Export) -> Self {
-        self.configure(|config| config.restore = export)
-    }
-
     /// Restricts the cluster to `nodes`, which must include this node. Set the same list on all
     /// nodes.
     ///
@@ -271,8 +258,7 @@ impl NodeBuilder {
     /// the cluster already has a list. Nodes that are not on the list leave the cluster, and cannot
     /// join it.
     ///
-    /// Later changes by operators take precedence over this setting, and so does a list of members
-    /// in a [restored export](Self::restore). If an operator [removes the
+    /// Later changes by operators take precedence over this setting. If an operator [removes the
     /// list](Node::open_membership), nodes that start with this setting do not set the list again
     /// for at least ten minutes.
     pub fn members<S: Into<String>>(mut self, nodes: impl IntoIterator<Item = S>) -> Self {
@@ -305,7 +291,7 @@ impl NodeBuilder {
     /// [`SeedFile`]: crate::SeedFile
     pub fn discover(mut self, discovery: impl Discovery) -> Self {
         self.discoveries.push(Box::new(discovery));
-        self.config.awaits_seeds = true;
+        self.config.tuning.awaits_seeds = true;
         self
     }
 
@@ -478,7 +464,7 @@ impl NodeBuilder {
         let seed = u64::from_le_bytes(seed);
         let created_at = runtime.now();
         let flight = self.flight.map(|make| make(&config, seed, created_at, Arc::clone(&runtime)));
-        let (seeds, grace) = (config.seeds.clone(), config.conflict_grace);
+        let seeds = config.seeds.clone();
         let core = ordu_core::Node::new(config, seed, created_at);
         let engine = Arc::new(Engine::new(Arc::clone(&own_runtime)));
         let messages = self.parts.messages.clone().map(|messages| messages as Arc<dyn Transport>);
@@ -509,8 +495,7 @@ impl NodeBuilder {
         };
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
         let (kinds, sessions) = (self.kinds, Arc::clone(&transport));
-        let mut effects =
-            Effects::new(node.clone(), sessions, kinds, record_saver, watchdog, grace);
+        let mut effects = Effects::new(node.clone(), sessions, kinds, record_saver, watchdog);
         let records = store.as_mut().map(|store| std::mem::take(&mut store.records));
         effects.store_writer = store.map(|store| StoreWriter::new(store, node.clone()));
         let mut machine = Machine::new(node.clone(), core, flight, effects);
@@ -545,7 +530,7 @@ impl NodeBuilder {
         let config = &self.config;
         config.check().map_err(|source| StartNodeError::Config { source })?;
         let may_create_cluster = config.may_create_cluster && config.role.counts();
-        if !may_create_cluster && config.seeds.is_empty() && !config.awaits_seeds {
+        if !may_create_cluster && config.seeds.is_empty() && !config.tuning.awaits_seeds {
             return Err(StartNodeError::NoSeeds);
         }
         Ok(())

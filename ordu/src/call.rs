@@ -11,8 +11,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::Either;
+use ordu_core::CallFailure;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
-use ordu_core::message::CallFailure;
 use ordu_core::messages::{AnswerWhen, CallInfo, Payload, TraceContext};
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::decode;

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::{CallError, Event, StartReason, Time};
 use tokio::sync::Notify;
 

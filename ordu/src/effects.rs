@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ordu_core::message::Envelope;
+use ordu_core::Envelope;
 use ordu_core::transport::{BoxFuture, SendError, Transport};
 use ordu_core::wire::encode_frame;
 use ordu_core::{
@@ -34,7 +34,7 @@ use crate::watchdog::Watchdog;
 ///
 /// Invariant: the node's [`Processes`](crate::node::processes::Processes) contain each process from
 /// its start until the node handles its final event. `leased` contains the processes that run under
-/// a lease or have held a name under a lease, by the number in their [`ProcessId`].
+/// a lease, by the number in their [`ProcessId`].
 pub(crate) struct Effects {
     node: Node,
     transport: Arc<dyn Transport>,
@@ -46,8 +46,6 @@ pub(crate) struct Effects {
     moving_messages: BTreeMap<ChildId, u64>,
     /// Watches the processes of supervisors with `OnLeaseExpiry::Abort`.
     watchdog: Option<Watchdog>,
-    /// Grace period of a process that has lost a name.
-    conflict_grace: Duration,
     /// The requests that wait for a reply. A spawn request contains the code of the process.
     pending: BTreeMap<u64, (Option<ProcessFnOnce>, oneshot::Sender<Reply>)>,
     last_request_id: u64,
@@ -75,7 +73,6 @@ impl Effects {
         kinds: Kinds,
         record_saver: Option<RecordSaver>,
         watchdog: Option<Watchdog>,
-        conflict_grace: Duration,
     ) -> Self {
         Self {
             node,
@@ -85,7 +82,6 @@ impl Effects {
             moves: BTreeMap::new(),
             moving_messages: BTreeMap::new(),
             watchdog,
-            conflict_grace,
             pending: BTreeMap::new(),
             last_request_id: 0,
             record_saver,
@@ -144,7 +140,7 @@ impl Effects {
                     instance.stop(reason, now + grace);
                 }
             }
-            Output::Renew { until, except } => self.renew(now, until, except),
+            Output::Renew { until, except } => self.renew(until, except),
             Output::Persist { number, record } => {
                 let record_saver = self.record_saver.as_ref();
                 record_saver.expect("only nodes with a store persist records").save(number, record);
@@ -152,12 +148,6 @@ impl Effects {
             Output::Store { number, key, value } => {
                 let writer = self.store_writer.as_ref();
                 writer.expect("only nodes with a store write records").write(number, key, value);
-            }
-            Output::Hold { number, scope, name, lease } => {
-                if let Some(instance) = self.node.shared.processes.get(number) {
-                    self.leased.insert(number);
-                    instance.hold_name((scope, name), lease.map(|lease| lease.until));
-                }
             }
             Output::Merge { number, state } => {
                 let winner = self.node.shared.processes.get(number);
@@ -224,16 +214,12 @@ impl Effects {
 
     /// Extends the leases of all processes to `until`, except for the processes in `except`.
     /// Expired leases are not renewed.
-    fn renew(&mut self, now: Time, until: Time, except: Vec<u64>) {
+    fn renew(&mut self, until: Time, except: Vec<u64>) {
         let except: BTreeSet<u64> = except.into_iter().collect();
         for number in self.leased.difference(&except) {
             let Some(instance) = self.node.shared.processes.get(*number) else { continue };
             if !instance.renew(until) {
                 tracing::debug!(number, "cannot renew a lease that has expired");
-            }
-            if !instance.renew_names(until) {
-                tracing::debug!(number, "cannot renew a lease on a name that has expired");
-                instance.stop(StopReason::NameLeaseExpired, now + self.conflict_grace);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The health report of a node.
 
-use ordu_core::{ChildId, Domain, ExitReason, Failing, MemberStatus, RequestError, Scope, Time};
+use ordu_core::{ChildId, ExitReason, Failing, MemberStatus, RequestError, Scope, Time};
 use serde::Serialize;
 
 use crate::lifecycle::Phase;
@@ -105,17 +105,15 @@ impl Node {
         if !machine.is_ready() {
             return problems;
         }
-        let mut check_quorum = |of_domain, domain, name| {
-            let quorum = machine.quorum_of(of_domain);
-            if !quorum.may_run {
-                problems.push(Problem::NoQuorum { domain, name, up: quorum.up, of: quorum.of });
-            }
-        };
         for (name, scope) in domains.supervisors.iter() {
-            check_quorum(Domain::Supervisor(scope), "supervisor", name.to_owned());
-        }
-        for (name, scope) in self.shared.registries.iter() {
-            check_quorum(Domain::Registry(scope), "registry", name.to_owned());
+            let quorum = machine.quorum_of(scope);
+            if !quorum.may_run {
+                problems.push(Problem::NoQuorum {
+                    supervisor: name.to_owned(),
+                    up: quorum.up,
+                    of: quorum.of,
+                });
+            }
         }
         for scope in self.scopes_with_children() {
             problems.extend(child_problems(machine, scope, &domains.supervisor_name(scope)));

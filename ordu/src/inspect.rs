@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ordu_core::wire::decode;
-use ordu_core::{CallError, Domain, Mode, ProcessId};
+use ordu_core::{CallError, Mode, ProcessId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -93,16 +93,14 @@ impl Node {
         let domains = &self.shared.domains;
         let declared = domains.supervisors.iter().map(|(_, scope)| scope);
         let all = declared.chain(self.scopes_with_children());
-        let described =
-            |scope| (domains.supervisor_name(scope), domains.mode(Domain::Supervisor(scope)));
+        let described = |scope| (domains.supervisor_name(scope), domains.mode(scope));
         all.map(described).collect::<BTreeMap<_, _>>().into_iter().collect()
     }
 
-    /// Returns the names and modes of the [declared](crate::NodeBuilder::registry) registries,
-    /// including `default`, ordered by name.
-    pub fn registries(&self) -> Vec<(String, Mode)> {
-        let mode = |scope| self.shared.domains.mode(Domain::Registry(scope));
-        self.shared.registries.iter().map(|(name, scope)| (name.to_owned(), mode(scope))).collect()
+    /// Returns the names of the [declared](crate::NodeBuilder::registry) registries, including
+    /// `default`, ordered by name.
+    pub fn registries(&self) -> Vec<String> {
+        self.shared.registries.iter().map(|(name, _)| name.to_owned()).collect()
     }
 
     /// Returns a number that rises after each change of the node's local view: of members,

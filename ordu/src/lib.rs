@@ -159,26 +159,26 @@ pub mod placement {
 
 #[cfg(feature = "flight")]
 pub use ordu_core::flight::Payloads;
-pub use ordu_core::message::{CallFailure, ClaimKey, Link};
 pub use ordu_core::messages::{EndReason, TraceContext};
 pub use ordu_core::transport::{BoxFuture, Runtime, Transport};
 pub use ordu_core::{
     Address, Blob, BootstrapProgress, Budget, CallError, CandidateView, CausalToken,
     ChangeVotersError, ChildError, ChildId, ChildMove, ChildView, ClaimView, Config, ConfigError,
-    Conflict, ConflictRule, Contender, Copies, CopyError, CopyTrigger, DecodeError, Delay,
-    DeletionReason, Domain, Event, EvictError, ExitReason, Explanation, Export, FencingToken,
-    GivenUp, Holder, IdError, Incarnation, LabelError, Labels, LeaveError, LinkView, MemberId,
-    MemberStatus, MemberView, Mode, Name, NameConflict, NameError, NameHolder, NodeId, Origin,
-    Outcome, Precedence, ProcessId, Published, Quarantined, Quorum, QuorumView, Rank, Replicas,
-    RequestError, Restart, Role, Rule, Scope, Stamp, StartChildError, StartReason, StateLoss,
-    StopReason, Time, UnknownRegistry, VoterRecordError, VoterSet, Voters, VotersError, WaitError,
-    WallTime, WriteError,
+    Conflict, ConflictRule, Contender, Copies, CopyError, CopyTrigger, Delay, DeletionReason,
+    Event, EvictError, ExitReason, Explanation, FencingToken, GivenUp, Holder, IdError,
+    Incarnation, LabelError, Labels, LeaveError, LinkView, MemberId, MemberStatus, MemberView,
+    Mode, Name, NameConflict, NameError, NameHolder, NodeId, Origin, Outcome, Precedence,
+    ProcessId, Published, Quarantined, Quorum, QuorumView, Rank, Replicas, RequestError, Restart,
+    Role, Rule, Scope, Stamp, StartChildError, StartReason, StateLoss, StopReason, Time,
+    UnknownRegistry, VoterRecordError, VoterSet, Voters, VotersError, WaitError, WallTime,
+    WriteError,
 };
+pub use ordu_core::{CallFailure, ClaimKey, Link};
 
 pub use ordu_transport_tcp::{Credentials, CredentialsError, Secret, SecretError};
 
 pub use crate::ask::{AnyReply, Returns};
-pub use crate::builder::{NodeBuilder, RegistryConfig, StartNodeError, SupervisorConfig};
+pub use crate::builder::{NodeBuilder, StartNodeError, SupervisorConfig};
 pub use crate::call::{Call, CallSettings, SendMessage, SendSettings};
 pub use crate::context::{Clock, Context};
 pub use crate::counters::{Histogram, MachineStats, Totals, Traffic};

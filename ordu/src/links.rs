@@ -5,7 +5,7 @@ use std::fmt;
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, CallKey, EndReason, Peer, RemoteCall};
 use ordu_core::transport::{Lane, SendError, Transport};
 use ordu_core::wire::WireError;

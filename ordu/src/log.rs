@@ -69,14 +69,12 @@ pub(crate) fn event(event: &Event) {
         }
         Event::Incompatible { peer, reason } => warn!(%peer, reason, "refused a peer"),
         Event::VotersChanged { voter_set } => info!(%voter_set, "the voters have changed"),
-        Event::LeaseExpired(claim_key) => {
-            warn!(?claim_key, "the lease on a child or name has expired");
+        Event::LeaseExpired(child) => warn!(%child, "the lease on a child has expired"),
+        Event::Quorum { supervisor, met: true, up, of } => {
+            info!(?supervisor, up, of, "this node has gained a quorum");
         }
-        Event::Quorum { domain, met: true, up, of } => {
-            info!(?domain, up, of, "this node has gained a quorum");
-        }
-        Event::Quorum { domain, up, of, .. } => {
-            warn!(?domain, up, of, "this node has lost a quorum");
+        Event::Quorum { supervisor, up, of, .. } => {
+            warn!(?supervisor, up, of, "this node has lost a quorum");
         }
         Event::Refused { peer, reason } => {
             warn!(%peer, ?reason, "refused data of a peer");

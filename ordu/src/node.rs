@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::transport::Runtime;
 use ordu_core::{
-    Address, ChildId, Command, Conflict, Event, ExitReason, Export, MemberView, NodeId, Reply,
+    Address, ChildId, Command, Conflict, Event, ExitReason, MemberView, NodeId, Reply,
     RequestError, StateLoss, Time,
 };
 use ordu_transport_tcp::{Tcp, TokioNet};
@@ -141,35 +141,6 @@ impl Node {
             }))
         };
         self.send_mail(dump).await.unwrap_or(Err(DumpFlightError::Stopped))
-    }
-
-    /// Returns the state of the cluster that outlives individual nodes: the specifications of
-    /// children, the metadata of registries, and the list of members if there is one. Takes time
-    /// and memory in proportion to the size of this state.
-    ///
-    /// Without stores, the state is lost when all nodes have stopped. To keep the state, save the
-    /// encoded export ([`Export::encode`]), and [restore](crate::NodeBuilder::restore) the export
-    /// in a new cluster. The export does not contain the memory of processes: each child starts
-    /// with its original arguments.
-    ///
-    /// ```no_run
-    /// # async fn example(node: ordu::Node) -> Result<(), Box<dyn std::error::Error>> {
-    /// use ordu::{Export, Node};
-    ///
-    /// std::fs::write("shop.export", node.export().await?.encode())?;
-    /// // All nodes stop, and start again.
-    /// let export = Export::decode(&std::fs::read("shop.export")?)?;
-    /// let node = Node::builder("a").restore(export).start().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node has stopped, or if it is not ready and may lack some of the state.
-    pub async fn export(&self) -> Result<Export, RequestError> {
-        let export = self.inspect(|machine| machine.is_ready().then(|| machine.export()));
-        export.await.flatten().ok_or(RequestError::NotReady)
     }
 
     /// Subscribes to all events from now on: changes of members, failures and conflicts.

@@ -114,16 +114,14 @@ pub enum Problem {
         /// The words of the transport.
         reason: String,
     },
-    /// This node sees too few members or voters for a supervisor or registry.
+    /// This node sees too few members or voters for a supervisor.
     #[error(
-        "{domain} {name:?} has no quorum, with {up} of {of} nodes up; start the missing nodes, or \
-         repair the network"
+        "supervisor {supervisor:?} has no quorum, with {up} of {of} nodes up; start the missing \
+         nodes, or repair the network"
     )]
     NoQuorum {
-        /// `supervisor` or `registry`.
-        domain: &'static str,
-        /// The name of the supervisor or registry.
-        name: String,
+        /// The name of the supervisor.
+        supervisor: String,
         /// See [`QuorumView::up`](crate::QuorumView::up).
         up: usize,
         /// See [`QuorumView::of`](crate::QuorumView::of).

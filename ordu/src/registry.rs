@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ordu_core::{
-    Blob, CausalToken, Command, Domain, Holder, Name, NameError, ProcessId, QuorumView, Replicas,
-    RequestError, Scope, UnknownRegistry, WriteError,
+    Blob, CausalToken, Command, Holder, Name, NameError, ProcessId, Replicas, RequestError, Scope,
+    UnknownRegistry, WriteError,
 };
 
 use crate::call::{Call, SendMessage};
@@ -95,10 +95,6 @@ impl Registry {
     ///
     /// Returns a causal token, with which another node can [wait](Node::wait_for) until it sees the
     /// name.
-    ///
-    /// In an [exclusive registry](crate::RegistryConfig::exclusive), the operation completes when
-    /// the lease on the name is granted. If no lease is granted within the timeout, the request is
-    /// withdrawn.
     ///
     /// If `process` is the address of a name or child, `name` is registered for the process that
     /// the address currently refers to. The registration does not change if the address later
@@ -218,17 +214,6 @@ impl Registry {
                 }
             }
         })
-    }
-
-    /// Returns whether processes on this node may hold names of the registry. See
-    /// [`Supervisor::quorum`](crate::Supervisor::quorum) for the result.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the registry is not declared on this node.
-    pub fn quorum(&self) -> Result<Operation<Option<QuorumView>>, UnknownRegistry> {
-        let domain = Domain::Registry(self.scope.clone()?);
-        Ok(self.node.query(move |machine| Some(machine.quorum_of(domain))))
     }
 
     /// Calls the process that holds `name`, and waits for the reply. Default timeout: 5 s.

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::{WireError, decode, decode_first_text};
 use ordu_core::{Blob, CopyTrigger, ProcessEvent, StopReason, Time};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use ordu_core::{Domain, Mode, Scope, UnknownRegistry};
+use ordu_core::{Mode, Scope, UnknownRegistry};
 
 use crate::locks::lock;
 
@@ -43,7 +43,7 @@ impl Scopes {
 #[derive(Debug, Default)]
 pub(crate) struct Domains {
     pub(crate) cluster: String,
-    pub(crate) modes: BTreeMap<Domain, Mode>,
+    pub(crate) modes: BTreeMap<Scope, Mode>,
     /// The configured supervisors.
     pub(crate) supervisors: Scopes,
     /// The names of other supervisors that this node has used.
@@ -54,8 +54,8 @@ impl Domains {
     /// The maximum number of names in `used`.
     const USED_MAX: usize = 1_024;
 
-    pub(crate) fn mode(&self, domain: Domain) -> Mode {
-        self.modes.get(&domain).copied().unwrap_or_default()
+    pub(crate) fn mode(&self, scope: Scope) -> Mode {
+        self.modes.get(&scope).copied().unwrap_or_default()
     }
 
     /// Returns the scope of the supervisor `name`, and remembers the name.

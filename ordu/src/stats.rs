@@ -197,7 +197,7 @@ impl Node {
         }
         let modes = self.shared.domains.modes.iter();
         let exclusive = modes.filter(|(_, mode)| mode.is_exclusive());
-        for quorum in exclusive.map(|(domain, _)| machine.quorum_of(*domain)) {
+        for quorum in exclusive.map(|(scope, _)| machine.quorum_of(*scope)) {
             stats.leases_held += quorum.leases_held;
             stats.leases_requested += quorum.leases_requested;
         }

@@ -9,9 +9,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ordu_core::placement::MovePlan;
 use ordu_core::{
-    Blob, CausalToken, ChildError, ChildId, ChildView, Command, Domain, Explanation, Name,
-    NameError, NodeId, ProcessId, Quarantined, QuorumView, RequestError, Scope, StartChildError,
-    StartedChild,
+    Blob, CausalToken, ChildError, ChildId, ChildView, Command, Explanation, Name, NameError,
+    NodeId, ProcessId, Quarantined, QuorumView, RequestError, Scope, StartChildError, StartedChild,
 };
 
 use crate::node::Node;
@@ -238,8 +237,8 @@ impl Supervisor {
     /// [`Event::Quorum`](crate::Event::Quorum) reports when the node gains or loses the quorum, or
     /// a majority of the voters.
     pub fn quorum(&self) -> Operation<Option<QuorumView>> {
-        let domain = Domain::Supervisor(self.scope);
-        self.node.query(move |machine| Some(machine.quorum_of(domain)))
+        let scope = self.scope;
+        self.node.query(move |machine| Some(machine.quorum_of(scope)))
     }
 
     /// Returns a handle to `child`. Returns `None` if this node does not know the child, or does

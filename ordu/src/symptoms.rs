@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use ordu_core::limits::MEMBERS_MAX;
-use ordu_core::message::Hello;
 use ordu_core::transport::{RejectionKind, Runtime, TransportEvent};
+use ordu_core::wire::message::Hello;
 use ordu_core::{Address, Config, Event, MemberId, MemberView, NodeId, Time, WallTime};
 
 use crate::locks::lock;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 
-use ordu_core::message::{Envelope, Message};
 use ordu_core::transport::{Lane, RejectionKind, Transport, TransportEvent};
+use ordu_core::wire::message::{Envelope, Message};
 use ordu_core::wire::{Plane, WireError, decode_frame, plane_of};
 use ordu_core::{Blob, Input, MemberId, NodeId};
 use ordu_transport_tcp::{Tcp, TokioNet};
@@ -251,7 +251,7 @@ mod tests {
             Input::Message { from: peer.clone(), envelope }
         };
         let inputs = [
-            from(&b, Message::Probe(ordu_core::message::Probe { id: 1 })),
+            from(&b, Message::Probe(ordu_core::wire::message::Probe { id: 1 })),
             from(&b, Message::Join),
             Input::Disconnected { peer: b.clone() },
             Input::Connected { peer: b.clone() },

@@ -3,7 +3,7 @@
 
 use std::ops::Deref;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::messages::Payload;
 use ordu_core::wire::{decode_first_text, encode};
 use serde::Serialize;

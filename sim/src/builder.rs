@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ordu_core::placement::Rebalance;
-use ordu_core::{Config, Domain, Mode, Random, Rule, Time, VoterStore, Voters};
+use ordu_core::{Config, Mode, Random, Rule, Time, VoterStore, Voters};
 
 use crate::behaviour::{Behaviour, standard_kinds};
 use crate::clock::Clock;
@@ -21,7 +21,7 @@ use crate::network::{Links, Network};
 use crate::oracle::Oracle;
 use crate::pace::Pace;
 use crate::processes::Processes;
-use crate::requests::{Requests, locks, scope};
+use crate::requests::{Requests, scope};
 use crate::sessions::Sessions;
 use crate::trace::Trace;
 use crate::verdict::Class;
@@ -45,7 +45,6 @@ pub struct WorldBuilder {
     gains_ppm: BTreeMap<Host, i32>,
     rule: Rule,
     voters: Option<Voters>,
-    name_voters: Option<Voters>,
     configure: Configure,
     maker: MachineMaker,
 }
@@ -63,7 +62,6 @@ impl WorldBuilder {
             gains_ppm: BTreeMap::new(),
             rule: Rule::default(),
             voters: None,
-            name_voters: None,
             configure: Box::new(|_, _| {}),
             maker: nodes(),
         }
@@ -125,13 +123,6 @@ impl WorldBuilder {
     #[must_use]
     pub fn exclusive(mut self, voters: u16) -> Self {
         self.voters = Some(Voters::new((1..=voters).map(|number| Host::new(number).id())));
-        self
-    }
-
-    /// Puts names of the registry [`locks`] under leases that the first `voters` machines grant.
-    #[must_use]
-    pub fn exclusive_names(mut self, voters: u16) -> Self {
-        self.name_voters = Some(Voters::new((1..=voters).map(|number| Host::new(number).id())));
         self
     }
 
@@ -212,11 +203,7 @@ impl WorldBuilder {
         if let Some(voters) = &self.voters {
             config.voters = Some(voters.clone());
             config.voter_store = VoterStore::Empty;
-            config.modes.insert(Domain::Supervisor(scope()), Mode::Exclusive);
-        }
-        if let Some(voters) = &self.name_voters {
-            config.voters = Some(voters.clone());
-            config.modes.insert(Domain::Registry(locks()), Mode::Exclusive);
+            config.modes.insert(scope(), Mode::Exclusive);
         }
         (self.configure)(host, &mut config);
         config.check().expect("the configuration is valid");

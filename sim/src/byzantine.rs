@@ -9,11 +9,11 @@
 use std::time::Duration;
 
 use ordu_core::crdt::{Delta, DeltaEntry, Written};
-use ordu_core::message::{
-    Digest, DigestRow, Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message,
-};
 use ordu_core::placement::Ring;
 use ordu_core::wire::ProtocolRange;
+use ordu_core::wire::message::{
+    Digest, DigestRow, Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message,
+};
 use ordu_core::{Blob, Incarnation, MemberId, Node, Random, SharedSettings, Time, WallTime};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::messages::RouterInput;
 use ordu_core::{
     Blob, CallId, ChildId, Command, CopyError, Event as NodeEvent, Input, Start, StoredValue, Time,

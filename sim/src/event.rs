@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::transport::Lane;
 use ordu_core::{Address, Blob, CallId, StoredValue, Time, VoterRecord};
 

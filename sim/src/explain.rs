@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ordu_core::message::{ClaimKey, Message, Operation};
+use ordu_core::wire::message::{ClaimKey, Message, Operation};
 use ordu_core::{
     ChildId, Command, Event, Input, Name, Output, ProcessEvent, Reply, Time, ViewChange,
 };
@@ -265,7 +265,6 @@ impl DiagramWriter {
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::Store { .. }
-            | Output::Hold { .. }
             | Output::Disconnect { .. }
             | Output::Start(_)
             | Output::Merge { .. }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ordu_core::crdt::Version;
-use ordu_core::{ChildId, Domain, FencingToken, Lease, MemberId, Node, Scope, Start, Time};
+use ordu_core::{ChildId, FencingToken, Lease, MemberId, Node, Scope, Start, Time};
 
 use crate::clock::Clock;
 use crate::host::Host;
@@ -192,7 +192,7 @@ impl World {
     /// Checks and records the lease of a process that starts on `host`.
     pub(crate) fn begin_lease(&mut self, host: Host, start: &Start) {
         let state = self.state(host);
-        let mode = state.config.modes.get(&Domain::Supervisor(start.scope));
+        let mode = state.config.modes.get(&start.scope);
         if !mode.is_some_and(|mode| mode.is_exclusive()) {
             if start.lease.is_some() {
                 self.violate(

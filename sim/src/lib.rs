@@ -68,7 +68,6 @@ mod machine;
 mod marks;
 mod messages;
 mod model;
-mod name_leases;
 mod network;
 mod oracle;
 mod outputs;
@@ -105,9 +104,7 @@ pub use crate::network::{Network, Preset};
 pub use crate::oracle::NameStats;
 pub use crate::pace::Pace;
 pub use crate::processes::Run;
-pub use crate::requests::{
-    REQUEST_TIMEOUT, RequestHandle, locks, name, named, register, scope, spec,
-};
+pub use crate::requests::{REQUEST_TIMEOUT, RequestHandle, name, named, register, scope, spec};
 pub use crate::run::{Report, Tally, run, run_traced, run_with};
 pub use crate::seeds::{SEED_BASE_VARIABLE, SEED_FACTOR_VARIABLE, SEED_VARIABLE, seeds};
 pub use crate::tampering::{Tamper, TamperedMessage};

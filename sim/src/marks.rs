@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use ordu_core::message::{ClaimKey, Message};
+use ordu_core::wire::message::{ClaimKey, Message};
 use ordu_core::{Event, ExitReason, Output, ProcessId, StartReason, StopReason, Time};
 use serde::{Deserialize, Serialize};
 

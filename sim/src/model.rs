@@ -4,8 +4,8 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use ordu_core::CallFailure;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
-use ordu_core::message::CallFailure;
 use ordu_core::wire::{decode, encode};
 use ordu_core::{Blob, Copies};
 use serde::Serialize;

@@ -21,7 +21,6 @@ impl World {
             Output::Start(start) => self.start_process(host, start),
             Output::Stop { number, reason, grace } => {
                 let child = self.processes.child_of(host, number);
-                self.expire_names(host, number, &reason);
                 if reason.rejects_messages() {
                     self.route(host, RouterInput::Stopping { number });
                 }
@@ -40,10 +39,6 @@ impl World {
             Output::Store { number, key, value } => self.write(host, number, key, value),
             Output::Renew { until, except } => {
                 self.renew_leases(host, until, &except);
-                self.renew_name_leases(host, until, &except);
-            }
-            Output::Hold { number, scope, name, lease } => {
-                self.record_name_lease(host, number, (scope, name), lease);
             }
             Output::Persist { number, record } => self.store(host, number, record),
             Output::Reply { request_id, reply } => self.handle_node_reply(host, request_id, reply),

@@ -6,7 +6,7 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::{
     Blob, CallId, ChildId, ProcessEvent, ProcessId, Random, Start, StartReason, StopReason, Time,
 };
@@ -16,7 +16,6 @@ use crate::event::Event;
 use crate::host::Host;
 use crate::leases::ProcessLeases;
 use crate::model::{MakeModel, Panicked, UserModel};
-use crate::name_leases::LeaseOracle;
 use crate::network::up_to;
 
 /// One run of a process, in true time.
@@ -79,8 +78,6 @@ pub(crate) struct Processes {
     runs: Vec<Run>,
     /// The leases that processes run under.
     pub(crate) leases: ProcessLeases,
-    /// The leases on names.
-    pub(crate) name_leases: LeaseOracle,
     rounds: u64,
 }
 
@@ -357,7 +354,6 @@ impl Processes {
     /// Ends every process of `host` without an event.
     pub(crate) fn end_all(&mut self, host: Host, now: Time) {
         self.leases.end_all(host);
-        self.name_leases.end_all(host);
         let gone: Vec<_> = self.live.range((host, 0)..=(host, u64::MAX)).map(|(&k, _)| k).collect();
         for key in gone {
             let process = self.live.remove(&key).expect("the key was just listed");
@@ -460,7 +456,6 @@ impl Processes {
     ) -> (Process, PlannedSteps) {
         let mut process = self.live.remove(&key).expect("the process is live");
         self.leases.end(key.0, key.1);
-        self.name_leases.end(key.0, key.1);
         self.end_run(&process, now);
         let mut plans = Vec::new();
         for (_, call) in process.mailbox.drain(..) {

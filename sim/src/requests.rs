@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use ordu_core::placement::{Move, Rebalance};
 use ordu_core::{
-    Blob, CausalToken, ChangeVotersError, ChildError, ChildId, ChildSpec, Command, Domain,
-    EvictError, Explanation, Input, LeaveError, LinkView, Name, Node, ProcessId, Quarantined,
-    QuorumView, Replicas, Reply, Scope, StartChildError, StartedChild, Time, VoterChange, VoterSet,
-    WaitError, WriteError,
+    Blob, CausalToken, ChangeVotersError, ChildError, ChildId, ChildSpec, Command, EvictError,
+    Explanation, Input, LeaveError, LinkView, Name, Node, ProcessId, Quarantined, QuorumView,
+    Replicas, Reply, Scope, StartChildError, StartedChild, Time, VoterChange, VoterSet, WaitError,
+    WriteError,
 };
 
 use crate::World;
@@ -317,12 +317,7 @@ impl World {
 
     /// Returns whether `host` has a quorum for its children.
     pub fn quorum(&self, host: Host) -> QuorumView {
-        self.quorum_of(host, Domain::Supervisor(scope()))
-    }
-
-    /// Returns whether `host` has a quorum for `domain`.
-    pub fn quorum_of(&self, host: Host, domain: Domain) -> QuorumView {
-        self.running_node(host).quorum_of(domain)
+        self.running_node(host).quorum_of(scope())
     }
 
     /// Changes the voter set through `host`.
@@ -533,11 +528,6 @@ impl World {
 /// Returns the scope `default`, which the methods of [`World`] use.
 pub fn scope() -> Scope {
     Scope::named("default")
-}
-
-/// Returns the scope of the registry that holds names under leases.
-pub fn locks() -> Scope {
-    Scope::named("locks")
 }
 
 /// Parses `text` as a name.

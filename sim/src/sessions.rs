@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ordu_core::limits::FRAME_BYTES_MAX;
-use ordu_core::message::{Envelope, Message};
 use ordu_core::messages::RouterInput;
 use ordu_core::transport::Lane;
 use ordu_core::wire::Plane;
+use ordu_core::wire::message::{Envelope, Message};
 use ordu_core::{Address, Blob, Input, NodeId, Time, wire};
 
 use crate::World;

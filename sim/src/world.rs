@@ -410,7 +410,6 @@ impl World {
         }
         self.watch(host, |watch, context| watch.handle_step(context, &input));
         self.check_leases(host);
-        self.check_name_leases(host);
     }
 
     /// Iterates over the running nodes, paused or not, with their machines and incarnations.

@@ -9,8 +9,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use ordu_core::limits::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
-use ordu_core::message::{ClaimKey, Envelope, LoserState, Message};
 use ordu_core::wire::encode_frame;
+use ordu_core::wire::message::{ClaimKey, Envelope, LoserState, Message};
 use ordu_core::{Blob, ChildId, Incarnation, MemberKey, Random, Scope};
 use ordu_sim::fuzz::{self, ConfigRun, DeltaRun, MessageRun, MessagesRun, SpecRun};
 use ordu_tests::root;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ordu_core::placement::{Cordon, CordonView};
 use ordu_core::{
-    ChildId, ChildView, Domain, LinkView, MemberStatus, MemberView, Node, NodeId, QuorumView, Scope,
+    ChildId, ChildView, LinkView, MemberStatus, MemberView, Node, NodeId, QuorumView, Scope,
 };
 
 use crate::convert::scopes::ScopeNames;
@@ -82,9 +82,7 @@ impl Facts {
         }
         let members: Vec<MemberView> = machine.members().map(|(_, view)| view).collect();
         let observer = machine.member_id().map(|me| me.node().clone());
-        let supervisor = |scope| {
-            (scope, machine.quorum_of(Domain::Supervisor(scope)), machine.are_moves_paused(scope))
-        };
+        let supervisor = |scope| (scope, machine.quorum_of(scope), machine.are_moves_paused(scope));
         Self {
             is_ready: machine.is_ready()
                 && observer.as_ref().is_some_and(|me| !is_leaving(&members, me)),

@@ -109,8 +109,7 @@ pub(super) async fn read<T: Send + 'static>(
 }
 
 pub(super) fn scope_names(node: &Node) -> ScopeNames {
-    let names = |modes: Vec<(String, ordu::Mode)>| modes.into_iter().map(|(name, _)| name);
-    ScopeNames::new(names(node.supervisors()), names(node.registries()))
+    ScopeNames::new(node.supervisors().into_iter().map(|(name, _)| name), node.registries())
 }
 
 fn now_ms() -> u64 {

@@ -1,6 +1,6 @@
 //! The events of a node in words.
 
-use ordu_core::message::ClaimKey;
+use ordu_core::ClaimKey;
 use ordu_core::{ChildId, Conflict, Event, NodeId};
 
 use crate::convert::text::{list, name_text};
@@ -80,9 +80,9 @@ fn of_members(event: &Event) -> Option<Occurrence> {
         Event::VotersChanged { voter_set } => {
             Occurrence::new(Info, format!("the voters are now {}", list(&voter_set.nodes)))
         }
-        Event::Quorum { domain, met, up, of } => {
+        Event::Quorum { supervisor, met, up, of } => {
             let (severity, verb) = if *met { (Info, "gained") } else { (Error, "lost") };
-            let what = if domain.is_some() { "a quorum" } else { "the majority of the voters" };
+            let what = if supervisor.is_some() { "a quorum" } else { "the majority of the voters" };
             Occurrence::new(severity, format!("{verb} {what}: {up} of {of} are up"))
         }
         _ => return None,
@@ -151,7 +151,7 @@ fn of_processes(event: &Event, label: &dyn Fn(ChildId) -> String) -> Option<Occu
         Event::ChildStranded { child: id, obstacle: None, .. } => {
             child(Error, id, "can run nowhere: the strategy chose no member")
         }
-        Event::LeaseExpired(claim_key) => claim(Warning, claim_key, "lost a lease, which expired"),
+        Event::LeaseExpired(id) => child(Warning, id, "lost a lease, which expired"),
         Event::MessageDropped { number, failure } => {
             Occurrence::new(Warning, format!("dropped a message: process {number} {failure}"))
                 .grouped(format!("messages were dropped: the process {failure}"))

@@ -35,7 +35,7 @@ pub(crate) fn config(number: usize) -> Config {
     let mut config = Config::new(id(number), address(number));
     config.kinds = vec!["cart".into()];
     config.seeds = (0..number).map(address).collect();
-    config.starts_at_once = usize::MAX;
+    config.tuning.starts_at_once = usize::MAX;
     config
 }
 
@@ -119,7 +119,6 @@ impl<P: Probe> Cluster<P> {
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::Store { .. }
-            | Output::Hold { .. }
             | Output::HangUp { .. }
             | Output::Disconnect { .. }
             | Output::View(_)

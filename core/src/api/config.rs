@@ -8,11 +8,10 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::export::Export;
 use crate::codec;
 use crate::crdt::DeltaLimits;
 use crate::placement::Rebalance;
-use crate::quorum::{Domain, Mode, Quorum, SharedSettings};
+use crate::quorum::{Mode, Quorum, SharedSettings};
 use crate::spec::{Rule, UserStrategies, VoterSet, VoterStore, Voters, VotersError, Weight};
 use crate::types::limits::{
     DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, JOURNAL_BYTES_MAX, KINDS_MAX, MEMBERS_MAX,
@@ -30,9 +29,6 @@ pub struct Config {
     /// Addresses of members through which the node joins the cluster. Without seeds, a node starts
     /// a new cluster by default.
     pub seeds: Vec<Address>,
-    /// Whether a node without seeds waits for [`Input::Seeds`](crate::Input::Seeds) before it
-    /// starts a cluster. The wait lasts at most `failure_timeout`. Default: `false`.
-    pub awaits_seeds: bool,
     /// Whether the node starts a new cluster if no seed answers within `failure_timeout`. Default:
     /// `true`. With `false`, the node waits until a member answers. Clients never start a cluster,
     /// and neither does a node that has heard from a member.
@@ -62,22 +58,13 @@ pub struct Config {
     /// yet. Any concurrent write takes precedence. If the node knows that the key was deleted, the
     /// newer write wins instead.
     pub metadata: BTreeMap<(Scope, Name), Blob>,
-    /// The exported state of an earlier cluster. After joining, the node adds the exported
-    /// children, metadata and member list to the new cluster. The node skips anything that the new
-    /// cluster already has.
-    ///
-    /// Set this field on one or more members of a new cluster. Do not set it in a running cluster.
-    /// A running cluster eventually forgets ended children, so the node could restart a child that
-    /// ended after the export.
-    pub restore: Export,
     /// The nodes that may be members. The list must include this node. Default: all nodes. Set the
     /// same list on all nodes.
     ///
     /// After joining, the node publishes this list as the cluster's member list
     /// ([`Command::SetMembers`]). The node publishes nothing if the cluster already has a member
     /// list, or if an operator removed one in the last ten minutes. Concurrent changes by operators
-    /// take precedence over this setting. The list in [`restore`](Self::restore) also takes
-    /// precedence.
+    /// take precedence over this setting.
     ///
     /// [`Command::SetMembers`]: crate::Command::SetMembers
     pub members: Option<BTreeSet<NodeId>>,
@@ -88,9 +75,6 @@ pub struct Config {
     /// The heartbeat interval. Default: 500 ms; maximum: a third of `failure_timeout`. Less
     /// frequent heartbeats save bandwidth, but delay failure detection.
     pub heartbeat_interval: Duration,
-    /// How often a node compares its journals (replicated logs of writes) with those of a random
-    /// peer, to find entries that were lost in transit. Default: 1 s.
-    pub digest_interval: Duration,
     /// How long the cluster remembers a silent member and its journal. Default: 24 h. A forgotten
     /// node can only join again as a new incarnation.
     ///
@@ -104,18 +88,12 @@ pub struct Config {
     pub clock_tolerance: Duration,
     /// How long the start function of a process may take. Default: 10 s.
     pub start_timeout: Duration,
-    /// How long an unsupervised process may take to stop after it has lost a name. A child has its
-    /// own [grace period](crate::ChildSpec::grace). Default: 1 s.
-    pub conflict_grace: Duration,
     /// The delay before the first restart of a failed child. Default: 100 ms. The delay doubles
     /// with each failure, up to `backoff_max`, and has jitter.
     pub backoff_min: Duration,
     /// The maximum restart delay. Default: 30 s. A child's restart delay is reset to `backoff_min`
     /// once the child has run for `backoff_max` without a failure.
     pub backoff_max: Duration,
-    /// How many processes may be starting at the same time. Further starts are queued. Default:
-    /// 1,000.
-    pub starts_at_once: usize,
     /// How many children may be moving off this node at the same time, for rebalancing, a drain, a
     /// rollout or a leave. Default: 64. A child is unavailable while it moves.
     ///
@@ -155,11 +133,9 @@ pub struct Config {
     /// Custom placement strategies. Default: none. A child with a custom strategy runs only on
     /// nodes that list the strategy here.
     pub strategies: UserStrategies,
-    /// Maximum number of entries in one delta (replication message). Default and upper limit:
-    /// 8,192. Smaller deltas delay other messages less, but cost more messages.
-    pub delta_entries_max: usize,
     /// Maximum bytes of keys and values in one delta. Default and upper limit: 256 KiB. An entry
-    /// that is larger than this setting is sent in its own delta.
+    /// that is larger than this setting is sent in its own delta. Lower the limit for a transport
+    /// with small packets.
     pub delta_bytes_max: usize,
     /// The [size](crate::crdt::Journal::size) at which the journal of a node is full. Default: 256
     /// MiB, or about two million names. Maximum: 1 GiB. Values below 1 MiB count as 1 MiB. Set the
@@ -171,9 +147,9 @@ pub struct Config {
     /// guard against faulty members, a node limits its copy of any member's journal to four times
     /// `journal_bytes_max`.
     ///
-    /// A node can restore the cluster's children and metadata from an export or from its durable
-    /// store. The node then writes all of them to its own journal. If they do not fit, the node
-    /// stops ([`ExitReason::RestoreTooLarge`](crate::ExitReason::RestoreTooLarge)).
+    /// A node can restore the cluster's children and metadata from its durable store. The node then
+    /// writes all of them to its own journal. If they do not fit, the node stops
+    /// ([`ExitReason::RestoreTooLarge`](crate::ExitReason::RestoreTooLarge)).
     pub journal_bytes_max: usize,
     /// Maximum size of this node's copies of all other journals together. Default: 2 GiB.
     ///
@@ -198,15 +174,41 @@ pub struct Config {
     /// The durable store for this node's votes on changes of the voter set. Default: none. If the
     /// stored voter set is newer than `voters`, the node uses the stored set.
     pub voter_store: VoterStore,
-    /// How each supervisor and each registry behaves when the network splits. Default: each side of
-    /// the split runs all children, and registers names independently. Two nodes reject each other
-    /// if their `modes` differ.
-    ///
-    /// In a registry with [`Mode::Exclusive`], a process holds a name only under a lease. In a
-    /// registry with [`Mode::Stopping`], a node without a quorum releases the names that its
-    /// processes hold. Supervised children can hold names only in registries with
-    /// [`Mode::Eventual`].
-    pub modes: BTreeMap<Domain, Mode>,
+    /// How each supervisor behaves when the network splits. Default: each side of the split runs
+    /// all children. Two nodes reject each other if their `modes` differ.
+    pub modes: BTreeMap<Scope, Mode>,
+    /// Not a part of the stable API.
+    #[doc(hidden)]
+    pub tuning: Tuning,
+}
+
+/// Settings that only the simulator, tests and the crate `ordu` change.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Tuning {
+    /// Whether a node without seeds waits for [`Input::Seeds`](crate::Input::Seeds) before it
+    /// starts a cluster. The wait lasts at most the failure timeout.
+    pub awaits_seeds: bool,
+    /// How often a node compares its journals with those of a random peer, to find entries that
+    /// were lost in transit.
+    pub digest_interval: Duration,
+    /// How long an unsupervised process may take to stop after it has lost a name.
+    pub conflict_grace: Duration,
+    /// How many processes may be starting at the same time. Further starts are queued.
+    pub starts_at_once: usize,
+    /// The maximum number of entries in one delta. The default is also the upper limit.
+    pub delta_entries_max: usize,
+}
+
+impl Default for Tuning {
+    fn default() -> Self {
+        Self {
+            awaits_seeds: false,
+            digest_interval: Duration::from_secs(1),
+            conflict_grace: Duration::from_secs(1),
+            starts_at_once: 1_000,
+            delta_entries_max: DELTA_ENTRIES_MAX,
+        }
+    }
 }
 
 impl Config {
@@ -216,7 +218,6 @@ impl Config {
             id,
             address,
             seeds: Vec::new(),
-            awaits_seeds: false,
             may_create_cluster: true,
             kinds: Vec::new(),
             replaced_kinds: Vec::new(),
@@ -224,18 +225,14 @@ impl Config {
             role: Role::default(),
             labels: Labels::new(),
             metadata: BTreeMap::new(),
-            restore: Export::default(),
             members: None,
             failure_timeout: Duration::from_secs(3),
             heartbeat_interval: Duration::from_millis(500),
-            digest_interval: Duration::from_secs(1),
             forget_after: Duration::from_secs(24 * 60 * 60),
             clock_tolerance: Duration::from_millis(500),
             start_timeout: Duration::from_secs(10),
-            conflict_grace: Duration::from_secs(1),
             backoff_min: Duration::from_millis(100),
             backoff_max: Duration::from_secs(30),
-            starts_at_once: 1_000,
             moves_at_once: 64,
             max_children: None,
             min_members: 1,
@@ -244,7 +241,6 @@ impl Config {
             unfit_after: None,
             weight: Weight::DEFAULT,
             strategies: UserStrategies::default(),
-            delta_entries_max: DELTA_ENTRIES_MAX,
             delta_bytes_max: DELTA_BYTES_MAX,
             journal_bytes_max: 256 << 20,
             all_journals_bytes_max: 2 << 30,
@@ -253,6 +249,7 @@ impl Config {
             voters: None,
             voter_store: VoterStore::Absent,
             modes: BTreeMap::new(),
+            tuning: Tuning::default(),
         }
     }
 
@@ -270,13 +267,13 @@ impl Config {
         // The loop below rejects zero. Settings that may be zero use `max(1)` to pass that check.
         let settings = [
             ("heartbeat_interval", ms(self.heartbeat_interval), usize::MAX),
-            ("digest_interval", ms(self.digest_interval), usize::MAX),
+            ("digest_interval", ms(self.tuning.digest_interval), usize::MAX),
             ("backoff_min", ms(self.backoff_min), usize::MAX),
-            ("starts_at_once", self.starts_at_once, usize::MAX),
+            ("starts_at_once", self.tuning.starts_at_once, usize::MAX),
             ("moves_at_once", self.moves_at_once, usize::MAX),
             ("min_members", self.min_members.max(1), MEMBERS_MAX),
             ("members", self.members.as_ref().map_or(1, |listed| listed.len().max(1)), MEMBERS_MAX),
-            ("delta_entries_max", self.delta_entries_max, DELTA_ENTRIES_MAX),
+            ("delta_entries_max", self.tuning.delta_entries_max, DELTA_ENTRIES_MAX),
             ("delta_bytes_max", self.delta_bytes_max, DELTA_BYTES_MAX),
             ("journal_bytes_max", self.journal_bytes_max, JOURNAL_BYTES_MAX),
             ("all_journals_bytes_max", self.all_journals_bytes_max, usize::MAX),
@@ -324,21 +321,13 @@ impl Config {
     }
 
     fn check_modes(&self) -> Result<(), ConfigError> {
-        let is_empty = |mode: &Mode| mode.quorum() == Some(Quorum::Static { size: 0 });
-        if self.modes.values().any(is_empty) {
-            return Err(ConfigError::Zero { what: "Quorum::Static.size" });
-        }
-        let excludes_children = |registry: &Scope| self.excludes_children(*registry);
-        if let Some(registry) = self.restore.registries_of_children().find(excludes_children) {
-            return Err(ConfigError::RestoredName { registry });
-        }
         if let Some(voters) = &self.voters {
             voters.check()?;
             return self.check_stored(voters);
         }
         let asks = |mode: &Mode| mode.is_exclusive() || mode.quorum() == Some(Quorum::Voters);
         match self.modes.iter().find(|(_, mode)| asks(mode)) {
-            Some((&domain, _)) => Err(ConfigError::NoVoters { domain }),
+            Some((&supervisor, _)) => Err(ConfigError::NoVoters { supervisor }),
             None => Ok(()),
         }
     }
@@ -362,23 +351,7 @@ impl Config {
 
     /// Returns whether the children of the supervisor `scope` run under leases.
     pub(crate) fn is_exclusive(&self, scope: Scope) -> bool {
-        self.mode(Domain::Supervisor(scope)).is_exclusive()
-    }
-
-    /// Returns whether a process needs a lease to hold a name in the registry `scope`.
-    pub(crate) fn leases_names(&self, scope: Scope) -> bool {
-        self.mode(Domain::Registry(scope)).is_exclusive()
-    }
-
-    /// Returns whether supervised children are forbidden to hold names in the registry `scope`.
-    /// Only the mode `Eventual` lets them hold names. The other modes take a name away from a
-    /// running process when the quorum is lost or the lease expires.
-    pub(crate) fn excludes_children(&self, scope: Scope) -> bool {
-        self.mode(Domain::Registry(scope)) != Mode::default()
-    }
-
-    fn mode(&self, domain: Domain) -> Mode {
-        self.modes.get(&domain).copied().unwrap_or_default()
+        self.modes.get(&scope).is_some_and(|mode| mode.is_exclusive())
     }
 
     /// Returns the settings that must be the same on all nodes for leases to be safe.
@@ -391,7 +364,7 @@ impl Config {
     }
 
     pub(crate) fn delta_limits(&self) -> DeltaLimits {
-        DeltaLimits { entries: self.delta_entries_max, bytes: self.delta_bytes_max }
+        DeltaLimits { entries: self.tuning.delta_entries_max, bytes: self.delta_bytes_max }
     }
 }
 
@@ -435,12 +408,13 @@ pub enum ConfigError {
         /// The node.
         node: NodeId,
     },
-    /// A supervisor or registry needs voters, for leases or for its quorum, but no voters are
-    /// configured.
-    #[error("{domain:?} needs voters for leases or its quorum, but none are configured")]
+    /// A supervisor needs voters, for leases or for its quorum, but no voters are configured.
+    #[error(
+        "supervisor {supervisor:?} needs voters for leases or its quorum, but none are configured"
+    )]
     NoVoters {
-        /// The supervisor or registry that needs voters.
-        domain: Domain,
+        /// The supervisor that needs voters.
+        supervisor: Scope,
     },
     /// The stored voter set is neither the configured set nor a later version of it. Change the
     /// configuration to match the stored voter set.
@@ -453,15 +427,6 @@ pub enum ConfigError {
         stored: String,
         /// The configured voter set.
         named: String,
-    },
-    /// A child in [`Config::restore`] has a name in a registry, but the mode of that registry does
-    /// not allow children to hold names.
-    #[error(
-        "a restored child has a name in {registry:?}, but the mode of that registry excludes children"
-    )]
-    RestoredName {
-        /// The registry.
-        registry: Scope,
     },
     /// The voters are invalid.
     #[error(transparent)]
@@ -515,12 +480,13 @@ mod tests {
     #[test]
     fn invalid_delta_limits_are_rejected() {
         let refusal = |config: Config| config.check().unwrap_err().to_string();
+        let tuning = |delta_entries_max| Tuning { delta_entries_max, ..Tuning::default() };
         let (none, much) = (0, DELTA_ENTRIES_MAX + 1);
-        let nothing = refusal(Config { delta_entries_max: none, ..config() });
+        let nothing = refusal(Config { tuning: tuning(none), ..config() });
         assert_eq!(nothing, "delta_entries_max must not be zero");
         let nothing = refusal(Config { delta_bytes_max: none, ..config() });
         assert_eq!(nothing, "delta_bytes_max must not be zero");
-        let entries = refusal(Config { delta_entries_max: much, ..config() });
+        let entries = refusal(Config { tuning: tuning(much), ..config() });
         let says = "delta_entries_max of 8193 exceeds the limit of 8192";
         assert_eq!(entries, says);
         let bytes = refusal(Config { delta_bytes_max: DELTA_BYTES_MAX + 1, ..config() });
@@ -529,7 +495,7 @@ mod tests {
             "{bytes}"
         );
 
-        let min = Config { delta_entries_max: 1, delta_bytes_max: 1, ..config() };
+        let min = Config { tuning: tuning(1), delta_bytes_max: 1, ..config() };
         assert_eq!(min.check(), Ok(()), "one entry always fits");
         assert_eq!(config().delta_limits(), DeltaLimits::default());
     }

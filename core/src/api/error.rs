@@ -115,47 +115,12 @@ pub enum WriteError {
         /// The current value.
         value: Blob,
     },
-    /// The [`Mode`](crate::Mode) of the registry requires a quorum, and this node sees too few
-    /// members or voters. Retry when more members or voters are up.
-    #[error("no quorum: {up} of {of} are up, as seen by the node of the process")]
-    NoQuorum {
-        /// The number of members or voters that are up.
-        up: usize,
-        /// The total number of members or voters. With [`Quorum::Static`](crate::Quorum::Static),
-        /// this field is instead the number of members that must be up.
-        of: usize,
-    },
-    /// No majority of the voters granted the lease on the name in time, so the request is
-    /// withdrawn. Voters refuse a lease until the previous holder's lease has expired, even if that
-    /// holder has stopped. A voter that has just started refuses all leases. Retry after the
-    /// duration of a lease, or with a longer deadline.
-    #[error("no majority of the voters granted the lease on name {name} in time")]
-    NotGranted {
-        /// The requested name.
-        name: Name,
-    },
-    /// The process runs a supervised child, and this registry accepts only unsupervised processes.
-    /// Every non-default [`Mode`](crate::Mode) has this restriction, because these modes can take a
-    /// name away from a running process. Register an unsupervised process, or set the mode on the
-    /// child's supervisor instead of the registry.
-    #[error("process {process} runs a child, which cannot hold names of this registry")]
-    RunsChild {
-        /// The process.
-        process: ProcessId,
-    },
     /// The name is set in the specification of a child, so the name cannot be unregistered.
     /// Terminate the child instead.
     #[error("name {name} belongs to a child; terminate the child instead")]
     NameOfChild {
         /// The name.
         name: Name,
-    },
-    /// In this registry, only the node that runs the process can register the name. Send the
-    /// request to that node.
-    #[error("register the name on the node of process {process}, as this registry requires")]
-    OtherNode {
-        /// The process.
-        process: ProcessId,
     },
     /// The registry has too many metadata entries. A deleted entry still counts towards the limit
     /// for a few minutes. Delete some metadata and wait a few minutes, or combine several entries

@@ -7,10 +7,9 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::output::Conflict;
-use crate::quorum::Domain;
 use crate::spec::{Exclusion, VoterSet};
-use crate::types::{Address, ChildId, MemberId, NodeId, ProcessId, WallTime};
-use crate::wire::message::{CallFailure, ClaimKey};
+use crate::types::{Address, ChildId, MemberId, NodeId, ProcessId, Scope, WallTime};
+use crate::wire::message::CallFailure;
 
 /// An event for logs, metrics and tests.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -199,22 +198,20 @@ pub enum Event {
         /// The new voter set.
         voter_set: VoterSet,
     },
-    /// This node's lease on a child or a name has expired, because no majority of the voters
-    /// renewed the lease.
-    LeaseExpired(ClaimKey),
+    /// This node's lease on a child has expired, because no majority of the voters renewed the
+    /// lease.
+    LeaseExpired(ChildId),
     /// This node has gained or lost a quorum. The quorum is a majority of the voters, or belongs to
-    /// a supervisor or registry in [`Stopping`](crate::Mode::Stopping) mode.
+    /// a supervisor in [`Stopping`](crate::Mode::Stopping) mode.
     Quorum {
-        /// The supervisor or registry that needs the quorum. The value is `None` if the quorum is a
-        /// majority of the voters.
-        domain: Option<Domain>,
+        /// The supervisor that needs the quorum. The value is `None` if the quorum is a majority of
+        /// the voters.
+        supervisor: Option<Scope>,
         /// Whether this node has the quorum.
         met: bool,
         /// The number of members or voters that are up and count towards the quorum.
         up: usize,
-        /// The total number of members or voters that count towards the quorum. With
-        /// [`Quorum::Static`](crate::Quorum::Static), this field is instead the number of members
-        /// that must be up.
+        /// The total number of members or voters that count towards the quorum.
         of: usize,
     },
     /// This node could not deliver a one-way message to a local process.

@@ -2,7 +2,6 @@ mod config;
 mod error;
 mod event;
 mod explain;
-mod export;
 mod input;
 mod links;
 mod output;
@@ -12,6 +11,6 @@ mod store;
 pub mod transport;
 
 pub use crate::api::{
-    config::*, error::*, event::*, explain::*, export::*, input::*, links::*, output::*,
-    progress::*, start::*, store::*,
+    config::*, error::*, event::*, explain::*, input::*, links::*, output::*, progress::*,
+    start::*, store::*,
 };

@@ -12,12 +12,12 @@ use crate::api::error::{
     StartChildError, WaitError, WriteError,
 };
 use crate::api::event::Event;
-use crate::api::start::{Lease, Start};
+use crate::api::start::Start;
 use crate::api::store::StoredValue;
 use crate::crdt::CausalToken;
-use crate::spec::{FencingToken, Rank, VoterRecord, VoterSet, Weight};
+use crate::spec::{Rank, VoterRecord, VoterSet, Weight};
 use crate::types::{
-    Address, Blob, ChildId, Incarnation, Labels, Name, NodeId, ProcessId, Role, Scope, Stamp, Time,
+    Address, Blob, ChildId, Incarnation, Labels, Name, NodeId, ProcessId, Role, Scope, Time,
 };
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{ClaimKey, Envelope};
@@ -61,8 +61,8 @@ pub enum Output {
         /// Time that the process may take to stop.
         grace: Duration,
     },
-    /// Extend the child leases and name leases of all processes on this node, except the processes
-    /// listed in `except`. A lease that has already expired is not extended.
+    /// Extend the leases of all processes on this node, except the processes listed in `except`. A
+    /// lease that has already expired is not extended.
     Renew {
         /// New expiry time of the leases, on the monotonic clock of this node.
         until: Time,
@@ -89,22 +89,6 @@ pub enum Output {
         key: Blob,
         /// The new value; `None` deletes the record.
         value: Option<StoredValue>,
-    },
-    /// A process has acquired a lease on a name, or has unregistered a leased name.
-    /// [`Output::Renew`] extends an acquired lease.
-    ///
-    /// Compare the lease's expiry time with the monotonic clock of this node. If the lease has
-    /// expired, pass [`StopReason::NameLeaseExpired`] to the process before you poll the process
-    /// again.
-    Hold {
-        /// Local id of the process.
-        number: u64,
-        /// The registry.
-        scope: Scope,
-        /// The name.
-        name: Name,
-        /// The lease, or `None` if the process has unregistered the name.
-        lease: Option<Lease>,
     },
     /// Give a running process the final state of another process. This happens when the other
     /// process has lost a conflict. It also happens when the state of an earlier process of the
@@ -154,10 +138,8 @@ pub enum StopReason {
     /// The lease that the process ran under has expired. The process stops at once: its future is
     /// not polled again.
     LeaseExpired,
-    /// The lease on one of the process's names has expired. Another process may hold the name now.
-    NameLeaseExpired,
-    /// The process's child or name requires a quorum ([`Mode`](crate::Mode)), and the node has
-    /// none. Another node may take over the child or the name.
+    /// The process's child requires a quorum ([`Mode`](crate::Mode)), and the node has none.
+    /// Another node may take over the child.
     NoQuorum,
 }
 
@@ -165,7 +147,7 @@ impl StopReason {
     /// Returns whether the stopping process receives no further messages. This is the case if the
     /// process may have lost its child or one of its names to another process.
     pub const fn rejects_messages(&self) -> bool {
-        matches!(self, Self::Conflict(_) | Self::NameLeaseExpired | Self::NoQuorum)
+        matches!(self, Self::Conflict(_) | Self::NoQuorum)
     }
 }
 
@@ -349,10 +331,6 @@ pub struct MemberView {
     /// The member's share of the children, relative to other members
     /// ([`Config::weight`](crate::Config)).
     pub weight: Weight,
-    /// The time at which the current incarnation joined, by the member's hybrid logical clock;
-    /// `None` until known. [`Quorum::KeepOldest`](crate::Quorum::KeepOldest) treats the member with
-    /// the earliest join time as the oldest.
-    pub joined: Option<Stamp>,
 }
 
 impl MemberView {
@@ -369,7 +347,6 @@ impl MemberView {
             labels: Labels::new(),
             full: false,
             weight: Weight::DEFAULT,
-            joined: None,
         }
     }
 }
@@ -402,15 +379,12 @@ pub struct Holder {
     pub child: Option<ChildId>,
     /// The value that is stored with the name.
     pub value: Blob,
-    /// The fencing token, if the process holds the name under a lease. An external database can use
-    /// the token to reject writes from earlier holders of the name.
-    pub fencing_token: Option<FencingToken>,
 }
 
 impl Holder {
-    /// Returns a holder with `child` and `fencing_token` set to `None`.
+    /// Returns a holder with `child` set to `None`.
     pub fn new(process: ProcessId, value: Blob) -> Self {
-        Self { process, child: None, value, fencing_token: None }
+        Self { process, child: None, value }
     }
 }
 
@@ -493,7 +467,7 @@ pub enum ExitReason {
         reason: String,
     },
     /// The node's journal is too small to restore the children and metadata from the node's store
-    /// or from an export. The node has restored nothing, and has not changed its store.
+    ///. The node has restored nothing, and has not changed its store.
     #[error(
         "the state to restore does not fit into its journal of {max} bytes; set journal_bytes_max \
          to at least {bytes} on all nodes"

@@ -40,8 +40,7 @@ pub struct Start {
     pub lease: Option<Lease>,
 }
 
-/// The exclusive right of a process to run a child, or to hold a name
-/// ([`Output::Hold`](crate::Output::Hold)).
+/// The exclusive right of a process to run a child.
 ///
 /// The lease expires when the monotonic clock of the node reaches `until`. Do not run (poll) the
 /// process after that time. Each [`Output::Renew`](crate::Output::Renew) sets a later expiry time.

@@ -1,5 +1,5 @@
-//! The file header of exports and of flight recorder dumps. The header identifies the kind and the
-//! format of the file. It also contains a hash to detect corruption.
+//! The file header of flight recorder dumps. The header identifies the kind and the format of the
+//! file. It also contains a hash to detect corruption.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ pub(crate) struct FileHeader {
     pub(crate) kind: &'static str,
 }
 
-/// Why an [`Export`](crate::Export) or a dump of a flight recorder cannot be decoded.
+/// Why a dump of a flight recorder cannot be decoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {

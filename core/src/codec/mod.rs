@@ -3,6 +3,7 @@
 //! The format is bincode 2 with serde, in the standard configuration. Other modules do not depend
 //! on bincode.
 
+#[cfg(feature = "flight")]
 pub(crate) mod file_header;
 pub(crate) mod ordered;
 
@@ -15,7 +16,9 @@ use serde::de::DeserializeOwned;
 
 use crate::types::limits::{FRAME_BYTES_MAX, STATE_BYTES_MAX};
 
+#[cfg(feature = "flight")]
 pub use crate::codec::file_header::DecodeError;
+#[cfg(feature = "flight")]
 pub(crate) use crate::codec::file_header::FileHeader;
 
 /// The initial capacity of the buffer for an encoded value, in bytes. Few encoded values are
@@ -93,6 +96,7 @@ pub(crate) fn encode_within<T: Serialize>(value: &T, max: usize) -> Option<Vec<u
 }
 
 /// The maximum length of the input of [`decode_first`], in bytes.
+#[cfg(feature = "flight")]
 pub(crate) const FILE_BYTES_MAX: usize = 128 << 20;
 
 /// Decodes the value at the start of `bytes`. Returns the value and its encoded length.
@@ -103,6 +107,7 @@ pub(crate) const FILE_BYTES_MAX: usize = 128 << 20;
 /// # Errors
 ///
 /// Fails if `bytes` do not start with a `T`, or exceed 128 MiB.
+#[cfg(feature = "flight")]
 pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
     // Use only two different memory limits, because the compiler generates a separate decoder of
     // `T` for each limit.
@@ -116,6 +121,7 @@ pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usiz
 /// Like [`decode_first`], but the memory limit is 2 GiB for every input. The compiler generates a
 /// separate decoder of `T` for each limit. This function has one limit instead of two, so it needs
 /// less machine code.
+#[cfg(feature = "flight")]
 pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
     if FILE_BYTES_MAX < bytes.len() {
         return Err(WireError::TooLong { bytes: bytes.len(), max: FILE_BYTES_MAX });

@@ -10,7 +10,7 @@ use crate::crdt::Version;
 use crate::spec::Voters;
 use crate::types::limits::REFUSALS_MAX;
 use crate::types::{ChildKey, Map, NodeId, Time};
-use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message, UngrantedClaim};
+use crate::wire::message::{LeaseReply, LeaseRequest, Message, UngrantedClaim};
 
 /// Minimum time between two lease requests. A request for new claims can follow sooner, once a
 /// majority of the voters has answered the previous request.
@@ -31,8 +31,7 @@ pub(crate) struct LeaseHolder {
     /// The lease requests that voters can still answer, by id. To get a lease, this node needs
     /// grants from a majority of the voters, all in answer to the same request.
     attempts: Map<u64, LeaseAttempt>,
-    /// The claims of this node. The map key identifies the claimed child or name in a fixed-size
-    /// form ([`ClaimKey::wire_key`]).
+    /// The claims of this node.
     claims: Map<ChildKey, HolderClaim>,
     /// The time at which the next lease request is due.
     next: Time,
@@ -67,7 +66,6 @@ struct VoterReply {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct HolderClaim {
-    key: ClaimKey,
     number: u64,
     /// The journal version at which the claim was written. Rewriting the claim with the same ballot
     /// does not change this field.
@@ -105,8 +103,8 @@ impl HolderClaim {
     /// Abandons the claim, because no majority of the voters has granted its lease.
     fn give_up(&mut self, is_outbid: bool) -> LeaseOutput {
         self.state = ClaimState::Ended;
-        let (key, number, ballot) = (self.key.clone(), self.number, self.outbid);
-        LeaseOutput::Ungranted { key, number, ballot, is_outbid }
+        let (number, ballot) = (self.number, self.outbid);
+        LeaseOutput::Ungranted { number, ballot, is_outbid }
     }
 }
 
@@ -119,21 +117,21 @@ impl VoterReply {
 /// A report or request of a [`LeaseHolder`] to its node. `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum LeaseOutput {
-    /// A majority granted a lease. `until` is the expiry time. If `key` is a child, the process
-    /// with local id `number` may now run. If `key` is a name, the process now holds that name.
-    Granted { key: ClaimKey, number: u64, until: Time },
+    /// A majority granted a lease. `until` is the expiry time. The process with local id `number`
+    /// may now run.
+    Granted { number: u64, until: Time },
     /// All leases of this node were renewed, apart from the leases of the processes listed in
     /// `except`. `until` is the new expiry time.
     Renewed { until: Time, except: Vec<u64> },
     /// The process has lost its lease.
-    LeaseExpired { key: ClaimKey, number: u64 },
-    /// This node has abandoned its claim on `key`, because no majority of the voters granted the
-    /// lease.
+    LeaseExpired { number: u64 },
+    /// This node has abandoned the claim of the process `number`, because no majority of the voters
+    /// granted the lease.
     ///
-    /// `ballot` is the highest ballot that voters have reported. The next claim on `key` needs a
-    /// higher ballot. `is_outbid` means that voters refused the claim only because its ballot was
+    /// `ballot` is the highest ballot that voters have reported. The next claim on the child needs
+    /// a higher ballot. `is_outbid` means that voters refused the claim only because its ballot was
     /// too low. A higher ballot can then succeed at once.
-    Ungranted { key: ClaimKey, number: u64, ballot: u64, is_outbid: bool },
+    Ungranted { number: u64, ballot: u64, is_outbid: bool },
     /// Send a lease request to a voter.
     SendRequest { to: NodeId, message: Message },
 }
@@ -175,31 +173,30 @@ impl LeaseHolder {
     pub(crate) fn handle_claimed(
         &mut self,
         now: Time,
-        key: ClaimKey,
+        key: ChildKey,
         number: u64,
         version: Version,
         ballot: u64,
     ) {
-        let wire_key = key.wire_key();
-        if self.claims.get(&wire_key).is_some_and(|claim| claim.ballot == ballot) {
+        if self.claims.get(&key).is_some_and(|claim| claim.ballot == ballot) {
             return;
         }
         let state =
             ClaimState::Pending { give_up_at: now + self.voters.period().saturating_mul(2) };
         let (made, outbid, grantable_at) = (now, 0, Map::new());
-        let claim = HolderClaim { key, number, version, ballot, made, outbid, grantable_at, state };
-        self.claims.insert(wire_key, claim);
+        let claim = HolderClaim { number, version, ballot, made, outbid, grantable_at, state };
+        self.claims.insert(key, claim);
         self.has_unsent_claims = true;
     }
 
     /// Records that this node's journal no longer claims `key`.
-    pub(crate) fn handle_withdrawn(&mut self, key: &ClaimKey) {
-        self.claims.remove(&key.wire_key());
+    pub(crate) fn handle_withdrawn(&mut self, key: &ChildKey) {
+        self.claims.remove(key);
     }
 
     /// Returns the expiry time of the lease on `key`, if this node holds the lease.
-    pub(crate) fn held_until(&self, key: &ClaimKey) -> Option<Time> {
-        self.claims.get(&key.wire_key())?.until()
+    pub(crate) fn held_until(&self, key: &ChildKey) -> Option<Time> {
+        self.claims.get(key)?.until()
     }
 
     /// Drops all claims and leases. Called when this incarnation has stopped.
@@ -239,8 +236,8 @@ impl LeaseHolder {
         for claim in self.claims.values_mut() {
             if claim.until().is_some_and(|until| until <= now) {
                 claim.state = ClaimState::Ended;
-                let (key, number) = (claim.key.clone(), claim.number);
-                self.outputs.push_back(LeaseOutput::LeaseExpired { key, number });
+                let number = claim.number;
+                self.outputs.push_back(LeaseOutput::LeaseExpired { number });
             }
         }
         self.earliest = self.claims.values().filter_map(HolderClaim::until).min();
@@ -386,8 +383,8 @@ impl LeaseHolder {
                 ClaimState::Pending { .. } if grants >= majority => {
                     claim.state = ClaimState::Held { until, by: number };
                     self.earliest = Some(self.earliest.map_or(until, |at| at.min(until)));
-                    let (key, number) = (claim.key.clone(), claim.number);
-                    self.outputs.push_back(LeaseOutput::Granted { key, number, until });
+                    let number = claim.number;
+                    self.outputs.push_back(LeaseOutput::Granted { number, until });
                 }
                 ClaimState::Pending { .. } => {
                     let is_outbid = |reply: &&&VoterReply| {
@@ -402,10 +399,5 @@ impl LeaseHolder {
         if renews {
             self.outputs.push_back(LeaseOutput::Renewed { until, except });
         }
-    }
-
-    /// Returns the expiry time of the lease on `key`, if this node holds the lease.
-    pub(crate) fn until(&self, key: &ClaimKey) -> Option<Time> {
-        self.claims.get(&key.wire_key())?.until()
     }
 }

@@ -1,5 +1,4 @@
-//! Leases guarantee that a child runs on only one node, and that only one process holds a name.
-//! These guarantees hold under any network faults.
+//! Leases guarantee that a child runs on only one node, under any network faults.
 //!
 //! ```text
 //!   holder                                        voter
@@ -11,11 +10,11 @@
 //!     │ with a majority: runs for one lease length from that time          │
 //! ```
 //!
-//! A key identifies a child or a name. The holder is the node that requests or holds a lease. A
-//! lease request lists no keys, because the voter reads the holder's claims from its copy of the
-//! holder's journal. A node renews all its leases with one periodic lease request. A voter answers
-//! with a promise not to grant the claimed keys to other nodes for a limited time. The promise for
-//! a key ends early when the voter learns that the claim was deleted.
+//! A key identifies a child. The holder is the node that requests or holds a lease. A lease request
+//! lists no keys, because the voter reads the holder's claims from its copy of the holder's
+//! journal. A node renews all its leases with one periodic lease request. A voter answers with a
+//! promise not to grant the claimed keys to other nodes for a limited time. The promise for a key
+//! ends early when the voter learns that the claim was deleted.
 //!
 //! Voters keep their promises only in memory. After a restart, a voter grants no leases until all
 //! promises from before the restart have expired.
@@ -49,44 +48,11 @@ pub(crate) use crate::leases::voter::Voter;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{ChildId, ChildKey, Name, identity};
-use crate::wire::entry::Key;
-use crate::wire::message::ClaimKey;
-
-impl ClaimKey {
-    /// Returns the child or name that a journal entry with this `key` claims, or `None` if the
-    /// entry is not a claim.
-    pub(crate) fn of(key: Key) -> Option<Self> {
-        if let Key::Claim(scope, child) = key {
-            Some(Self::Child(scope, child))
-        } else if let Key::Name(scope, name) = key {
-            Some(Self::Name(scope, name))
-        } else {
-            None
-        }
-    }
-
-    /// Returns the key in the fixed-size form that voters use in their answers. If the key contains
-    /// a name, this form has a hash of the name instead.
-    pub(crate) fn wire_key(&self) -> ChildKey {
-        match self {
-            Self::Child(scope, child) => (*scope, *child),
-            Self::Name(scope, name) => (*scope, id_of_name(name)),
-        }
-    }
-}
-
 /// The parts of a claim entry that voters and lease holders use.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
     pub(crate) ballot: u64,
-    /// Whether the claim's process already runs the child or holds the name. If so, the lease has
-    /// been granted.
+    /// Whether the claim's process already runs the child. If so, the lease has been granted.
     pub(crate) has_run: bool,
-}
-
-/// Hashes `name` into a `ChildId`.
-pub(crate) fn id_of_name(name: &Name) -> ChildId {
-    ChildId::from_bytes(identity("name", &[name.as_bytes()]))
 }

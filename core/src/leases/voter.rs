@@ -9,15 +9,15 @@ use crate::crdt::Version;
 use crate::leases::ClaimSummary;
 use crate::spec::Voters;
 use crate::types::limits::REFUSALS_MAX;
-use crate::types::{Map, MemberId, Set, Time, millis};
-use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, UngrantedClaim};
+use crate::types::{ChildKey, Map, MemberId, Set, Time, millis};
+use crate::wire::message::{LeaseReply, LeaseRequest, UngrantedClaim};
 
-/// How long a voter remembers the highest ballot for a name or child that is no longer claimed. For
-/// a child that this node knows, the voter instead remembers the ballot until the child ends.
+/// How long a voter remembers the highest ballot for a child that is no longer claimed. For a child
+/// that this node knows, the voter instead remembers the ballot until the child ends.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
-/// The promises that this node has made as a voter. A promise reserves the lease on a key (a child
-/// or a name) for one incarnation.
+/// The promises that this node has made as a voter. A promise reserves the lease on a key (a child)
+/// for one incarnation.
 ///
 /// A promised key can pass to another incarnation only after one of these events:
 ///
@@ -33,10 +33,9 @@ pub(crate) struct Voter {
     /// granted before it restarted have expired.
     abstains_until: Time,
     incarnations: Map<MemberId, IncarnationClaims>,
-    key_states: Map<ClaimKey, KeyState>,
-    /// The children and names that no member claims, each with the time at which its last claim was
-    /// removed.
-    idle: Map<ClaimKey, Time>,
+    key_states: Map<ChildKey, KeyState>,
+    /// The children that no member claims, each with the time at which its last claim was removed.
+    idle: Map<ChildKey, Time>,
 }
 
 /// The claims of an incarnation, and the time until which this voter reserves leases for that
@@ -44,13 +43,13 @@ pub(crate) struct Voter {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct IncarnationClaims {
     until: Time,
-    open: Set<ClaimKey>,
+    open: Set<ChildKey>,
     /// Whether the incarnation has stopped, or this node no longer tracks it. If so, this voter
     /// promises no new leases to the incarnation. Earlier promises stay valid until they expire.
     has_stopped: bool,
 }
 
-/// The claims on one child or name, and the incarnation to which this voter has promised the lease.
+/// The claims on one child, and the incarnation to which this voter has promised the lease.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct KeyState {
     /// The highest ballot of any claim to which this voter has promised the lease. `promised` is
@@ -60,9 +59,9 @@ struct KeyState {
     /// The incarnation to which this voter has promised the lease on the key. The promise expires
     /// at that incarnation's [`IncarnationClaims::until`].
     holder: Option<MemberId>,
-    /// Each incarnation's claim on the child or name. A claim is `None` if this node cannot decode
-    /// it, for example because a later version of Ordu wrote it. A claim that cannot be decoded is
-    /// never granted.
+    /// Each incarnation's claim on the child. A claim is `None` if this node cannot decode it, for
+    /// example because a later version of Ordu wrote it. A claim that cannot be decoded is never
+    /// granted.
     claims: Map<MemberId, Option<ClaimSummary>>,
 }
 
@@ -83,14 +82,14 @@ impl Voter {
     pub(crate) fn handle_claimed(
         &mut self,
         session: &MemberId,
-        key: ClaimKey,
+        key: ChildKey,
         claim: Option<ClaimSummary>,
     ) {
         let own = self.incarnations.get_or_default(session.clone());
         if own.has_stopped {
             return;
         }
-        let key_state = self.key_states.get_or_default(key.clone());
+        let key_state = self.key_states.get_or_default(key);
         self.idle.remove(&key);
         let before = key_state.claims.insert(session.clone(), claim);
         let ballot = |claim: Option<ClaimSummary>| claim.map(|claim| claim.ballot);
@@ -105,7 +104,7 @@ impl Voter {
     /// Records that the lease holder `session` has deleted its claim on `key`. The voter then no
     /// longer reserves that lease for `session`. If `session` is marked as stopped, the lease stays
     /// reserved until the promise expires.
-    pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ClaimKey) {
+    pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ChildKey) {
         let own = self.incarnations.get_mut(session).filter(|own| !own.has_stopped);
         let (Some(own), Some(key_state)) = (own, self.key_states.get_mut(key)) else { return };
         own.open.remove(key);
@@ -118,19 +117,19 @@ impl Voter {
             self.key_states.remove(key);
             self.idle.remove(key);
         } else if key_state.claims.is_empty() {
-            self.idle.get_or_insert_with(key.clone(), || now);
+            self.idle.get_or_insert_with(*key, || now);
         }
     }
 
     /// Records that the incarnation `session` has stopped, or that this node no longer tracks it.
-    /// `keys` lists the children and names that the incarnation claims. Leases promised to the
-    /// incarnation stay reserved until the promises expire. An incarnation that seems stopped may
-    /// still run behind a partition.
+    /// `keys` lists the children that the incarnation claims. Leases promised to the incarnation
+    /// stay reserved until the promises expire. An incarnation that seems stopped may still run
+    /// behind a partition.
     pub(crate) fn handle_incarnation_stopped(
         &mut self,
         now: Time,
         session: &MemberId,
-        keys: &[ClaimKey],
+        keys: &[ChildKey],
     ) {
         let Some(own) = self.incarnations.get_mut(session) else { return };
         own.has_stopped = true;
@@ -138,7 +137,7 @@ impl Voter {
         for key in keys {
             let Some(key_state) = self.key_states.get_mut(key) else { continue };
             if key_state.claims.remove(session).is_some() && key_state.claims.is_empty() {
-                self.idle.insert(key.clone(), now);
+                self.idle.insert(*key, now);
             }
         }
     }
@@ -192,11 +191,11 @@ impl Voter {
 
     /// Tries to promise the lease on `key` to the incarnation `session`. Returns `None` on success,
     /// and a refusal otherwise.
-    fn promise(&mut self, now: Time, session: &MemberId, key: ClaimKey) -> Option<UngrantedClaim> {
+    fn promise(&mut self, now: Time, session: &MemberId, key: ChildKey) -> Option<UngrantedClaim> {
         let key_state = self.key_states.get_mut(&key).expect("a claimed key has a state");
         let claim = key_state.claims[session];
         let refusal = |key_state: &KeyState, remaining| {
-            let ((scope, child), ballot) = (key.wire_key(), key_state.ballot);
+            let ((scope, child), ballot) = (key, key_state.ballot);
             Some(UngrantedClaim { scope, child, remaining_ms: millis(remaining), ballot })
         };
         let holder = key_state.holder.clone().filter(|holder| holder != session);
@@ -226,7 +225,7 @@ impl Voter {
             && let Some(other) = self.incarnations.get_mut(&before)
             && key_state.claims.contains_key(&before)
         {
-            other.open.insert(key.clone());
+            other.open.insert(key);
         }
         let own = self.incarnations.get_mut(session).expect("the request has created the entry");
         own.open.remove(&key);
@@ -236,10 +235,9 @@ impl Voter {
     /// Forgets stopped incarnations and ended children once this voter's promises for them have
     /// expired. The node calls this once per heartbeat interval.
     ///
-    /// `has_ended` returns whether a child has ended. It returns `None` for a name or an unknown
-    /// child. The voter forgets such a name or child once it has been unclaimed for
-    /// `UNCLAIMED_KEY_RETENTION`.
-    pub(crate) fn clean_up(&mut self, now: Time, has_ended: impl Fn(&ClaimKey) -> Option<bool>) {
+    /// `has_ended` returns whether a child has ended. It returns `None` for an unknown child. The
+    /// voter forgets such a child once it has been unclaimed for `UNCLAIMED_KEY_RETENTION`.
+    pub(crate) fn clean_up(&mut self, now: Time, has_ended: impl Fn(&ChildKey) -> Option<bool>) {
         self.incarnations.retain(|_, own| now < own.until || !own.has_stopped);
         self.idle.retain(|key, since| {
             let holder = self.key_states[key].holder.as_ref();
@@ -266,7 +264,7 @@ impl Voter {
     /// Checks that this voter's records of claims and of promised leases are consistent.
     pub(crate) fn audit(&self) -> Result<(), &'static str> {
         for (session, own) in &self.incarnations {
-            let is_claimed = |key: &ClaimKey| {
+            let is_claimed = |key: &ChildKey| {
                 let key_state = self.key_states.get(key);
                 key_state.is_some_and(|key_state| key_state.claims.contains_key(session))
             };

@@ -354,20 +354,20 @@ impl Liveness {
 
 impl Membership {
     /// Creates the state machine of a node, dials its seeds and starts to join. A node without
-    /// seeds can start a cluster at once, unless `config.awaits_seeds` is set.
+    /// seeds can start a cluster at once, unless `config.tuning.awaits_seeds` is set.
     pub(crate) fn new(config: &Config, rule: &str, mut random: Random, now: Time) -> Self {
         let settings = MembershipSettings {
             id: config.id.clone(),
             address: config.address.clone(),
             role: config.role,
             may_create_cluster: config.may_create_cluster && config.role.counts(),
-            awaits_seeds: config.awaits_seeds,
+            awaits_seeds: config.tuning.awaits_seeds,
             rule: rule.into(),
             shared_settings: config.shared_settings(),
             heartbeat_interval: config.heartbeat_interval,
             failure_timeout: config.failure_timeout,
             forget_after: config.forget_after,
-            conflict_grace: config.conflict_grace,
+            conflict_grace: config.tuning.conflict_grace,
             clock_tolerance: config.clock_tolerance,
         };
         // Delay the first heartbeat randomly, so that nodes that start together do not all send at

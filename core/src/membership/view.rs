@@ -49,7 +49,6 @@ impl Membership {
             labels: entry.map(|entry| entry.labels.clone()).unwrap_or_default(),
             full: entry.is_some_and(|entry| entry.is_full),
             weight: entry.map_or(Weight::DEFAULT, |entry| entry.weight),
-            joined: entry.map(|entry| entry.joined),
         })
     }
 
@@ -73,7 +72,6 @@ impl Membership {
                     .is_some_and(|record| record.entry.is_some() && !record.is_bootstrapping()),
                 is_leaving: record.is_some_and(IncarnationRecord::is_leaving),
                 counts: is_listed && record.is_none_or(|record| record.role.counts()),
-                joined: record.and_then(|record| Some(record.entry.as_ref()?.joined)),
             })
         };
         nodes.into_iter().filter_map(seen).collect()

@@ -19,10 +19,12 @@ mod read_view;
 mod router;
 mod slab;
 
+#[doc(hidden)]
 pub use crate::messages::deadlines::Deadlines;
 pub(crate) use crate::messages::frame::shorten;
 pub use crate::messages::frame::{AnswerWhen, CallKey, EndReason, Payload, TraceContext};
 pub use crate::messages::interface::{RouterInput, RouterOutput};
+#[doc(hidden)]
 pub use crate::messages::peer::{Arrival, CallInfo, Peer, RemoteCall};
 pub use crate::messages::read_view::ReadView;
 pub use crate::messages::router::Router;

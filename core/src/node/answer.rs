@@ -57,7 +57,6 @@ impl Node {
             Wait::Terminate { key, .. } => {
                 Reply::Terminate(Err(ChildError::TimedOut { child: key.1 }))
             }
-            Wait::Granted { claim_key } => Reply::Write(Err(self.withdraw_name(claim_key))),
             Wait::Forwarded { replicas, .. } | Wait::Written { replicas, .. } => {
                 let wanted = self.required_holders(*replicas);
                 Reply::Write(Err(WriteError::TimedOut { wanted }))
@@ -178,11 +177,9 @@ impl Node {
                 let (up, of) = self.quorum();
                 (of < 2 * up).then_some(Reply::AwaitMajority(Ok(())))
             }
-            Wait::Granted { .. }
-            | Wait::Forwarded { .. }
-            | Wait::Leave
-            | Wait::VotersChanged
-            | Wait::Converged { .. } => None,
+            Wait::Forwarded { .. } | Wait::Leave | Wait::VotersChanged | Wait::Converged { .. } => {
+                None
+            }
         }
     }
 

@@ -8,7 +8,6 @@ use crate::crdt::{SharedEntry, Write};
 use crate::leases::Voter;
 use crate::node::Node;
 use crate::node::changes::{claims, is_oversized_spec};
-use crate::quorum::Domain;
 use crate::types::{Blob, Map, Set, TableSecret};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry, HandoverEntry, Key, SharedKey,
@@ -169,10 +168,6 @@ impl Node {
             local.insert((Key::Handover(scope, child, number), Some(number)));
         }
         for (scope, name, number) in self.registry.names() {
-            let has_quorum = self.quorums.missing(Domain::Registry(scope)).is_none();
-            if !has_quorum && !self.config.leases_names(scope) {
-                return Err(format!("name {name} of {scope:?} is held without a quorum"));
-            }
             local.insert((Key::Name(scope, name), Some(number)));
         }
         for ((scope, group), number) in self.registry.groups() {

@@ -6,7 +6,6 @@ use crate::api::{Output, ViewChange};
 use crate::claims::Claimant;
 use crate::crdt::{Change, Version, Written};
 use crate::node::Node;
-use crate::spec::FencingToken;
 use crate::supervisor::Child;
 use crate::types::limits::SPEC_BYTES_MAX;
 use crate::types::{Blob, ChildKey, MemberId, ProcessId};
@@ -268,7 +267,7 @@ impl Node {
             let waiting = self.view.backlog.keys(member_id).filter_map(|key| Key::decode(key));
             let keys = self.decoded(member_id).map(|(key, _)| key).chain(waiting);
             let leased = keys.filter_map(|key| self.lease_key(&key));
-            let leased: Vec<ClaimKey> = leased.collect();
+            let leased: Vec<ChildKey> = leased.collect();
             voter.handle_incarnation_stopped(self.now, member_id, &leased);
             self.leasing.voter = Some(voter);
         }
@@ -334,7 +333,6 @@ impl Node {
             }
         }
         let child = after.as_ref().and_then(|claimant| claimant.child);
-        let is_granted = after.as_ref().is_some_and(|after| after.token.is_some() && after.running);
         let change = self.view.claims.replace(&self.config, &claim_key, before, after, loss);
         if let (ClaimKey::Name(scope, name), Some((holder, loss))) = (&claim_key, change) {
             let (scope, name) = (*scope, name.clone());
@@ -352,9 +350,6 @@ impl Node {
                     // Requests that wait for `other` may then have to look up the name again.
                     self.check_child_requests(other);
                 }
-            }
-            if is_granted {
-                self.handle_name_held(member_id, &name);
             }
         }
     }
@@ -396,7 +391,6 @@ fn claims_of_child(
         running: entry.running,
         has_run: entry.has_run(),
         value,
-        token: None,
     };
     let on_child = (ClaimKey::Child(scope, child), claimant(Blob::default()));
     let name = entry.name.clone().map(|(scope, name)| ClaimKey::Name(scope, name));
@@ -404,11 +398,8 @@ fn claims_of_child(
     core::iter::once(on_child).chain(on_name).collect()
 }
 
-/// Returns the `Claimant` for the process in `entry`. That process either holds a registered name
-/// or is waiting for a lease on the name.
+/// Returns the `Claimant` for the process in `entry`.
 fn name_claimant(member_id: &MemberId, entry: NameEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
-    let token = entry.granted.and(entry.rank_inputs.ballot).map(FencingToken::from_u64);
-    let is_held = entry.granted.unwrap_or(true);
-    Claimant { rank, child: None, running: is_held, has_run: is_held, value: entry.value, token }
+    Claimant { rank, child: None, running: true, has_run: true, value: entry.value }
 }

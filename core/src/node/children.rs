@@ -13,7 +13,6 @@ use crate::messages::shorten;
 use crate::node::Node;
 use crate::node::requests::Wait;
 use crate::placement::MovePlan;
-use crate::quorum::Domain;
 use crate::spec::PlacementStrategy as _;
 use crate::supervisor::{Child, describe_candidates};
 use crate::types::{ChildId, ChildKey, MemberId, NodeId, ProcessId, Scope};
@@ -164,7 +163,7 @@ impl Node {
     /// Returns why the child `key` has not started, as the error for a start request.
     pub(super) fn not_started_error(&self, key: ChildKey) -> StartChildError {
         let child = key.1;
-        if let Some((up, of)) = self.quorums.missing(Domain::Supervisor(key.0)) {
+        if let Some((up, of)) = self.quorums.missing(key.0) {
             return StartChildError::NoQuorum { up, of, child: Some(child) };
         }
         let known = self.supervisor.child(&key).filter(|known| !known.is_claimed());
@@ -292,7 +291,7 @@ impl Node {
             let runs = child.running(&self.config.rule).is_some();
             return child.open_handovers().next().filter(|_| !runs).map(|_| Delay::AwaitsState);
         }
-        if self.quorums.missing(Domain::Supervisor(key.0)).is_some() {
+        if self.quorums.missing(key.0).is_some() {
             return Some(Delay::NoQuorum);
         }
         let cluster_health = self.view.candidates.cluster_health();

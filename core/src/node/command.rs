@@ -5,10 +5,8 @@ use core::time::Duration;
 
 use crate::api::RequestError::NotReady;
 use crate::api::{ChildError, Command, CopyError, Replicas, Reply, RequestError, WriteError};
-use crate::leases::retries::NameRequest;
 use crate::node::Node;
 use crate::node::requests::Wait;
-use crate::quorum::Domain;
 use crate::spec::Outcome;
 use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, MemberId, Name, NameHolder, ProcessId, Scope};
@@ -222,25 +220,13 @@ impl Node {
         RequestError::check_size("value", value.len(), VALUE_BYTES_MAX)?;
         self.check_room(&process.member_id)?;
         let number = process.number;
-        if self.is_own(&process) {
-            let runs_child =
-                self.registry.is_reachable(number) && !self.registry.is_unsupervised(number);
-            if runs_child && self.config.excludes_children(scope) {
-                return Err(WriteError::RunsChild { process });
+        if !self.is_own(&process) {
+            if let Some(holder) = self.occupant(scope, &name) {
+                return Err(WriteError::NameTaken { name, holder });
             }
-            if self.config.leases_names(scope) {
-                let request = NameRequest { request_id, number, value, replicas };
-                return self.register_leased((scope, name), request);
+            if !self.view.visible.contains(&process.member_id) {
+                return Err(WriteError::NoProcess { process });
             }
-            if let Some((up, of)) = self.quorums.missing(Domain::Registry(scope)) {
-                return Err(WriteError::NoQuorum { up, of });
-            }
-        } else if let Some(holder) = self.occupant(scope, &name) {
-            return Err(WriteError::NameTaken { name, holder });
-        } else if !self.view.visible.contains(&process.member_id) {
-            return Err(WriteError::NoProcess { process });
-        } else if self.config.excludes_children(scope) {
-            return Err(WriteError::OtherNode { process });
         }
         let operation = Operation::Register { scope, name: name.clone(), number, value };
         self.change(request_id, name, process, replicas, operation)
@@ -253,8 +239,7 @@ impl Node {
         process: ProcessId,
     ) -> Result<Wait, WriteError> {
         let claim = self.view.claims.claim(&ClaimKey::Name(scope, name.clone()), &process);
-        // A process that waits for a lease on the name does not hold the name yet.
-        let Some(claim) = claim.filter(|claim| claim.running || claim.child.is_some()) else {
+        let Some(claim) = claim else {
             return Err(WriteError::NotHolder { name, process });
         };
         if claim.child.is_some() {
@@ -352,7 +337,7 @@ impl Node {
             }
             Operation::Register { scope, name, number, value } => {
                 let holder = self.occupant(scope, &name);
-                self.registry.register(holder, (scope, name), number, value, None)
+                self.registry.register(holder, (scope, name), number, value)
             }
             Operation::Unregister { scope, name, number } => {
                 done(self.registry.unregister(scope, &name, number), Refusal::NotHolder)
@@ -401,16 +386,10 @@ impl Node {
         if !self.requests.forwards_seen.is_new(from, forward.id) {
             return;
         }
-        // Only registries with `Mode::Eventual` accept a forwarded registration. The other modes
-        // can take a name away from a running process, for example when the node loses its quorum.
-        let is_excluded = matches!(
-            forward.operation,
-            Operation::Register { scope, .. } if self.config.excludes_children(scope)
-        );
         // Refuse to add entries once this node's journal has reached 1.5 times its size limit. A
         // correct peer already stops forwarding such requests when the journal reaches its limit.
         let is_too_much = self.reserve_bytes() == 0 && is_addition(&forward.operation);
-        let result = if self.me.is_none() || is_excluded || is_too_much {
+        let result = if self.me.is_none() || is_too_much {
             Err(Refusal::NoProcess)
         } else {
             self.apply_operation(forward.operation)
@@ -446,8 +425,8 @@ impl Node {
         self.check_requests([request_id]);
     }
 
-    /// Returns the process that holds or requests `name`. If there is none, returns a child that
-    /// reserves `name` through its specification.
+    /// Returns the process that holds `name`. If there is none, returns a child that reserves
+    /// `name` through its specification.
     pub(super) fn occupant(&self, scope: Scope, name: &Name) -> Option<NameHolder> {
         let claim_key = ClaimKey::Name(scope, name.clone());
         let holder = self.view.claims.processes(&claim_key).next();

@@ -178,10 +178,9 @@ impl Node {
             Effect::Removed { number } => self.handle_ended(number),
             Effect::Freeze { number, conflict } => {
                 self.registry.handle_frozen(number, true);
-                self.cancel_name_requests(number);
                 if self.registry.is_unsupervised(number) {
                     let reason = StopReason::Conflict(conflict);
-                    let grace = self.config.conflict_grace;
+                    let grace = self.config.tuning.conflict_grace;
                     self.outputs.push_back(Output::Stop { number, reason, grace });
                 } else if self.supervisor.is_present(number) {
                     self.supervisor.freeze(number, conflict);
@@ -228,7 +227,6 @@ impl Node {
     }
 
     fn handle_ended(&mut self, number: u64) {
-        self.cancel_name_requests(number);
         self.registry.handle_ended(number);
         self.conflicts.frozen.remove(&number);
     }
@@ -246,7 +244,6 @@ impl Node {
                 let event = Event::StateLost { child: None, number, reason: StateLoss::Failed };
                 self.outputs.push_back(Output::Event(event));
             }
-            self.registry.handle_stopped(number);
             self.with_conflicts(|conflicts, own| conflicts.handle_frozen(own, number, state));
         } else if !has_started {
             self.handle_ended(number);
@@ -349,7 +346,6 @@ impl Node {
         let is_leaving = matches!(self.own.presence, Presence::Leaving | Presence::Left);
         self.view.visible.insert(member_id.clone());
         self.me = Some(member_id.clone());
-        self.own.joined = self.clock.stamp();
         // Reset the data that refers to the previous journal.
         self.retention.adoption.handle_new_journal();
         (self.retention.mark, self.retention.watermark) =

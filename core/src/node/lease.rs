@@ -1,22 +1,20 @@
 //! Connects the two lease state machines to the rest of the node. The voter grants leases, and the
 //! lease holder requests them.
 
-use crate::api::{Event, Output, StopReason};
-use crate::claims::is_leased;
+use crate::api::Output;
 use crate::crdt::Change;
 use crate::leases::{ClaimSummary, LeaseOutput, Voter};
 use crate::node::Node;
-use crate::node::changes::claims;
-use crate::types::{Blob, MemberId, NodeId};
-use crate::wire::entry::{DeletionReason, Key};
-use crate::wire::message::{ClaimKey, LeaseReply, LeaseRequest, Message};
+use crate::types::{Blob, ChildKey, MemberId, NodeId};
+use crate::wire::entry::{ClaimEntry, Entry as _, Key};
+use crate::wire::message::{LeaseReply, LeaseRequest, Message};
 
-/// Summarizes the claim in a journal entry of `member_id`, if the claim requests or holds a lease.
-/// Returns `None` if the entry has no ballot number or cannot be decoded.
-fn leased_claim(member_id: &MemberId, key: &Key, value: &Blob) -> Option<ClaimSummary> {
-    let (_, claimant) = claims(member_id, key, value).into_iter().next()?;
-    let (number, ballot) = (claimant.rank.process.number, claimant.rank.ballot?);
-    Some(ClaimSummary { number, ballot, has_run: claimant.running })
+/// Summarizes the claim in a journal entry, if the claim requests or holds a lease. Returns `None`
+/// if the entry has no ballot number or cannot be decoded.
+fn leased_claim(value: &Blob) -> Option<ClaimSummary> {
+    let claim = ClaimEntry::decode(value)?;
+    let (number, ballot) = (claim.rank_inputs.number, claim.rank_inputs.ballot?);
+    Some(ClaimSummary { number, ballot, has_run: claim.running })
 }
 
 impl Node {
@@ -59,9 +57,10 @@ impl Node {
         self.own.can_lease && lost_for < self.config.failure_timeout
     }
 
-    /// Returns the child or name that the entry `key` claims, if the claim needs a lease.
-    pub(super) fn lease_key(&self, key: &Key) -> Option<ClaimKey> {
-        ClaimKey::of(key.clone()).filter(|key| is_leased(&self.config, key))
+    /// Returns the child that the entry `key` claims, if the claim needs a lease.
+    pub(super) fn lease_key(&self, key: &Key) -> Option<ChildKey> {
+        let Key::Claim(scope, child) = *key else { return None };
+        self.config.is_exclusive(scope).then_some((scope, child))
     }
 
     /// Reads the claims that need a lease from the members' journals, and passes them to the new
@@ -71,7 +70,7 @@ impl Node {
         for member_id in journals.filter(|of| !self.retention.adoption.has_stopped(of)) {
             for (key, value) in self.decoded(member_id) {
                 if let Some(lease_key) = self.lease_key(&key) {
-                    let claim = leased_claim(member_id, &key, value);
+                    let claim = leased_claim(value);
                     voter.handle_claimed(member_id, lease_key, claim);
                 }
             }
@@ -95,9 +94,9 @@ impl Node {
             return;
         };
         let Some(version) = version else { return };
-        let claim = leased_claim(member_id, key, value);
+        let claim = leased_claim(value);
         if let Some(voter) = voter {
-            voter.handle_claimed(member_id, lease_key.clone(), claim);
+            voter.handle_claimed(member_id, lease_key, claim);
         }
         if let Some(ClaimSummary { number, ballot, .. }) = claim.filter(|_| is_ours) {
             holder.handle_claimed(self.now, lease_key, number, version, ballot);
@@ -138,10 +137,7 @@ impl Node {
 
     pub(super) fn carry_out_lease_output(&mut self, output: LeaseOutput) {
         match output {
-            LeaseOutput::Granted { key: ClaimKey::Name(scope, name), number, until } => {
-                self.handle_grant(&(scope, name), number, until);
-            }
-            LeaseOutput::Granted { key: ClaimKey::Child(..), number, until } => {
+            LeaseOutput::Granted { number, until } => {
                 self.with_supervisor(|supervisor, context| {
                     supervisor.handle_granted(context, number, until);
                 });
@@ -150,32 +146,12 @@ impl Node {
                 except.extend(self.supervisor.previous_processes.values());
                 self.outputs.push_back(Output::Renew { until, except });
             }
-            LeaseOutput::LeaseExpired { key: ClaimKey::Name(scope, name), number } => {
-                self.handle_name_lost(number, StopReason::NameLeaseExpired);
-                let claim_key = (scope, name.clone());
-                if self.registry.withdraw(&claim_key, number, DeletionReason::LeaseExpired) {
-                    let event = Event::LeaseExpired(ClaimKey::Name(scope, name));
-                    self.outputs.push_back(Output::Event(event));
-                }
-            }
-            LeaseOutput::LeaseExpired { key: ClaimKey::Child(..), number } => {
+            LeaseOutput::LeaseExpired { number } => {
                 self.supervisor.handle_lease_expired(number);
             }
-            LeaseOutput::Ungranted { key, number, ballot, is_outbid } => match key {
-                ClaimKey::Name(scope, name) => {
-                    // Retry the request later, with a ballot above `ballot`.
-                    let (claim_key, random) = ((scope, name), &mut self.random);
-                    self.registry.withdraw(&claim_key, number, DeletionReason::Ungranted);
-                    let requests = &mut self.leasing.name_requests;
-                    if requests.get(&claim_key).is_some() {
-                        let retries = &mut requests.retries;
-                        retries.back_off(self.now, claim_key, ballot, is_outbid, random);
-                    }
-                }
-                ClaimKey::Child(..) => {
-                    self.supervisor.handle_refused(self.now, number, ballot, is_outbid);
-                }
-            },
+            LeaseOutput::Ungranted { number, ballot, is_outbid } => {
+                self.supervisor.handle_refused(self.now, number, ballot, is_outbid);
+            }
             LeaseOutput::SendRequest { to, message } => {
                 if to == self.config.id || self.membership.is_open(&to) {
                     self.send(&to, message);
@@ -186,12 +162,8 @@ impl Node {
 
     /// Deletes lease state that is no longer needed. Runs at every heartbeat.
     pub(super) fn tidy_leases(&mut self) {
-        let has_ended = |key: &ClaimKey| {
-            // `has_ended` applies only to children, so return `None` for a name. The voter deletes
-            // the lease state of a name once the name has been unclaimed for a fixed time.
-            let ClaimKey::Child(scope, child) = *key else { return None };
-            self.supervisor.child(&(scope, child)).map(|child| child.end.is_some())
-        };
+        let has_ended =
+            |key: &ChildKey| self.supervisor.child(key).map(|child| child.end.is_some());
         if let Some(voter) = &mut self.leasing.voter {
             voter.clean_up(self.now, has_ended);
         }
@@ -225,7 +197,7 @@ mod tests {
         let (earlier, present) = (incarnation("n1", 1), incarnation("n1", 2));
         node.me = Some(present.clone());
 
-        let key = ClaimKey::Child(Scope::named("payments"), ChildId::from_bytes([3; 16]));
+        let key = (Scope::named("payments"), ChildId::from_bytes([3; 16]));
         let holder = &mut node.leasing.holder;
         holder.handle_claimed(Time::ZERO, key, 1, 1, 7);
         holder.handle_flush(Time::ZERO, 1);

@@ -209,7 +209,6 @@ mod tests {
     use crate::api::{Command, Config, Input};
     use crate::spec::ChildSpec;
     use crate::types::{Address, Blob, Incarnation, Scope};
-    use crate::wire::entry::{Entry as _, MemberEntry};
 
     fn joined_node(kinds: &[&str]) -> Node {
         let address = Address::new("127.0.0.1:4000").unwrap();
@@ -218,17 +217,6 @@ mod tests {
         let mut node = Node::new(config, 7, Time::ZERO);
         node.handle(Time::ZERO, Input::Flush);
         node
-    }
-
-    #[test]
-    fn leaving_node_keeps_its_join_time() {
-        let mut node = joined_node(&[]);
-        let (me, key) = (node.me.clone().unwrap(), Key::Member.encode());
-        let entry = |node: &Node| MemberEntry::decode(node.replication.value(&me, &key).unwrap());
-        let before = entry(&node).unwrap();
-        node.begin_leave();
-        let after = entry(&node).unwrap();
-        assert_eq!((after.presence, after.joined), (Presence::Leaving, before.joined));
     }
 
     /// A leaving node waits for its children to stop. Meanwhile, a peer reports a higher

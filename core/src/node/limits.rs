@@ -13,7 +13,7 @@
 use crate::api::{ExitReason, RequestError};
 use crate::node::Node;
 use crate::types::limits::ENTRY_OVERHEAD_BYTES;
-use crate::types::{Blob, Map, MemberId};
+use crate::types::{Blob, MemberId};
 use crate::wire::entry::Key;
 
 /// Returns the bytes that an entry adds to the size of a journal.
@@ -40,20 +40,13 @@ impl Node {
         self.me.as_ref().map_or(Ok(()), |me| self.check_room(me))
     }
 
-    /// Checks that the entries from the durable store and from `Config::restore` fit into this
-    /// node's journal.
+    /// Checks that the entries from the durable store fit into this node's journal.
     pub(super) fn check_room_to_restore(&self) -> Result<(), ExitReason> {
-        // The durable store and `Config::restore` can contain the same child, so count each key
-        // once.
-        let mut sizes: Map<Blob, usize> = Map::new();
-        for (key, value) in self.entries_to_restore().into_iter().chain(self.exported_entries()) {
-            let size = entry_bytes(&key, &value);
-            sizes.insert(key, size);
-        }
-        let bytes =
-            sizes.values().copied().fold(self.replication.own_size(), usize::saturating_add);
+        let entries = self.entries_to_restore();
+        let sizes = entries.iter().map(|(key, value)| entry_bytes(key, value));
+        let bytes = sizes.fold(self.replication.own_size(), usize::saturating_add);
         let max = self.config.journal_limit();
-        if !sizes.is_empty() && max < bytes {
+        if !entries.is_empty() && max < bytes {
             return Err(ExitReason::RestoreTooLarge { bytes, max });
         }
         Ok(())

@@ -24,7 +24,6 @@ mod convergence;
 mod effects;
 mod inspect;
 mod lease;
-mod lease_requests;
 mod leave;
 mod limits;
 mod message;
@@ -146,7 +145,7 @@ pub struct Node {
     registry: Registry,
     conflicts: Conflicts,
     leasing: Leasing,
-    /// The quorums of the supervisors and registries, as this node sees them.
+    /// The quorums of the supervisors, as this node sees them.
     quorums: Quorums,
     requests: OpenRequests,
     store: Store,
@@ -178,7 +177,7 @@ impl Node {
             membership.handle_voter_set(acceptor.voter_set());
         }
         let settings = ReplicationSettings {
-            digest_interval: config.digest_interval,
+            digest_interval: config.tuning.digest_interval,
             forget_after: config.forget_after,
             budget: config.delta_limits(),
             push_to_all_max: config.push_to_all_max,
@@ -320,7 +319,6 @@ impl Node {
             (self.requests.convergence.next, TimerKind::Convergence),
             (self.leasing.holder.poll_timeout(), TimerKind::Lease),
             (self.next_proposal(), TimerKind::Proposal),
-            (self.leasing.name_requests.retries.poll_timeout(), TimerKind::Lease),
             ((self.own.steps == STEPS_MAX).then_some(self.now), TimerKind::Backlog),
         ];
         timers.into_iter().filter_map(|(at, kind)| Some((at?, kind))).min()
@@ -364,7 +362,6 @@ impl Node {
             self.expire(request_id, &pending);
         }
         self.handle_proposer_timeout();
-        self.retry_name_requests();
         self.handle_convergence_timeout();
     }
 
@@ -451,7 +448,6 @@ impl Node {
             strategies: self.config.strategies.names().map(String::from).collect(),
             weight: self.config.weight,
             can_lease: self.own.can_lease,
-            joined: self.own.joined,
         };
         self.replication.put(Key::Member.encode(), entry.encode());
     }

@@ -1,39 +1,24 @@
-//! Quorums, which decide whether this node may run a supervisor's children or hold names in a
-//! registry.
+//! Quorums, which decide whether this node may run a supervisor's children.
 
 use alloc::vec::Vec;
 
-use crate::api::{Event, Output, StopReason};
+use crate::api::{Event, Output};
 use crate::node::Node;
-use crate::quorum::{Domain, Mode, QuorumState, QuorumView, Tally};
-use crate::types::{Scope, Time};
-use crate::wire::message::ClaimKey;
+use crate::quorum::{Mode, QuorumState, QuorumView, Tally};
+use crate::types::{ChildKey, Scope, Time};
 
 impl Node {
     /// Updates all quorums after a membership change. If a supervisor has no quorum, this node
-    /// stops the supervisor's children until the quorum returns. If a registry has no quorum, this
-    /// node releases the names that it holds in that registry.
+    /// stops the supervisor's children until the quorum returns.
     pub(super) fn update_quorums(&mut self) {
         let (seen, voters) = (self.membership.seen(), self.config.voters.as_ref());
-        for (domain, tally, is_new) in self.quorums.update(self.now, &seen, voters) {
+        for (scope, tally, is_new) in self.quorums.update(self.now, &seen, voters) {
             let Tally { is_met: met, up, of, .. } = tally;
-            match domain {
-                Domain::Supervisor(scope) => self.supervisor.handle_quorum(scope, tally),
-                Domain::Registry(_) if met => (),
-                Domain::Registry(scope) => self.give_up_names(scope),
-            }
+            self.supervisor.handle_quorum(scope, tally);
             if is_new {
-                let event = Event::Quorum { domain: Some(domain), met, up, of };
+                let event = Event::Quorum { supervisor: Some(scope), met, up, of };
                 self.outputs.push_back(Output::Event(event));
             }
-        }
-    }
-
-    /// Releases all names that this node holds in the registry `scope`, and stops the processes
-    /// that held them.
-    fn give_up_names(&mut self, scope: Scope) {
-        for number in self.registry.release_names(scope) {
-            self.handle_name_lost(number, StopReason::NoQuorum);
         }
     }
 
@@ -49,18 +34,22 @@ impl Node {
         }
     }
 
-    /// Returns the quorum status of a supervisor or registry. The status tells whether this node
-    /// may run the supervisor's children, or hold the registry's names.
-    pub fn quorum_of(&self, domain: Domain) -> QuorumView {
-        let tracked = self.quorums.tracked.get(&domain).copied().unwrap_or_else(|| {
+    /// Returns the quorum status of a supervisor. The status tells whether this node may run the
+    /// supervisor's children.
+    pub fn quorum_of(&self, scope: Scope) -> QuorumView {
+        let tracked = self.quorums.tracked.get(&scope).copied().unwrap_or_else(|| {
             let ((up, of), since) = (self.quorum(), self.quorums.began);
             let tally = Tally { is_met: true, is_met_without_suspects: true, up, of };
             QuorumState { mode: Mode::default(), tally, since }
         });
         let QuorumState { mode, tally, since } = tracked;
-        let keys = if mode.is_exclusive() { self.lease_keys(domain) } else { Vec::new() };
+        let keys: Vec<ChildKey> = if mode.is_exclusive() {
+            self.supervisor.instances().map(|(_, key)| key).filter(|key| key.0 == scope).collect()
+        } else {
+            Vec::new()
+        };
         let ends: Vec<Time> =
-            keys.iter().filter_map(|key| self.leasing.holder.until(key)).collect();
+            keys.iter().filter_map(|key| self.leasing.holder.held_until(key)).collect();
         QuorumView {
             mode,
             may_run: tally.is_met,
@@ -72,21 +61,6 @@ impl Node {
             leases_held: ends.len(),
             leases_requested: keys.len() - ends.len(),
             lease_expires_in: ends.iter().min().map(|end| end.since(self.now)),
-        }
-    }
-
-    /// Returns the keys of the leases that this node holds or requests in `domain` (a supervisor or
-    /// registry).
-    fn lease_keys(&self, domain: Domain) -> Vec<ClaimKey> {
-        match domain {
-            Domain::Supervisor(scope) => {
-                let children = self.supervisor.instances().filter(|(_, key)| key.0 == scope);
-                children.map(|(_, key)| ClaimKey::Child(key.0, key.1)).collect()
-            }
-            Domain::Registry(scope) => {
-                let names = self.registry.names().filter(|(registry, _, _)| *registry == scope);
-                names.map(|(scope, name, _)| ClaimKey::Name(scope, name)).collect()
-            }
         }
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::Replicas;
 use crate::crdt::{CausalToken, Version};
 use crate::spec::ChildSpec;
-use crate::types::{ChildKey, Map, MemberId, Name, ProcessId, Scope, Set, Time};
+use crate::types::{ChildKey, Map, MemberId, Name, ProcessId, Set, Time};
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Pending {
@@ -43,8 +43,6 @@ pub(crate) enum Wait {
     /// end, `entry` gives the journal and version of that record. The request then also waits until
     /// a second member holds the record, unless no other member is up.
     Terminate { key: ChildKey, entry: Option<(MemberId, Version)> },
-    /// Waits until a lease on a name is granted.
-    Granted { claim_key: (Scope, Name) },
     /// This node has forwarded an operation to the node of `process`. The request waits until that
     /// node has applied the operation and `replicas` members hold the result. `name` is the
     /// affected name or group.

@@ -1,18 +1,16 @@
-//! Writes cluster-wide entries, such as metadata, the member list and evictions. Exports and
-//! restores the state of a cluster.
+//! Writes cluster-wide entries, such as metadata, the member list and evictions.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem;
 
-use crate::api::{EvictError, Export, Output, Replicas, RequestError, ViewChange, WriteError};
-use crate::crdt::{Dot, Write};
+use crate::api::{EvictError, Output, Replicas, RequestError, ViewChange, WriteError};
 use crate::node::Node;
 use crate::node::changes::decode;
 use crate::node::requests::Wait;
 use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Blob, Name, NodeId, Scope, Stamp};
-use crate::wire::entry::{Entry, EvictionEntry, Key, Presence, SharedKey, SpecEntry};
+use crate::wire::entry::{Entry, EvictionEntry, Presence, SharedKey};
 
 /// Decodes the member list. Returns `None` if the list is malformed or too long.
 fn decode_members(value: &Blob) -> Option<BTreeSet<NodeId>> {
@@ -164,71 +162,13 @@ impl Node {
         true
     }
 
-    /// Returns the children, the metadata and the member list of the cluster. Takes O(n) time for n
-    /// entries.
-    ///
-    /// All members that are [ready](Self::is_ready) return the same export once the latest changes
-    /// have replicated.
-    pub fn export(&self) -> Export {
-        let mut export = Export::default();
-        for ((scope, child), known) in self.supervisor.children.active() {
-            if let Some(entry) = &known.spec {
-                // The child's id can repeat, because several nodes can restore the same export.
-                let entry = SpecEntry { is_repeatable: true, ..entry.clone() };
-                export.children.push((Key::Spec(*scope, *child).encode(), entry.encode()));
-            }
-        }
-        for (key, value) in self.view.shared_entries.values() {
-            // Export only metadata and the member list. Other entries, such as evictions, have no
-            // meaning in another cluster.
-            if let SharedKey::Meta(scope, name) = key {
-                export.metadata.push((*scope, name.clone(), value.clone()));
-            } else if *key == SharedKey::Members {
-                export.members = decode_members(value);
-            }
-        }
-        export
-    }
-
-    /// Returns journal entries for the children and the metadata in `Config::restore`. Skips the
-    /// children and metadata keys that the cluster already has.
-    pub(super) fn exported_entries(&self) -> Vec<(Blob, Blob)> {
-        let Export { children, metadata, .. } = &self.config.restore;
-        let children = children.iter().filter(|(key, _)| {
-            let Some(Key::Spec(scope, child)) = Key::decode(key) else { return false };
-            self.supervisor.child(&(scope, child)).is_none()
-        });
-        let metadata = metadata.iter().filter_map(|(scope, name, value)| {
-            let key = SharedKey::Meta(*scope, name.clone());
-            let writer = self.me.as_ref().filter(|_| !self.view.shared_entries.has_value(&key))?;
-            let dot = Dot { stamp: Stamp::default(), writer: writer.key() };
-            let write = Write { value: Some(value.clone()), seen: Vec::new() };
-            Some((Key::SharedEntry(key, dot).encode(), write.encode()))
-        });
-        children.cloned().chain(metadata).collect()
-    }
-
-    /// Writes `Config::restore`, the state exported from an earlier cluster, to this node's
-    /// journal. Then writes the metadata and the member list from the configuration. Values that
-    /// the cluster already has stay unchanged. Only the first call has an effect.
-    ///
-    /// All nodes that restore a child write the same entry, so the child is not duplicated. This
-    /// node does not restore a child that is known to have ended.
+    /// Writes the metadata and the member list from the configuration. Values that the cluster
+    /// already has stay unchanged. Only the first call has an effect.
     pub(super) fn add_configured_state(&mut self) {
-        let Export { children, metadata, members } = mem::take(&mut self.config.restore);
-        for (key, entry) in children {
-            let Some(Key::Spec(scope, child)) = Key::decode(&key) else { continue };
-            if self.supervisor.child(&(scope, child)).is_none() {
-                self.replication.put(key, entry);
-            }
-        }
-        let configured = mem::take(&mut self.config.metadata).into_iter();
-        let configured = configured.map(|((scope, name), value)| (scope, name, value));
-        for (scope, name, value) in metadata.into_iter().chain(configured) {
+        for ((scope, name), value) in mem::take(&mut self.config.metadata) {
             self.add_metadata(scope, name, value);
         }
-        let configured = self.config.members.take();
-        if let Some(nodes) = members.or(configured)
+        if let Some(nodes) = self.config.members.take()
             && !self.view.shared_entries.is_known(&SharedKey::Members)
         {
             // Use the lowest timestamp, so that a member list set by a user takes precedence.

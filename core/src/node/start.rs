@@ -8,7 +8,6 @@ use crate::codec;
 use crate::crdt::Version;
 use crate::node::Node;
 use crate::node::requests::Wait;
-use crate::quorum::Domain;
 use crate::spec::ChildSpec;
 use crate::supervisor::Child;
 use crate::types::limits::{REQUEST_KEY_BYTES_MAX, SPEC_BYTES_MAX, VALUE_BYTES_MAX};
@@ -157,9 +156,9 @@ impl Node {
     /// Checks whether this node can accept a child with the specification `spec`.
     ///
     /// Fails if there is no quorum, or if no member supports the process kind `spec.kind`. Also
-    /// fails if the child's name is taken or not allowed, or if its parent is unknown or has ended.
+    /// fails if the child's name is taken, or if its parent is unknown or has ended.
     fn check_spec(&self, scope: Scope, spec: &ChildSpec) -> Result<(), StartChildError> {
-        if let Some((up, of)) = self.quorums.missing(Domain::Supervisor(scope)) {
+        if let Some((up, of)) = self.quorums.missing(scope) {
             return Err(StartChildError::NoQuorum { up, of, child: None });
         }
         self.check_own_room()?;
@@ -174,9 +173,6 @@ impl Node {
             return Err(StartChildError::UnknownKind { kind: spec.kind.clone() });
         }
         let Some((registry, name)) = &spec.name else { return Ok(()) };
-        if self.config.excludes_children(*registry) {
-            return Err(StartChildError::NameNotAllowed { registry: *registry });
-        }
         let taken = |holder| Err(StartChildError::NameTaken { name: name.clone(), holder });
         self.occupant(*registry, name).map_or(Ok(()), taken)
     }

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::api::{Config, ExitReason, MemberView, Output};
 use crate::claims::ClaimIndex;
 use crate::crdt::Version;
-use crate::leases::retries::LeaseRequests;
 use crate::leases::voter_set::{Acceptor, Proposer};
 use crate::leases::{LeaseHolder, Voter};
 use crate::membership::bootstrap::Bootstrap;
@@ -20,7 +19,7 @@ use crate::placement::candidates::CandidateSet;
 use crate::replication::retention::RetentionMark;
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::Voters;
-use crate::types::{Map, MemberId, NodeId, Random, Set, Stamp, TableSecret, Time, hash64};
+use crate::types::{Map, MemberId, NodeId, Random, Set, TableSecret, Time, hash64};
 use crate::wire::entry::Presence;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -34,8 +33,6 @@ pub(super) struct OwnStatus {
     /// deadline has passed.
     pub(super) min_members_until: Option<Time>,
     pub(super) presence: Presence,
-    /// The time when the current incarnation of this node joined.
-    pub(super) joined: Stamp,
     /// The progress of copying the cluster's state after joining; `None` if no copying is in
     /// progress.
     pub(super) bootstrap: Option<Bootstrap>,
@@ -107,7 +104,6 @@ pub(super) struct Leasing {
     /// Carries out the changes to the voter set that users requested on this node.
     pub(super) proposer: Proposer,
     pub(super) holder: LeaseHolder,
-    pub(super) name_requests: LeaseRequests,
     /// The last time at which this node had sessions with a majority of the voters.
     pub(super) majority_reached_at: Time,
 }
@@ -121,7 +117,6 @@ impl Leasing {
             acceptor,
             proposer: Proposer::new(Random::new(hash64(&seed.to_le_bytes()))),
             holder: LeaseHolder::new(voters.cloned().unwrap_or_else(|| Voters::new([])), now),
-            name_requests: LeaseRequests::new(voters),
             majority_reached_at: now,
         }
     }

@@ -37,7 +37,7 @@ impl Node {
         let has_majority = self.view.candidates.cluster_health().has_majority;
         if has_majority != had_majority {
             let (up, of) = self.voters_up();
-            let event = Event::Quorum { domain: None, met: has_majority, up, of };
+            let event = Event::Quorum { supervisor: None, met: has_majority, up, of };
             self.outputs.push_back(Output::Event(event));
         }
         if let Some(me) = self.me.clone() {

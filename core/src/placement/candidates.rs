@@ -293,7 +293,6 @@ mod tests {
                 strategies: Vec::new(),
                 weight: Weight::DEFAULT,
                 can_lease: false,
-                joined: Stamp::default(),
             };
             (NodeId::new(node).unwrap(), entry)
         };

@@ -1,9 +1,9 @@
-//! Quorums: whether a node may run children and hold names during a network partition.
+//! Quorums: whether a node may run children during a network partition.
 //!
 //! [`policy`] contains the quorum rules, and [`state`] applies them after each membership change.
-//! When a node loses a quorum, `node/quorum.rs` releases names, and `supervisor/mod.rs` stops
-//! children. When the node regains the quorum, `supervisor/mod.rs` starts children again. Leases
-//! are a separate mechanism: a majority of the voters grants them, regardless of the quorum rules.
+//! When a node loses a quorum, `supervisor/mod.rs` stops children. When the node regains the
+//! quorum, `supervisor/mod.rs` starts children again. Leases are a separate mechanism: a majority
+//! of the voters grants them, regardless of the quorum rules.
 
 mod mode;
 mod policy;

@@ -1,9 +1,8 @@
 //! Quorum rules: how a node decides whether it is in the minority.
 //!
 //! Each node applies the rule to the members from which it receives heartbeats. If the network
-//! splits cleanly into two sides, at most one side has a quorum. The exception is
-//! [`Quorum::Static`]: both sides can have a quorum if its `size` is at most half the number of
-//! members. With any quorum rule, two nodes can still run the same child in these cases:
+//! splits cleanly into two sides, at most one side has a quorum. With either quorum rule, two nodes
+//! can still run the same child in these cases:
 //!
 //! * If frames are lost in only one direction, a node can hear members that do not hear it. That
 //!   node keeps its quorum, and its children keep running. The other members consider the node
@@ -18,12 +17,10 @@
 //! Only [`Mode::Exclusive`](crate::Mode::Exclusive) guarantees that a child never runs on two nodes
 //! at once.
 
-use alloc::vec::Vec;
-
 use serde::{Deserialize, Serialize};
 
 use crate::spec::Voters;
-use crate::types::{NodeId, Stamp};
+use crate::types::NodeId;
 
 /// The rule by which a node decides whether it has a quorum.
 ///
@@ -55,47 +52,6 @@ pub enum Quorum {
     /// members, the member with the higher node id has a quorum on its own. If this member fails,
     /// no children run. `Uniform` corresponds to Horde's `UniformQuorumDistribution`.
     Uniform,
-    /// More than half of the members must be up. Exactly half is enough if this node receives
-    /// heartbeats from the member with the lowest node id. The rule does not count members that are
-    /// leaving the cluster.
-    ///
-    /// If a partition splits the cluster in two, exactly one side has a quorum. `KeepMajority`
-    /// corresponds to Pekko's `keep-majority`.
-    KeepMajority,
-    /// At least `size` members must be up.
-    ///
-    /// If the cluster has fewer than `2 * size` members, at most one side of a partition has a
-    /// quorum. In a larger cluster, both sides can have a quorum. `Static` corresponds to Pekko's
-    /// `static-quorum`.
-    Static {
-        /// How many members must be up, at least 1. Choose more than half of the largest size that
-        /// the cluster will ever reach.
-        size: usize,
-    },
-    /// A node has a quorum if it receives heartbeats from the oldest member. The rule ignores
-    /// leaving members. The age of a member is the time since its current incarnation joined. If
-    /// two members joined at the same time, the one with the lower node id is older.
-    ///
-    /// After a split, only the side with the oldest member has a quorum, even if that side is
-    /// smaller. With `down_if_alone`, the oldest member loses the quorum if it is alone and the
-    /// other side has at least two members.
-    ///
-    /// A member with a new incarnation, for example after a restart, is the youngest member. If the
-    /// oldest member fails, no side has a quorum until that member restarts, is evicted, or is
-    /// forgotten after `Config::forget_after`. With `down_if_alone`, a side with at least two
-    /// members has a quorum if the oldest member is the only one that is down.
-    ///
-    /// Each member reports its own join time, [`MemberView::joined`](crate::MemberView::joined). A
-    /// new member gets a later join time than the members that admitted it. This guarantee fails if
-    /// the new member's clock is more than a day behind their clocks. If two clusters merge, the
-    /// clocks of their members decide which member is the oldest. `KeepOldest` corresponds to
-    /// Pekko's `keep-oldest`.
-    KeepOldest {
-        /// If `true`, the oldest member loses its quorum when it is cut off from all other members.
-        /// The other members then keep their quorum. The setting has an effect only if there are at
-        /// least two other members.
-        down_if_alone: bool,
-    },
 }
 
 /// A member as this node sees it.
@@ -112,8 +68,6 @@ pub(crate) struct ObservedMember<'a> {
     /// Whether the member counts towards the cluster size. Clients do not count, nor do nodes that
     /// are missing from the list of allowed members.
     pub(crate) counts: bool,
-    /// The time at which the member's current incarnation joined, if the member has published it.
-    pub(crate) joined: Option<Stamp>,
 }
 
 /// The result of a quorum rule.
@@ -128,8 +82,7 @@ pub(crate) struct Tally {
     pub(crate) is_met_without_suspects: bool,
     /// The number of members that are up and count toward the quorum.
     pub(crate) up: usize,
-    /// The total number of members that the quorum rule counts. With [`Quorum::Static`], this field
-    /// is instead the number of members that must be up.
+    /// The total number of members that the quorum rule counts.
     pub(crate) of: usize,
 }
 
@@ -152,12 +105,6 @@ impl Quorum {
         voters: Option<&Voters>,
         is_here: impl Fn(&ObservedMember<'_>) -> bool,
     ) -> (bool, usize, usize) {
-        let stay = seen.iter().filter(|member| member.counts && !member.is_leaving);
-        let stay: Vec<&ObservedMember<'_>> = stay.collect();
-        let count_up = |members: &[&ObservedMember<'_>]| {
-            members.iter().filter(|member| member.is_ready && is_here(member)).count()
-        };
-        let (up, of) = (count_up(&stay), stay.len());
         match self {
             Self::Voters => {
                 let Some(voters) = voters else { return (false, 0, 0) };
@@ -166,31 +113,11 @@ impl Quorum {
                 (voters.majority() <= up, up, voters.nodes.len())
             }
             Self::Uniform => {
-                let rest = &stay[usize::from(of > 0 && of.is_multiple_of(2))..];
-                let (up, of) = (count_up(rest), rest.len());
+                let stay = seen.iter().filter(|member| member.counts && !member.is_leaving);
+                let rest = stay.clone().skip(usize::from(stay.count().is_multiple_of(2)));
+                let of = rest.clone().count();
+                let up = rest.filter(|member| member.is_ready && is_here(member)).count();
                 (of < 2 * up, up, of)
-            }
-            Self::KeepMajority => {
-                let has_lowest = stay.first().is_some_and(|lowest| is_here(lowest));
-                (of < 2 * up || of == 2 * up && has_lowest, up, of)
-            }
-            Self::Static { size } => (size <= up, up, size),
-            Self::KeepOldest { down_if_alone } => {
-                // A member without a published join time counts as the youngest. If no member has
-                // published its join time, there is no oldest member, and no side of a partition
-                // has a quorum.
-                let aged = stay.iter().filter_map(|member| Some((member.joined?, member)));
-                let oldest = aged.min_by_key(|(joined, member)| (*joined, member.node));
-                let here = stay.iter().filter(|member| is_here(member)).count();
-                let there = of - here;
-                let is_met = oldest.is_some_and(|(_, oldest)| {
-                    if is_here(oldest) {
-                        !(down_if_alone && here == 1 && 2 <= there)
-                    } else {
-                        down_if_alone && there == 1 && 2 <= here
-                    }
-                });
-                (is_met, up, of)
             }
         }
     }
@@ -199,6 +126,7 @@ impl Quorum {
 #[cfg(test)]
 mod tests {
     use alloc::format;
+    use alloc::vec::Vec;
 
     use proptest::prelude::*;
 
@@ -220,17 +148,15 @@ mod tests {
     }
 
     fn seen<'a>(names: &'a [NodeId], are: &[MemberState]) -> Vec<ObservedMember<'a>> {
-        let member = |(number, (node, is)): (u64, (&'a NodeId, &MemberState))| ObservedMember {
+        let member = |(node, is): (&'a NodeId, &MemberState)| ObservedMember {
             node,
             is_reachable: *is != Down,
             is_suspect: *is == Suspect,
             is_ready: *is != Joining,
             is_leaving: *is == Leaving,
             counts: true,
-            // Members that come later in `names` have joined earlier.
-            joined: Some(Stamp::from_u64(100 - number)),
         };
-        (0..).zip(names.iter().zip(are)).map(member).collect()
+        names.iter().zip(are).map(member).collect()
     }
 
     fn tally(quorum: Quorum, are: &[MemberState]) -> Tally {
@@ -267,118 +193,8 @@ mod tests {
     }
 
     #[test]
-    fn keep_majority_breaks_ties_by_lowest_name() {
-        let keep = Quorum::KeepMajority;
-        assert!(is_met(keep, &[Up, Down]));
-        assert!(!is_met(keep, &[Down, Up]));
-        assert!(is_met(keep, &[Down, Down, Up, Up, Up]));
-        assert!(!is_met(keep, &[Up, Up, Down, Down, Down]));
-        assert!(!is_met(keep, &[]));
-        assert!(is_met(keep, &[Joining, Up, Up, Down]), "a joining member can break the tie");
-        assert!(is_met(keep, &[Leaving, Up, Down]), "leaving members do not count");
-    }
-
-    #[test]
-    fn static_requires_a_fixed_number() {
-        let of_two = Quorum::Static { size: 2 };
-        assert!(is_met(of_two, &[Up, Down, Up, Down]));
-        assert!(
-            is_met(of_two, &[Down, Up, Down, Up]),
-            "with four members, both sides have a quorum"
-        );
-        assert!(!is_met(of_two, &[Up, Joining, Leaving]));
-        assert_eq!(counts(of_two, &[Up]), (false, 1, 2));
-    }
-
-    #[test]
-    fn keep_oldest_follows_the_oldest_member() {
-        let keep = Quorum::KeepOldest { down_if_alone: false };
-        assert_eq!(counts(keep, &[Down, Down, Down, Up]), (true, 1, 4));
-        assert_eq!(counts(keep, &[Up, Up, Up, Down]), (false, 3, 4));
-        assert!(is_met(keep, &[Down, Down, Joining]), "the oldest member may still be joining");
-        assert!(is_met(keep, &[Down, Up, Leaving]), "leaving members do not count");
-        assert!(!is_met(keep, &[Up, Down, Leaving]));
-        assert!(!is_met(keep, &[]));
-        assert!(!is_met(keep, &[Leaving]));
-
-        let names = names(3);
-        let oldest_is = |ages: [Option<u64>; 3], is: [MemberState; 3]| {
-            let mut members = seen(&names, &is);
-            for (member, age) in members.iter_mut().zip(ages) {
-                member.joined = age.map(Stamp::from_u64);
-            }
-            keep.tally(&members, None).is_met
-        };
-        assert!(
-            oldest_is([Some(7), Some(7), Some(9)], [Up, Down, Down]),
-            "the lower name breaks the tie"
-        );
-        assert!(!oldest_is([Some(7), Some(7), Some(9)], [Down, Up, Up]));
-        assert!(
-            oldest_is([None, Some(7), None], [Down, Up, Down]),
-            "a member without a join time is the youngest"
-        );
-        assert!(
-            !oldest_is([None, None, None], [Up, Up, Up]),
-            "without join times, there is no oldest member"
-        );
-        let mut members = seen(&names, &[Up, Up, Down]);
-        members[2].counts = false;
-        assert!(keep.tally(&members, None).is_met, "a client is never the oldest member");
-    }
-
-    #[test]
-    fn isolated_oldest_member_loses_to_two_others() {
-        let keep = Quorum::KeepOldest { down_if_alone: true };
-        assert!(!is_met(keep, &[Down, Down, Up]));
-        assert!(is_met(keep, &[Up, Up, Down]), "the others continue without the oldest member");
-        assert!(
-            !is_met(keep, &[Up, Down, Up, Up, Down]),
-            "the others stop once a second member is down"
-        );
-        assert!(is_met(keep, &[Down, Up]), "of two members, the oldest decides");
-        assert!(!is_met(keep, &[Up, Down]));
-        assert!(is_met(keep, &[Up]));
-        assert!(
-            is_met(keep, &[Down, Down, Down, Up, Up]),
-            "with one other member, the oldest is not alone"
-        );
-        assert!(
-            !is_met(keep, &[Down, Down, Leaving, Up]),
-            "with only a leaving member, the oldest is alone"
-        );
-    }
-
-    #[test]
-    fn suspect_members_can_decide_keep_oldest() {
-        let sure = |down_if_alone, are: &[MemberState]| {
-            let Tally { is_met, is_met_without_suspects, .. } =
-                tally(Quorum::KeepOldest { down_if_alone }, are);
-            (is_met, is_met_without_suspects)
-        };
-        for down_if_alone in [true, false] {
-            assert_eq!(sure(down_if_alone, &[Up, Suspect, Up]), (true, true));
-            assert_eq!(sure(down_if_alone, &[Up, Suspect, Suspect]), (true, false));
-            assert_eq!(sure(down_if_alone, &[Up, Suspect, Down]), (down_if_alone, false));
-        }
-        assert_eq!(sure(false, &[Up, Up, Suspect]), (true, false));
-        assert_eq!(
-            sure(true, &[Up, Up, Suspect]),
-            (true, true),
-            "the others continue in either case"
-        );
-        assert_eq!(
-            sure(true, &[Suspect, Suspect, Up]),
-            (true, false),
-            "the oldest member may be alone"
-        );
-        assert_eq!(sure(false, &[Suspect, Suspect, Up]), (true, true));
-    }
-
-    #[test]
     fn suspect_members_count_as_up() {
-        let three = Quorum::Static { size: 3 };
-        for quorum in [Quorum::Voters, Quorum::Uniform, Quorum::KeepMajority, three] {
+        for quorum in [Quorum::Voters, Quorum::Uniform] {
             let decision = |are: &[MemberState]| {
                 let Tally { is_met, is_met_without_suspects, .. } = tally(quorum, are);
                 (is_met, is_met_without_suspects)
@@ -387,13 +203,6 @@ mod tests {
             assert_eq!(decision(&[Up, Up, Suspect, Suspect, Down]), (true, false), "{quorum:?}");
             assert_eq!(decision(&[Up, Suspect, Down, Down, Down]), (false, false), "{quorum:?}");
         }
-        let tie = tally(Quorum::KeepMajority, &[Suspect, Up, Down, Down]);
-        assert!(tie.is_met && !tie.is_met_without_suspects, "{tie:?}");
-        let tie = tally(Quorum::KeepMajority, &[Suspect, Up, Up, Down]);
-        assert!(
-            tie.is_met && !tie.is_met_without_suspects,
-            "half of the members, without the lowest name: {tie:?}"
-        );
     }
 
     #[test]
@@ -412,12 +221,11 @@ mod tests {
 
     proptest! {
         /// Behaviour B35 in `BEHAVIOURS.md`: after a clean partition, exactly one side has a
-        /// quorum. There are two exceptions. With [`Quorum::Voters`] or [`Quorum::Static`], both
-        /// sides may lack a quorum. If all members are leaving, no side has a quorum.
+        /// quorum. There are two exceptions. With [`Quorum::Voters`], both sides may lack a quorum.
+        /// If all members are leaving, no side has a quorum.
         #[test]
         fn at_most_one_side_of_split_has_quorum(
             members in prop::collection::vec((any::<bool>(), prop::bool::weighted(0.2)), 2..12),
-            ages in prop::collection::vec(0..4_u64, 12),
         ) {
             let side = |is_left: bool| -> Vec<MemberState> {
                 let is = |&(left, leaves): &(bool, bool)| match (left == is_left, leaves) {
@@ -435,9 +243,6 @@ mod tests {
                 for (seen, (_, leaves)) in members_seen.iter_mut().zip(&members) {
                     seen.is_leaving = *leaves;
                 }
-                for (seen, age) in members_seen.iter_mut().zip(&ages) {
-                    seen.joined = Some(Stamp::from_u64(*age));
-                }
                 members_seen
             };
             let sides = |quorum: Quorum| {
@@ -447,42 +252,30 @@ mod tests {
             let all_leave = members.iter().all(|(_, leaves)| *leaves);
             let expected = usize::from(!all_leave);
             prop_assert_eq!(sides(Quorum::Uniform), expected);
-            prop_assert_eq!(sides(Quorum::KeepMajority), expected);
-            for down_if_alone in [true, false] {
-                prop_assert_eq!(sides(Quorum::KeepOldest { down_if_alone }), expected);
-            }
             prop_assert!(sides(Quorum::Voters) <= 1);
-            let most = Quorum::Static { size: members.len() / 2 + 1 };
-            prop_assert!(sides(most) <= 1);
         }
 
         /// If a quorum is met without the suspect members, it is still met after any of them go
         /// down.
         #[test]
         fn quorum_without_suspects_survives_their_loss(
-            members in prop::collection::vec((0..4_u8, any::<bool>(), 0..4_u64), 1..9),
+            members in prop::collection::vec((0..4_u8, any::<bool>()), 1..9),
         ) {
             let names = names(members.len());
             let voters = Voters::new(names.iter().take(5).cloned());
             let tally = |quorum: Quorum, fall: bool| {
                 let are: Vec<MemberState> = members
                     .iter()
-                    .map(|(is, falls, _)| match is {
+                    .map(|(is, falls)| match is {
                         0 if fall && *falls => Down,
                         0 => Suspect,
                         1 => Down,
                         _ => Up,
                     })
                     .collect();
-                let mut members_seen = seen(&names, &are);
-                for (seen, (_, _, age)) in members_seen.iter_mut().zip(&members) {
-                    seen.joined = Some(Stamp::from_u64(*age));
-                }
-                quorum.tally(&members_seen, Some(&voters))
+                quorum.tally(&seen(&names, &are), Some(&voters))
             };
-            let oldest = [true, false].map(|down_if_alone| Quorum::KeepOldest { down_if_alone });
-            let others = [Quorum::Voters, Quorum::Uniform, Quorum::KeepMajority];
-            for quorum in oldest.into_iter().chain(others) {
+            for quorum in [Quorum::Voters, Quorum::Uniform] {
                 if tally(quorum, false).is_met_without_suspects {
                     prop_assert!(tally(quorum, true).is_met, "{:?}", quorum);
                 }

@@ -1,4 +1,4 @@
-//! The quorums of supervisors and registries, as this node sees them.
+//! The quorums of supervisors, as this node sees them.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -6,27 +6,25 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::quorum::mode::{Domain, Mode};
+use crate::quorum::mode::Mode;
 use crate::quorum::policy::{ObservedMember, Quorum, Tally};
 use crate::spec::{VoterSet, Voters};
 use crate::types::{Map, Scope, Time};
 
-/// The quorum of a supervisor or a registry, as one node sees it. The quorum decides whether that
-/// node may run the supervisor's children, or hold the registry's names.
+/// The quorum of a supervisor, as one node sees it. The quorum decides whether that node may run
+/// the supervisor's children.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QuorumView {
-    /// How the supervisor or registry behaves during a network partition.
+    /// How the supervisor behaves during a network partition.
     pub mode: Mode,
-    /// Whether the node may run children or hold names. With `Mode::Exclusive`, the field is `true`
-    /// if a majority of the voters is up. In that mode, the node also needs a lease for each child
-    /// or name.
+    /// Whether the node may run children. With `Mode::Exclusive`, the field is `true` if a majority
+    /// of the voters is up. In that mode, the node also needs a lease for each child.
     pub may_run: bool,
     /// The number of members that are up. With `Mode::Exclusive` or [`Quorum::Voters`], the number
     /// includes only voters.
     pub up: usize,
-    /// The number of members or voters that the quorum rule considers, whether up or down. With
-    /// [`Quorum::Static`], this is instead the number of members that must be up.
+    /// The number of members or voters that the quorum rule considers, whether up or down.
     pub of: usize,
     /// How long `may_run` has had its current value.
     pub decision_age: Duration,
@@ -36,7 +34,7 @@ pub struct QuorumView {
     /// grants no leases right after it starts, because leases from before a restart may still be
     /// valid.
     pub abstains_for: Option<Duration>,
-    /// The number of leases that this node holds for this supervisor or registry.
+    /// The number of leases that this node holds for this supervisor.
     pub leases_held: usize,
     /// The number of leases that this node has requested but does not hold.
     pub leases_requested: usize,
@@ -44,12 +42,12 @@ pub struct QuorumView {
     pub lease_expires_in: Option<Duration>,
 }
 
-/// The quorums of all supervisors and registries that use a mode other than `Mode::Eventual`.
+/// The quorums of all supervisors that use a mode other than `Mode::Eventual`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Quorums {
     /// The time at which this node started.
     pub(crate) began: Time,
-    pub(crate) tracked: Map<Domain, QuorumState>,
+    pub(crate) tracked: Map<Scope, QuorumState>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -62,49 +60,49 @@ pub(crate) struct QuorumState {
 
 impl Quorums {
     /// Creates the quorum state of a node that has seen no members yet, and therefore has no
-    /// quorum. `modes` contains the configured mode of each supervisor and registry.
-    pub(crate) fn new(modes: &BTreeMap<Domain, Mode>, now: Time) -> Self {
+    /// quorum. `modes` contains the configured mode of each supervisor.
+    pub(crate) fn new(modes: &BTreeMap<Scope, Mode>, now: Time) -> Self {
         let modes = modes.iter().filter(|(_, mode)| **mode != Mode::default());
         let state = |mode| QuorumState { mode, tally: Tally::default(), since: now };
-        let tracked = modes.map(|(domain, mode)| (*domain, state(*mode)));
+        let tracked = modes.map(|(scope, mode)| (*scope, state(*mode)));
         Self { began: now, tracked: tracked.collect() }
     }
 
-    /// If the supervisor or registry `domain` has no quorum, returns the counts `up` and `of` from
-    /// its `Tally`. Without a quorum, no child starts and no name is registered.
-    pub(crate) fn missing(&self, domain: Domain) -> Option<(usize, usize)> {
-        let tally = self.tracked.get(&domain)?.tally;
+    /// If the supervisor `scope` has no quorum, returns the counts `up` and `of` from its `Tally`.
+    /// Without a quorum, no child starts.
+    pub(crate) fn missing(&self, scope: Scope) -> Option<(usize, usize)> {
+        let tally = self.tracked.get(&scope)?.tally;
         (!tally.is_met).then_some((tally.up, tally.of))
     }
 
     /// Returns the latest result of the quorum rule for the supervisor `scope`. Returns `None` if
     /// the supervisor needs no quorum, or uses leases instead.
     pub(crate) fn tally(&self, scope: Scope) -> Option<Tally> {
-        let tracked = self.tracked.get(&Domain::Supervisor(scope))?;
+        let tracked = self.tracked.get(&scope)?;
         (!tracked.mode.is_exclusive()).then_some(tracked.tally)
     }
 
-    /// Evaluates the quorum of each supervisor and registry against the members in `seen`. `seen`
-    /// must be sorted by node id.
+    /// Evaluates the quorum of each supervisor against the members in `seen`. `seen` must be sorted
+    /// by node id.
     ///
-    /// Returns each [`Tally`] that has changed, with its supervisor or registry. The `bool` is
-    /// `true` if the quorum was gained or lost. Omits supervisors and registries in the exclusive
-    /// mode, which use leases instead.
+    /// Returns each [`Tally`] that has changed, with its supervisor. The `bool` is `true` if the
+    /// quorum was gained or lost. Omits supervisors in the exclusive mode, which use leases
+    /// instead.
     pub(crate) fn update(
         &mut self,
         now: Time,
         seen: &[ObservedMember<'_>],
         voters: Option<&Voters>,
-    ) -> Vec<(Domain, Tally, bool)> {
+    ) -> Vec<(Scope, Tally, bool)> {
         let mut changed = Vec::new();
-        for (domain, tracked) in self.tracked.iter_mut() {
+        for (scope, tracked) in self.tracked.iter_mut() {
             let tally = tracked.mode.quorum().unwrap_or(Quorum::Voters).tally(seen, voters);
             let before = core::mem::replace(&mut tracked.tally, tally);
             if before.is_met != tally.is_met {
                 tracked.since = now;
             }
             if before != tally && !tracked.mode.is_exclusive() {
-                changed.push((*domain, tally, before.is_met != tally.is_met));
+                changed.push((*scope, tally, before.is_met != tally.is_met));
             }
         }
         changed

@@ -30,7 +30,6 @@ use crate::supervisor::runs::{AfterStop, Instance, RunPhase};
 use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildId, ChildKey, NodeId, Scope, Time};
 use crate::wire::entry::DeletionReason;
-use crate::wire::message::ClaimKey;
 
 /// Members take turns to request the lease on a child, in their order on the hash ring. This is the
 /// delay between two turns.
@@ -162,14 +161,14 @@ impl Supervisor {
 
     pub(crate) fn handle_lease_expired(&mut self, number: u64) {
         let Some(instance) = self.instances.get(&number) else { return };
-        let (scope, child) = instance.key;
+        let (_, child) = instance.key;
         if instance.phase.has_process() {
             // Keep the claim until the process has stopped.
             let then = AfterStop::Removed(DeletionReason::LeaseExpired);
             self.set_phase(number, RunPhase::Stopping { then });
             let (reason, grace) = (StopReason::LeaseExpired, Duration::ZERO);
             self.effects.push_back(Effect::Emit(Output::Stop { number, reason, grace }));
-            let event = Event::LeaseExpired(ClaimKey::Child(scope, child));
+            let event = Event::LeaseExpired(child);
             self.effects.push_back(Effect::event(event));
         } else if instance.phase == RunPhase::Fetching {
             self.withdraw_request(number);

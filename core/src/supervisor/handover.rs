@@ -42,7 +42,7 @@ use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Time};
 use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, HandoverId, Key};
-use crate::wire::message::{ChunkId, ClaimKey, Message, StateChunk};
+use crate::wire::message::{ChunkId, Message, StateChunk};
 
 /// The final states of children that are moving away from this node. This node keeps each state so
 /// that the child's next node can fetch it.
@@ -344,7 +344,7 @@ impl Supervisor {
     }
 
     pub(super) fn end_fetch(&mut self, context: &mut Context<'_>, key: ChildKey, number: u64) {
-        let until = context.leases.held_until(&ClaimKey::Child(key.0, key.1));
+        let until = context.leases.held_until(&key);
         if until.is_none() && context.config.is_exclusive(key.0) {
             // The child's lease expired while the node handled the current input. Do not start the
             // process, because the node is about to withdraw its claim on the child.

@@ -145,7 +145,7 @@ pub(crate) struct Supervisor {
     is_leaving: bool,
     /// For each unclaimed child: a timer, and the back-off between lease requests. When the timer
     /// fires, this node checks whether to claim the child.
-    lease_retries: LeaseRetries<ChildKey>,
+    lease_retries: LeaseRetries,
     /// Unclaimed children that cannot start yet, because this node has too many pending lease
     /// requests.
     postponed: Set<ChildKey>,
@@ -156,7 +156,7 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     pub(crate) fn new(config: &Config, random: Random, secret: TableSecret) -> Self {
         Self {
-            starts_at_once: config.starts_at_once,
+            starts_at_once: config.tuning.starts_at_once,
             children_max: config.max_children.unwrap_or(usize::MAX),
             is_journal_full: false,
             detection_time: config.failure_timeout,

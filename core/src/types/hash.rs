@@ -50,7 +50,6 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::*;
-    use crate::leases::id_of_name;
     use crate::types::id::ChildId;
     use crate::types::id::Scope;
     use crate::types::name::Name;
@@ -83,7 +82,6 @@ mod tests {
         assert_ne!(ChildId::of_key(scope, &one), ChildId::of_key(scope, &other));
 
         let [one, other] = colliding(b"").map(|input| Name::new(input).unwrap());
-        assert_ne!(id_of_name(&one), id_of_name(&other));
         assert_ne!(
             identity64("scope", &[one.as_bytes()]),
             identity64("scope", &[other.as_bytes()])

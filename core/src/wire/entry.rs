@@ -37,8 +37,7 @@ const FORMAT: u8 = 1;
 pub(crate) enum Key {
     /// The [`MemberEntry`] of the node.
     Member,
-    /// A name claimed by a process on the node. The process holds the name or awaits a lease for
-    /// it.
+    /// A name claimed by a process on the node.
     Name(Scope, Name),
     /// A claim, which announces that the node is starting, running or stopping this child.
     Claim(Scope, ChildId),
@@ -274,16 +273,12 @@ pub(crate) trait Entry: Serialize + DeserializeOwned {
 
 impl<T: Serialize + DeserializeOwned> Entry for T {}
 
-/// The journal entry for a name that a process has registered or is trying to lease. The name of a
-/// child is stored in the child's [`ClaimEntry`] instead.
+/// The journal entry for a name that a process has registered. The name of a child is stored in the
+/// child's [`ClaimEntry`] instead.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
-    /// The rank of the process, which decides conflicts over the name. If the name needs a lease,
-    /// the process with the highest lease ballot must win. Ranks compare `RankInputs::origin`
-    /// before the ballot, so all claims on such a name get the same `origin`.
+    /// The rank of the process, which decides conflicts over the name.
     pub(crate) rank_inputs: RankInputs,
-    /// Whether the lease on the name was granted; `None` if the name needs no lease.
-    pub(crate) granted: Option<bool>,
     pub(crate) value: Blob,
 }
 
@@ -361,8 +356,7 @@ pub(crate) struct SpecEntry {
     /// The child's specification. If the child runs on this node, its `Instance` shares this `Arc`.
     pub(crate) spec: Arc<ChildSpec>,
     /// Whether another start request can have the same child id. The id can repeat if it is derived
-    /// from an idempotency key, or if the child was restored from an `Export` of the cluster's
-    /// state.
+    /// from an idempotency key.
     pub(crate) is_repeatable: bool,
 }
 
@@ -470,12 +464,12 @@ pub enum DeletionReason {
     Left,
     /// The child exceeded its restart budget on this node.
     GivenUp,
-    /// The node withdrew its claim on the child or name before a process started. Usually, either
-    /// too few voters granted the lease, or the state of a moving child did not arrive.
+    /// The node withdrew its claim on the child before a process started. Usually, either too few
+    /// voters granted the lease, or the state of a moving child did not arrive.
     Ungranted,
     /// The lease of the process expired.
     LeaseExpired,
-    /// The node lacks the quorum to run the child or to hold the name.
+    /// The node lacks the quorum to run the child.
     NoQuorum,
     /// The node that wrote the entry is down, has stopped, or runs as a new incarnation. That node
     /// never deleted the entry, but the entry is no longer valid.
@@ -514,8 +508,6 @@ pub(crate) struct MemberEntry {
     pub(crate) weight: Weight,
     /// Whether the member can reach a majority of the voters.
     pub(crate) can_lease: bool,
-    /// The time at which this incarnation joined, on its hybrid logical clock.
-    pub(crate) joined: Stamp,
 }
 
 impl MemberEntry {

@@ -44,8 +44,7 @@ impl ProtocolRange {
 ///
 /// The greeting lets a transport refuse an incompatible peer before a session starts. The two sides
 /// also use the greetings to agree on a protocol version. A transport need not pass that version to
-/// its node, because nodes exchange their supported versions again in
-/// [`Hello`](crate::message::Hello).
+/// its node, because nodes exchange their supported versions again in `Hello`.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Greeting {
     /// The cluster that the sender belongs to.

@@ -1,13 +1,14 @@
 //! Messages between nodes, entries of journals, and their encoding in frames.
 //!
 //! A frame consists of a type byte, a flags byte and a body. The lowest flag bit allows a receiver
-//! to skip a frame of unknown type. In a [`Hello`](message::Hello) frame, the other flag bits
-//! encode a [`ProtocolRange`]. In all other frames, a receiver ignores those bits.
+//! to skip a frame of unknown type. In a `Hello` frame, the other flag bits encode a
+//! [`ProtocolRange`]. In all other frames, a receiver ignores those bits.
 
 mod copies;
 pub(crate) mod entry;
 mod frame;
 mod greeting;
+#[doc(hidden)]
 pub mod message;
 
 pub use crate::codec::{WireError, decode, decode_first_text, decode_state, encode, encode_onto};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ordu_core::flight::{Dump, DumpReason, Recorder, RecorderSettings};
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{
     Address, Blob, ChildSpec, Command, Config, Input, Name, Node, NodeId, Output, ProcessEvent,
     Replicas, Reply, Rule, Scope, Time, WallTime,
@@ -259,7 +259,6 @@ impl Cluster {
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::Store { .. }
-            | Output::Hold { .. }
             | Output::Disconnect { .. }
             | Output::View(_)
             | Output::Event(_)

@@ -1,9 +1,9 @@
-//! The modes of registries and supervisors, and the voters that grant leases.
+//! Registries, the modes of supervisors, and the voters that grant leases.
 
 use std::sync::{Arc, Mutex};
 
 use ordu_core::transport::Runtime;
-use ordu_core::{Domain, Mode, Name, Quorum, Scope, Voters, VotersError};
+use ordu_core::{Mode, Name, Quorum, Scope, Voters, VotersError};
 
 use crate::builder::{NodeBuilder, StartNodeError};
 use crate::scopes::Domains;
@@ -11,15 +11,13 @@ use crate::store::RecordStore;
 use crate::watchdog::{OnLeaseExpiry, Watchdog};
 
 impl NodeBuilder {
-    /// Declares a registry in addition to `default`, by its name or by a [`RegistryConfig`]. A
-    /// later declaration of the same registry replaces the earlier one.
+    /// Declares a registry in addition to `default`.
     ///
     /// A node replicates undeclared registries for its peers, but rejects operations on them, to
     /// detect misspelt names.
-    pub fn registry(mut self, registry: impl Into<RegistryConfig>) -> Self {
-        let RegistryConfig { name, mode } = registry.into();
-        self.registries.declare(&name);
-        self.set_mode("registry", &name, Domain::Registry(Scope::named(&name)), mode);
+    pub fn registry(mut self, name: &str) -> Self {
+        self.valid(format!("registry name {name:?}"), Name::new(name));
+        self.registries.declare(name);
         self
     }
 
@@ -30,7 +28,8 @@ impl NodeBuilder {
         let SupervisorConfig { name, mode, on_lease_expiry } = supervisor;
         let scope = Scope::named(&name);
         self.supervisors.declare(&name);
-        self.set_mode("supervisor", &name, Domain::Supervisor(scope), mode);
+        self.valid(format!("supervisor name {name:?}"), Name::new(name.as_str()));
+        self.config.modes.insert(scope, mode);
         if on_lease_expiry == OnLeaseExpiry::Stop {
             self.watched.remove(&scope);
         } else if mode.is_exclusive() {
@@ -42,9 +41,8 @@ impl NodeBuilder {
     }
 
     /// Sets the voters, the nodes that grant leases. [Exclusive](SupervisorConfig::exclusive)
-    /// supervisors and [registries](crate::RegistryConfig::exclusive) need leases. Use 3 or 5
-    /// members that are unlikely to fail together. Nodes with different voters reject each other,
-    /// and report the mismatch in an [`Event`](crate::Event).
+    /// supervisors need leases. Use 3 or 5 members that are unlikely to fail together. Nodes with
+    /// different voters reject each other, and report the mismatch in an [`Event`](crate::Event).
     ///
     /// By default, a lease lasts 5 s, and is safe if clocks run up to 1 % too fast or too slow.
     /// Pass [`Voters`] instead of names to change these values.
@@ -79,27 +77,21 @@ impl NodeBuilder {
         self
     }
 
-    fn set_mode(&mut self, what: &str, name: &str, domain: Domain, mode: Mode) {
-        self.valid(format!("{what} name {name:?}"), Name::new(name));
-        self.config.modes.insert(domain, mode);
-        self.domains.insert(domain, format!("{what} {name:?}"));
-    }
-
     pub(super) fn domains(&self) -> Domains {
         Domains {
             cluster: self.tcp.cluster.clone(),
-            modes: self.config.modes.iter().map(|(domain, mode)| (*domain, *mode)).collect(),
+            modes: self.config.modes.clone(),
             supervisors: self.supervisors.clone(),
             used: Mutex::default(),
         }
     }
 
-    /// Checks that there are voters if a supervisor or registry is exclusive.
+    /// Checks that there are voters if a supervisor is exclusive.
     pub(super) fn check_voters(&self) -> Result<(), StartNodeError> {
-        let exclusive = self.config.modes.iter().find(|(_, mode)| mode.is_exclusive());
-        match exclusive.and_then(|(domain, _)| self.domains.get(domain)) {
-            Some(user) if self.config.voters.is_none() => {
-                Err(StartNodeError::NoVoters { user: user.clone() })
+        let is_exclusive = |scope| self.config.modes.get(&scope) == Some(&Mode::Exclusive);
+        match self.supervisors.iter().find(|(_, scope)| is_exclusive(*scope)) {
+            Some((name, _)) if self.config.voters.is_none() => {
+                Err(StartNodeError::NoVoters { user: format!("supervisor {name:?}") })
             }
             Some(_) | None => Ok(()),
         }
@@ -115,105 +107,6 @@ impl NodeBuilder {
         }
         let watchdog = Watchdog::start(self.watched.clone(), Arc::clone(runtime));
         watchdog.map(Some).map_err(|source| StartNodeError::Watchdog { source })
-    }
-}
-
-/// The settings of a registry. A string converts into the default settings for a registry with this
-/// name: each side of a split network registers names independently.
-///
-/// Nodes with different settings for a registry reject each other. A registry and a supervisor of
-/// the same name are independent.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[must_use = "it has no effect before it is given to `NodeBuilder::registry`"]
-pub struct RegistryConfig {
-    name: String,
-    mode: Mode,
-}
-
-impl RegistryConfig {
-    /// Configures an exclusive registry called `name`, in which a process holds a name only under a
-    /// lease. A name never has two holders at the same time, even if the network splits. On a side
-    /// of the split without a majority of the [`voters`](NodeBuilder::voters), names have no
-    /// holder.
-    ///
-    /// [`register`](crate::Registry::register) completes when the lease is granted. Lookups do not
-    /// find a name before its lease is granted.
-    ///
-    /// If the lease expires, the holder receives a request to stop
-    /// ([`StopReason::NameLeaseExpired`](crate::StopReason::NameLeaseExpired)) before any further
-    /// message. A process that ignores the request continues for the [grace
-    /// period](crate::Config::conflict_grace), while another process may already hold the name.
-    /// Therefore, in a `select!`, use `biased` and put
-    /// [`context.stopped()`](crate::Context::stopped) first. A process that was already told to
-    /// stop for another reason is dropped when the lease expires. [`OnLeaseExpiry`] applies to
-    /// children only, not to names.
-    ///
-    /// Any caller can [unregister](crate::Registry::unregister) a name, not only its holder. The
-    /// former holder is not told to stop, and continues while another process may already hold the
-    /// name.
-    ///
-    /// In an exclusive registry, names can be registered only on the node of the process, and only
-    /// for unsupervised processes. With the
-    /// [`Holder::fencing_token`](crate::Holder::fencing_token), a store can reject writes of
-    /// earlier holders of the name.
-    ///
-    /// # Example
-    ///
-    /// ```
-    /// use ordu::{Node, RegistryConfig, WriteError};
-    ///
-    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// let node = Node::builder("a").voters(["a", "b", "c"]);
-    /// let node = node.registry(RegistryConfig::exclusive("locks")).start().await?;
-    /// let holder = node.spawn(|context| async move { context.stopped().await }).await?;
-    /// match node.registry("locks").register("ledger", &holder).await {
-    ///     Ok(_) => println!("no other process writes to the ledger"),
-    ///     Err(WriteError::NameTaken { holder, .. }) => println!("{holder} does"),
-    ///     Err(WriteError::NoQuorum { up, of }) => println!("{up} of {of} voters are reached"),
-    ///     Err(other) => return Err(other.into()),
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn exclusive(name: impl Into<String>) -> Self {
-        Self { name: name.into(), mode: Mode::Exclusive }
-    }
-
-    /// Configures a registry called `name`, in which only processes on nodes with a `quorum` hold
-    /// names. A node that loses its quorum releases the names of its processes, and registers no
-    /// names until it has a quorum again.
-    ///
-    /// Processes that lose their names are told to stop
-    /// ([`StopReason::NoQuorum`](crate::StopReason::NoQuorum)), and have a grace period. A name can
-    /// still have two holders, for example if links lose frames in one direction. In a registry
-    /// that requires a quorum, names can be registered only on the node of the process, and only
-    /// for unsupervised processes.
-    ///
-    /// # Example
-    ///
-    /// ```
-    /// use ordu::{Node, Quorum, RegistryConfig, WriteError};
-    ///
-    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// let tills = RegistryConfig::stopping("tills", Quorum::Static { size: 2 });
-    /// let node = Node::builder("a").registry(tills).start().await?;
-    /// let till = node.spawn(|context| async move { context.stopped().await }).await?;
-    /// match node.registry("tills").register("till/7", &till).await {
-    ///     Ok(_) => println!("till 7 is open"),
-    ///     Err(WriteError::NoQuorum { up, of }) => println!("{up} of {of} are up"),
-    ///     Err(other) => return Err(other.into()),
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn stopping(name: impl Into<String>, quorum: Quorum) -> Self {
-        Self { name: name.into(), mode: Mode::Stopping(quorum) }
-    }
-}
-
-impl<S: Into<String>> From<S> for RegistryConfig {
-    fn from(name: S) -> Self {
-        Self { name: name.into(), mode: Mode::default() }
     }
 }
 
@@ -271,7 +164,7 @@ impl SupervisorConfig {
     /// use ordu::{ChildSpec, Node, Quorum, StartChildError, SupervisorConfig};
     ///
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// let carts = SupervisorConfig::stopping("carts", Quorum::Static { size: 2 });
+    /// let carts = SupervisorConfig::stopping("carts", Quorum::Uniform);
     /// let node = Node::builder("a").supervisor(carts).start().await?;
     /// let cart = ChildSpec::of_kind("cart", &());
     /// match node.supervisor("carts").start_child(cart).await {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::wire::decode;
 use ordu_core::{CallError, RequestError};
 

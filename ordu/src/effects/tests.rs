@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
 use futures_util::FutureExt as _;
-use ordu_core::message::{CallFailure, ClaimKey};
 use ordu_core::transport::Lane;
 use ordu_core::wire::{decode, decode_frame, encode};
+use ordu_core::{CallFailure, ClaimKey};
 use ordu_core::{Command, Incarnation, Name, NameConflict, RequestError, Scope};
 
 use super::*;
@@ -115,14 +115,7 @@ impl Harness {
         let (transport, _speak) = TestTransport::new();
         let test_node = test_node(messages_max);
         test_node.node.shared.lifecycle.set(Phase::Ready { is_alone: false });
-        let effects = Effects::new(
-            test_node.node.clone(),
-            transport.clone(),
-            kinds,
-            None,
-            None,
-            Duration::ZERO,
-        );
+        let effects = Effects::new(test_node.node.clone(), transport.clone(), kinds, None, None);
         let (kind, calls) = (String::new(), Vec::new());
         let mut harness = Self { effects, test_node, transport, kind, calls };
         let member_id =
@@ -479,7 +472,7 @@ async fn envelopes_are_encoded_and_sent_unchanged() {
         incarnation: Incarnation { counter: 3, nonce: 4 },
         heartbeat: 5,
         to: None,
-        message: ordu_core::message::Message::Join,
+        message: ordu_core::wire::message::Message::Join,
     };
     let peers = ["b", "c"].map(|id| NodeId::new(id).unwrap());
     for to in peers.clone() {

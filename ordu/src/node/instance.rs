@@ -7,19 +7,17 @@ mod lease_guard;
 pub(crate) mod luggage;
 pub(crate) mod watchers;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use ordu_core::CallFailure;
 use ordu_core::limits::STATE_BYTES_MAX;
-use ordu_core::message::CallFailure;
 use ordu_core::transport::{BoxFuture, Runtime};
-use ordu_core::{
-    Blob, ChildId, Input, Name, ProcessEvent, ProcessId, Scope, Start, StopReason, Time,
-};
+use ordu_core::{Blob, ChildId, Input, ProcessEvent, ProcessId, Scope, Start, StopReason, Time};
 use tokio::sync::Notify;
 
 use crate::kind::Kind;
@@ -69,13 +67,6 @@ struct InstanceState {
     start_by: Option<Time>,
     /// The lease under which the process runs.
     lease: Expiry,
-    /// The names that the process holds under leases.
-    leased_names: BTreeSet<(Scope, Name)>,
-    /// When the first lease on a name expires. The expiry stops the process, or drops it if
-    /// `drops_on_name_expiry` is set.
-    name_lease: Expiry,
-    /// Whether the process was told to stop for another reason than the loss of a name.
-    drops_on_name_expiry: bool,
     /// The reason to stop, if the process has not taken it from the inbox yet.
     stop: Option<StopReason>,
     /// The end of the grace period, if the process was told to stop.
@@ -397,7 +388,6 @@ impl Instance {
             Departure { is_final, grace, ..state.departure.unwrap_or_default() }
         });
         if state.stop_by.is_none() {
-            state.drops_on_name_expiry = reason != StopReason::NameLeaseExpired;
             state.stop = Some(reason);
         }
         state.stop_by = Some(state.stop_by.map_or(stop_by, |earlier| earlier.min(stop_by)));

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use papaya::HashMap;
 
 use crate::node::instance::Instance;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason};
 use ordu_core::wire::WireError;
 use ordu_core::{Blob, MemberKey, NodeId};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ordu::{
-    Budget, Copies, ExitReason, LeaveError, Node, NodeBuilder, Problem, Quorum, RegistryConfig,
-    Rule, Secret, SeedFailure, SeedFile, SupervisorConfig,
+    Budget, Copies, ExitReason, LeaveError, Node, NodeBuilder, Problem, Quorum, Rule, Secret,
+    SeedFailure, SeedFile, SupervisorConfig,
 };
 
 use crate::cluster::{started, wait_until};
@@ -195,8 +195,8 @@ async fn clocks_are_reported_while_they_differ() {
 async fn split_lacks_quorums_and_copies() {
     let network = Network::new();
     let configure = |node: NodeBuilder| {
-        let tills = RegistryConfig::stopping("tills", Quorum::Static { size: 2 });
-        node.voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay")).registry(tills)
+        let tills = SupervisorConfig::stopping("tills", Quorum::Voters);
+        node.voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay")).supervisor(tills)
     };
     let [a, b] = network.pair(configure).await;
     a.cordon(b.id()).await.unwrap();
@@ -206,11 +206,10 @@ async fn split_lacks_quorums_and_copies() {
 
     network.hub.cut(a.id(), b.id());
     pass(10).await;
-    let no_quorum =
-        |domain, name: &str| Problem::NoQuorum { domain, name: name.into(), up: 1, of: 2 };
+    let no_quorum = |name: &str| Problem::NoQuorum { supervisor: name.into(), up: 1, of: 2 };
     let copies = Problem::CopiesMissing { count: 1, workers: 0 };
     let down = Problem::MembersDown { nodes: vec![b.id().clone()] };
-    let expected = [no_quorum("supervisor", "pay"), no_quorum("registry", "tills"), copies, down];
+    let expected = [no_quorum("pay"), no_quorum("tills"), copies, down];
     assert_eq!(problems(&a).await, expected);
     assert!(a.health().await.is_alive, "liveness does not depend on the cluster");
     assert_eq!(a.stats().children_lacking_copies, 1);

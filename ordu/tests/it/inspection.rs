@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::{CallFailure, Context, Mode, NoState, NodeBuilder, Quorum, RegistryConfig};
+use ordu::{CallFailure, Context, Mode, NoState, NodeBuilder};
 
 use crate::virtual_cluster::{Network, Order, Puppet, pass};
 
@@ -63,14 +63,11 @@ async fn stuck_process_shows_its_mailbox() {
 
 #[tokio::test(start_paused = true)]
 async fn every_supervisor_with_children_can_be_addressed() {
-    const QUORUM: Quorum = Quorum::Static { size: 1 };
-    let configure = |node: NodeBuilder| {
-        node.cluster("shop").registry(RegistryConfig::stopping("tills", QUORUM))
-    };
+    let configure = |node: NodeBuilder| node.cluster("shop").registry("tills");
     let [a, b] = Network::new().pair(configure).await;
     let eventual = |name: &str| (name.to_owned(), Mode::Eventual);
     assert_eq!(b.cluster(), "shop");
-    assert_eq!(b.registries(), [eventual("default"), ("tills".into(), Mode::Stopping(QUORUM))]);
+    assert_eq!(b.registries(), ["default", "tills"]);
 
     pass(2).await;
     let version = b.view_version();

@@ -4,8 +4,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use ordu::{
-    ConfigError, Context, IdError, LabelError, Node, NodeId, Quorum, RegistryConfig, Role,
-    StartNodeError, SupervisorConfig, Voters, VotersError,
+    ConfigError, Context, IdError, LabelError, Node, NodeId, Quorum, Role, StartNodeError,
+    SupervisorConfig, Voters, VotersError,
 };
 
 use crate::isolated::isolated_node;
@@ -46,7 +46,7 @@ async fn inconsistent_settings_are_refused() {
     let fast = fast.configure(|config| config.heartbeat_interval = Duration::from_millis(100));
     fast.start().await.unwrap().abort().await;
 
-    let none = isolated_node().configure(|config| config.starts_at_once = 0);
+    let none = isolated_node().configure(|config| config.tuning.starts_at_once = 0);
     let error = none.start().await.unwrap_err();
     assert!(matches!(error, StartNodeError::Config { .. }), "{error:?}");
     let error = isolated_node().messages_max(0).start().await.unwrap_err();
@@ -96,12 +96,8 @@ async fn invalid_voters_and_lease_settings_are_refused() {
         .unwrap_err();
     assert_eq!(error.to_string(), "invalid supervisor name \"\"");
 
-    let empty = RegistryConfig::stopping("tills", Quorum::Static { size: 0 });
-    let error = isolated_node().registry(empty).start().await.unwrap_err();
-    let StartNodeError::Config { source } = error else { panic!("{error:?}") };
-    assert_eq!(source.to_string(), "Quorum::Static.size must not be zero");
-    let most = RegistryConfig::stopping("tills", Quorum::Voters);
-    let error = isolated_node().registry(most).start().await.unwrap_err();
+    let most = SupervisorConfig::stopping("tills", Quorum::Voters);
+    let error = isolated_node().supervisor(most).start().await.unwrap_err();
     let StartNodeError::Config { source } = error else { panic!("{error:?}") };
     assert!(matches!(source, ConfigError::NoVoters { .. }), "{source:?}");
 

@@ -50,7 +50,6 @@ pub fn config(bytes: &[u8], run_one_in: u64) -> ConfigRun {
             ConfigError::NoVoters { .. }
             | ConfigError::VoterSetMismatch { .. }
             | ConfigError::Voters(_) => "vote",
-            ConfigError::RestoredName { .. } => "leases",
             error => panic!("unexpected error {error:?}"),
         };
         assert!(
@@ -77,26 +76,28 @@ const ROUNDS: usize = 4;
 const OUTPUTS_MAX: usize = 64;
 
 fn configuration(bytes: &mut Bytes<'_>) -> Config {
-    let defaults = Config::new(id(0), address(0));
-    Config {
-        failure_timeout: bytes.duration(defaults.failure_timeout),
-        heartbeat_interval: bytes.duration(defaults.heartbeat_interval),
-        digest_interval: bytes.duration(defaults.digest_interval),
-        forget_after: bytes.duration(defaults.forget_after),
-        clock_tolerance: bytes.duration(defaults.clock_tolerance),
-        start_timeout: bytes.duration(defaults.start_timeout),
-        conflict_grace: bytes.duration(defaults.conflict_grace),
-        backoff_min: bytes.duration(defaults.backoff_min),
-        backoff_max: bytes.duration(defaults.backoff_max),
-        starts_at_once: match bytes.byte() {
-            0..=127 => defaults.starts_at_once,
-            128..=255 => usize::try_from(bytes.boundary_number()).unwrap_or(usize::MAX),
-        },
-        delta_entries_max: limit(bytes, defaults.delta_entries_max),
-        delta_bytes_max: limit(bytes, defaults.delta_bytes_max),
-        push_to_all_max: usize::from(bytes.byte()),
-        ..defaults
+    let mut config = Config::new(id(0), address(0));
+    for duration in [
+        &mut config.failure_timeout,
+        &mut config.heartbeat_interval,
+        &mut config.tuning.digest_interval,
+        &mut config.forget_after,
+        &mut config.clock_tolerance,
+        &mut config.start_timeout,
+        &mut config.tuning.conflict_grace,
+        &mut config.backoff_min,
+        &mut config.backoff_max,
+    ] {
+        *duration = bytes.duration(*duration);
     }
+    if 128 <= bytes.byte() {
+        config.tuning.starts_at_once =
+            usize::try_from(bytes.boundary_number()).unwrap_or(usize::MAX);
+    }
+    config.tuning.delta_entries_max = limit(bytes, config.tuning.delta_entries_max);
+    config.delta_bytes_max = limit(bytes, config.delta_bytes_max);
+    config.push_to_all_max = usize::from(bytes.byte());
+    config
 }
 
 /// Reads a limit: `max`, which is the default and the maximum, a small number, one more, or any.
@@ -115,17 +116,17 @@ fn expected(config: &Config) -> Result<(), ConfigError> {
     let min = |duration: Duration, times: u32| duration.saturating_mul(times);
     let times = [
         ("heartbeat_interval", config.heartbeat_interval),
-        ("digest_interval", config.digest_interval),
+        ("digest_interval", config.tuning.digest_interval),
         ("backoff_min", config.backoff_min),
     ];
     if let Some((what, _)) = times.into_iter().find(|(_, time)| ns(*time) < 1_000_000) {
         return Err(ConfigError::Zero { what });
     }
-    if config.starts_at_once == 0 {
+    if config.tuning.starts_at_once == 0 {
         return Err(ConfigError::Zero { what: "starts_at_once" });
     }
     for (what, value, max) in [
-        ("delta_entries_max", config.delta_entries_max, DELTA_ENTRIES_MAX),
+        ("delta_entries_max", config.tuning.delta_entries_max, DELTA_ENTRIES_MAX),
         ("delta_bytes_max", config.delta_bytes_max, DELTA_BYTES_MAX),
     ] {
         match value {
@@ -226,7 +227,6 @@ impl Pair {
                     | Output::Renew { .. }
                     | Output::Persist { .. }
                     | Output::Store { .. }
-                    | Output::Hold { .. }
                     | Output::Disconnect { .. }
                     | Output::View(_)
                     | Output::Event(_)

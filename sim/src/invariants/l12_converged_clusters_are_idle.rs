@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{NodeId, Output, Time, wire};
 
 use crate::host::Host;

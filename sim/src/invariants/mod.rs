@@ -243,7 +243,7 @@ pub fn promises() -> Vec<Promise> {
 }
 
 /// The promises that the world checks itself, while it carries out outputs.
-const CHECKED_BY_WORLD: [Promise; 23] = [
+const CHECKED_BY_WORLD: [Promise; 20] = [
     Promise {
         id: "S7",
         statement: "peers can decode every message of a node",
@@ -290,24 +290,6 @@ const CHECKED_BY_WORLD: [Promise; 23] = [
         id: "S23",
         statement: "a node releases the lease of a child only after the process has ended",
         documented_in: "ordu_core::Mode::Exclusive",
-        class: Class::Safety,
-    },
-    Promise {
-        id: "S41",
-        statement: "under leases no two processes hold a name at the same true time",
-        documented_in: "ordu_core::Config::modes",
-        class: Class::Safety,
-    },
-    Promise {
-        id: "S42",
-        statement: "an awake node first notifies the processes that lost names",
-        documented_in: "ordu_core::StopReason::NameLeaseExpired",
-        class: Class::Safety,
-    },
-    Promise {
-        id: "S43",
-        statement: "under leases a later holder of a name has a higher fencing token",
-        documented_in: "ordu_core::Holder::fencing_token",
         class: Class::Safety,
     },
     Promise {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{Input, MemberId, Node};
 
 use crate::World;

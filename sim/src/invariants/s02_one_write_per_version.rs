@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ordu_core::crdt::Written;
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{MemberKey, Output, hash64_seeded};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, Promise};

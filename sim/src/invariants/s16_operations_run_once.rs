@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::message::{Forward, Message, Operation};
+use ordu_core::wire::message::{Forward, Message, Operation};
 use ordu_core::{Blob, Holder, Input, Name, Output, Scope, ViewChange, hash64};
 
 use crate::host::Host;
@@ -83,7 +83,7 @@ impl Invariant for OperationsRunOnce {
         Promise {
             id: "S16",
             statement: "a forwarded operation takes effect at most once",
-            documented_in: "ordu_core::message::Forward",
+            documented_in: "ordu_core::wire::message::Forward",
             class: Class::Safety,
         }
     }

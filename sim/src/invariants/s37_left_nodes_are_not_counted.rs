@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{Input, MemberStatus, NodeId, Output, Reply};
 
 use crate::host::Host;

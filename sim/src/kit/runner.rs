@@ -59,7 +59,6 @@ fn explains_failures(traced: &TraceEvent) -> bool {
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::Store { .. }
-            | Output::Hold { .. }
             | Output::Disconnect { .. }
             | Output::Reply { .. }
             | Output::View(_) => false,

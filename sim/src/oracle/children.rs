@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::message::ClaimKey;
+use ordu_core::ClaimKey;
 use ordu_core::{
     ChildId, ChildSpec, Command, MemberStatus, Name, NodeId, ProcessEvent, Reply, Restart,
     StartChildError, StopReason, ViewChange,

@@ -68,7 +68,7 @@ pub(super) fn draw(seed: u64, profile: Option<Profile>) -> Plan {
         setup.tuning.leases = happens(500, &mut random).then(|| draw_leases(hosts, &mut random));
     }
     if profile == Profile::Minorities {
-        setup.tuning.quorum = Some(draw_quorum(hosts, &mut random));
+        setup.tuning.quorum = Some(draw_quorum(&mut random));
     }
     let mut drawing =
         PlanBuilder { hosts, profile, tuning: setup.tuning, random, steps: Vec::new() };
@@ -135,14 +135,8 @@ fn draw_leases(hosts: u16, random: &mut Random) -> Leases {
 }
 
 /// Draws a quorum rule, each with the same probability.
-fn draw_quorum(hosts: u16, random: &mut Random) -> Quorum {
-    match random.below(5) {
-        0 => Quorum::Voters,
-        1 => Quorum::Uniform,
-        2 => Quorum::KeepMajority,
-        3 => Quorum::Static { size: usize::from(hosts / 2 + 1) },
-        _ => Quorum::KeepOldest { down_if_alone: happens(500, random) },
-    }
+fn draw_quorum(random: &mut Random) -> Quorum {
+    if happens(500, random) { Quorum::Voters } else { Quorum::Uniform }
 }
 
 /// Draws a link with a random subset of faults.

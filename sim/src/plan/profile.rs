@@ -24,7 +24,7 @@ pub enum Profile {
     Directed(Aim),
     /// Faults of every kind, with children under leases.
     Leases,
-    /// Faults of every kind, with nodes that stop children and give names up in a minority.
+    /// Faults of every kind, with nodes that stop children in a minority.
     Minorities,
     /// Faults of every kind, with children that have copies of their state.
     Copies,

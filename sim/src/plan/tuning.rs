@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use ordu_core::limits::{DELTA_BYTES_MAX, DELTA_ENTRIES_MAX};
 use ordu_core::placement::Rebalance;
-use ordu_core::{Config, Copies, Domain, Mode, Quorum, Random, VoterStore, Voters};
+use ordu_core::{Config, Copies, Mode, Quorum, Random, VoterStore, Voters};
 use serde::{Deserialize, Serialize};
 
 use crate::host::Host;
-use crate::requests::{locks, scope};
+use crate::requests::scope;
 
 /// The configuration of every node of a run, with times in milliseconds.
 ///
@@ -19,17 +19,17 @@ pub struct Tuning {
     pub failure_timeout_ms: u64,
     /// [`Config::heartbeat_interval`].
     pub heartbeat_interval_ms: u64,
-    /// [`Config::digest_interval`].
+    /// `digest_interval` of `Config::tuning`.
     pub digest_interval_ms: u64,
     /// [`Config::forget_after`].
     pub forget_after_ms: u64,
-    /// [`Config::conflict_grace`].
+    /// `conflict_grace` of `Config::tuning`.
     pub conflict_grace_ms: u64,
     /// [`Config::backoff_max`].
     pub backoff_max_ms: u64,
-    /// [`Config::starts_at_once`].
+    /// `starts_at_once` of `Config::tuning`.
     pub starts_at_once: usize,
-    /// [`Config::delta_entries_max`].
+    /// `delta_entries_max` of `Config::tuning`.
     #[serde(default = "entries_max")]
     pub delta_entries_max: usize,
     /// [`Config::delta_bytes_max`].
@@ -48,8 +48,8 @@ pub struct Tuning {
     /// The leases that children need, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leases: Option<Leases>,
-    /// The rule by which nodes in a minority stop their children and release their names, if any.
-    /// The first three machines are the voters, or all if there are fewer.
+    /// The rule by which nodes in a minority stop their children, if any. The first three machines
+    /// are the voters, or all if there are fewer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<Quorum>,
     /// The copies of the state of every child, if any.
@@ -192,12 +192,12 @@ impl Tuning {
     pub(crate) fn configure(&self, config: &mut Config) {
         config.failure_timeout = Duration::from_millis(self.failure_timeout_ms);
         config.heartbeat_interval = Duration::from_millis(self.heartbeat_interval_ms);
-        config.digest_interval = Duration::from_millis(self.digest_interval_ms);
+        config.tuning.digest_interval = Duration::from_millis(self.digest_interval_ms);
         config.forget_after = Duration::from_millis(self.forget_after_ms);
-        config.conflict_grace = Duration::from_millis(self.conflict_grace_ms);
+        config.tuning.conflict_grace = Duration::from_millis(self.conflict_grace_ms);
         config.backoff_max = Duration::from_millis(self.backoff_max_ms);
-        config.starts_at_once = self.starts_at_once;
-        config.delta_entries_max = self.delta_entries_max;
+        config.tuning.starts_at_once = self.starts_at_once;
+        config.tuning.delta_entries_max = self.delta_entries_max;
         config.delta_bytes_max = self.delta_bytes_max;
         config.push_to_all_max = self.push_to_all_max;
         config.max_children = self.max_children;
@@ -207,13 +207,11 @@ impl Tuning {
         if let Some(leases) = self.leases {
             config.voters = Some(leases.voters());
             config.voter_store = VoterStore::Empty;
-            config.modes.insert(Domain::Supervisor(scope()), Mode::Exclusive);
-            config.modes.insert(Domain::Registry(locks()), Mode::Exclusive);
+            config.modes.insert(scope(), Mode::Exclusive);
         }
         if let Some(quorum) = self.quorum {
             config.voters = Some(Leases::usual().voters());
-            config.modes.insert(Domain::Supervisor(scope()), Mode::Stopping(quorum));
-            config.modes.insert(Domain::Registry(locks()), Mode::Stopping(quorum));
+            config.modes.insert(scope(), Mode::Stopping(quorum));
         }
     }
 }

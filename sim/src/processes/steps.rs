@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::{Blob, CallId, CopyTrigger, Random};
 
 use crate::behaviour::Replies;

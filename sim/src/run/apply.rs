@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use ordu_core::{Blob, ChildSpec, Command, Holder, ProcessId, Reply, Scope, Target, VoterChange};
+use ordu_core::{Blob, ChildSpec, Command, Holder, ProcessId, Reply, Target, VoterChange};
 
 use crate::host::Host;
 use crate::plan::{
     Action, ChildAdmin, ClientRequest, Fault, ProcessRef, RegistryWrite, once_key, placed_spec,
     zone_requirement,
 };
-use crate::requests::{RequestHandle, locks, name, named, register, scope, spec};
+use crate::requests::{RequestHandle, name, named, register, scope, spec};
 use crate::run::{PlanRun, SentMessage};
 
 impl PlanRun<'_> {
@@ -67,24 +67,10 @@ impl PlanRun<'_> {
             }
             ClientRequest::Register { name, holder, replicas } => {
                 let Some(process) = self.process(host, *holder) else { return };
-                let scope = self.registry_of(name);
-                let Command::Register { name, process, value, replicas, .. } =
-                    register(name, &process, *replicas)
-                else {
-                    return;
-                };
-                // A name that can be lost is registered on the node of its process.
-                let own = Host::of(process.node()).filter(|_| scope == locks());
-                let on = own.unwrap_or(host);
-                if !self.world.is_up(on) {
-                    return;
-                }
-                let command = Command::Register { scope, name, process, value, replicas };
-                self.world.request(on, command);
-                return;
+                register(name, &process, *replicas)
             }
             ClientRequest::Unregister { name: text } => {
-                let (scope, name) = (self.registry_of(text), name(text));
+                let (scope, name) = (scope(), name(text));
                 let holder = self.world.view(host).names.get(&(scope, name.clone()));
                 let Some(process) = holder.map(|holder| holder.process.clone()) else { return };
                 Command::Unregister { scope, name, process }
@@ -121,15 +107,6 @@ impl PlanRun<'_> {
             self.world.monitor(host, &process);
         }
         self.world.begin_call(host, target, Blob::from(payload))
-    }
-
-    /// Returns the registry of the name `text`. In plans with leases or a quorum rule, about half
-    /// of the names are in the registry that follows them.
-    fn registry_of(&self, text: &str) -> Scope {
-        let tuning = &self.plan.setup.tuning;
-        let have_modes = tuning.leases.is_some() || tuning.quorum.is_some();
-        let is_moded = text.bytes().map(u32::from).sum::<u32>().is_multiple_of(2);
-        if have_modes && is_moded { locks() } else { scope() }
     }
 
     /// Returns the command for a child. Returns `None` if the command was already sent, or if the

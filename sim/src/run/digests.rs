@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{Input, MemberId, Node, NodeId, Output, Time, TimerKind};
 
 use crate::machine::{Machine, MachineMaker};

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use ordu_core::placement::Rebalance;
-use ordu_core::{ChildId, Command, Config, Domain, Mode, Quorum, VoterStore, Voters};
+use ordu_core::{ChildId, Command, Config, Mode, Quorum, VoterStore, Voters};
 use ordu_sim::{Host, World, named, scope};
 
 // CHANGE THIS LINE to try another mode. In `Mode::Exclusive`, no child runs twice.
@@ -29,7 +29,7 @@ const N5: Host = Host::new(5);
 
 fn configure(_: Host, config: &mut Config) {
     config.rebalance = Rebalance::ACTIVE;
-    config.modes.insert(Domain::Supervisor(scope()), MODE);
+    config.modes.insert(scope(), MODE);
     if matches!(MODE, Mode::Exclusive | Mode::Stopping(Quorum::Voters)) {
         config.voters = Some(Voters::new((1..=5).map(|number| Host::new(number).id())));
         config.voter_store = VoterStore::Empty;

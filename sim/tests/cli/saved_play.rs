@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use ordu_core::placement::{Cordon, Rebalance};
-use ordu_core::{ChildId, Command, Config, Domain, Mode, Quorum, VoterStore, Voters};
+use ordu_core::{ChildId, Command, Config, Mode, Quorum, VoterStore, Voters};
 use ordu_sim::{Host, World, named, scope};
 
 // CHANGE THIS LINE to try another mode. In `Mode::Exclusive`, no child runs twice.
@@ -17,7 +17,7 @@ const N3: Host = Host::new(3);
 
 fn configure(_: Host, config: &mut Config) {
     config.rebalance = Rebalance::ACTIVE;
-    config.modes.insert(Domain::Supervisor(scope()), MODE);
+    config.modes.insert(scope(), MODE);
     if matches!(MODE, Mode::Exclusive | Mode::Stopping(Quorum::Voters)) {
         config.voters = Some(Voters::new((1..=3).map(|number| Host::new(number).id())));
         config.voter_store = VoterStore::Empty;

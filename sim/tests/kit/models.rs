@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::wire::{decode, encode};
 use ordu_core::{Blob, CallError, ChildSpec, StartChildError, StartReason, Target};
 use ordu_sim::{

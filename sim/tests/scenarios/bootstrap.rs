@@ -20,7 +20,7 @@ fn distant_link() -> Network {
 /// Returns a world in which n3 is absent and far from n2. The journal of n2 takes several delta
 /// windows: many names, the last of which is `cart`, and metadata.
 fn world_with_large_journal(seed: u64) -> World {
-    let small = |_, config: &mut Config| config.delta_entries_max = 10;
+    let small = |_, config: &mut Config| config.tuning.delta_entries_max = 10;
     let mut world = World::builder(seed, 3).absent(N3).configure(small).joined();
     let process = world.spawn(N2);
     for number in 0..NAMES {
@@ -268,7 +268,7 @@ fn joining_node_can_leave() {
 fn forgotten_node_bootstraps_again() {
     for seed in seeds(5) {
         let forget = |host, config: &mut Config| {
-            config.delta_entries_max = 10;
+            config.tuning.delta_entries_max = 10;
             if host != N4 {
                 config.forget_after = Duration::from_secs(30);
             }

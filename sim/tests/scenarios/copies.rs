@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use ordu_core::limits::CHUNK_BYTES_MAX;
-use ordu_core::message::{CallFailure, Message};
 use ordu_core::placement::Cordon;
 use ordu_core::wire::encode;
+use ordu_core::wire::message::{CallFailure, Message};
 use ordu_core::{Blob, CallError, ChildId, ChildSpec, Command, Copies, Event, StateLoss, Target};
 use ordu_sim::{Behaviour, Host, MessageResult, Model as _, N1, N2, N3, World, name, scope, seeds};
 

@@ -11,7 +11,7 @@ use crate::CONVERGENCE;
 fn nodes_without_seeds(seed: u64, hosts: u16) -> WorldBuilder {
     World::builder(seed, hosts).configure(|_, config: &mut Config| {
         config.seeds.clear();
-        config.awaits_seeds = true;
+        config.tuning.awaits_seeds = true;
     })
 }
 

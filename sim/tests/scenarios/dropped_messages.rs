@@ -1,7 +1,7 @@
 //! Real nodes that drop one type of message. They must not converge in scenarios in which complete
 //! nodes do.
 
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{Input, Node, Output, Time, TimerKind};
 use ordu_sim::{Machine, MachineMaker, N1, N2, N3, World};
 

@@ -40,7 +40,8 @@ fn quickly_restarted_node_runs_its_children_again() {
         // Another node with the same id would get this time to stop its children.
         let grace = Duration::from_secs(10);
         let builder = World::builder(seed, 3);
-        let mut world = builder.configure(move |_, config| config.conflict_grace = grace).joined();
+        let mut world =
+            builder.configure(move |_, config| config.tuning.conflict_grace = grace).joined();
         let start = |_| world.start_child(N3, ordu_sim::spec("ok")).unwrap().child;
         let mut lost: Vec<ChildId> = (0..30).map(start).collect();
         world.run_until_converged(CONVERGENCE);

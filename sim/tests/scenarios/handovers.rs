@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use ordu_core::limits::{CHUNK_BYTES_MAX, LOSER_STATE_BYTES_MAX, STATE_BYTES_MAX};
-use ordu_core::message::Message;
 use ordu_core::placement::{Cordon, Rebalance};
 use ordu_core::wire::encode;
+use ordu_core::wire::message::Message;
 use ordu_core::{
-    Blob, ChildId, ChildSpec, Command, Copies, Delay, Domain, Event, LeaveError, Mode, Quorum,
-    Reply, StartReason, StateLoss,
+    Blob, ChildId, ChildSpec, Command, Copies, Delay, Event, LeaveError, Mode, Quorum, Reply,
+    StartReason, StateLoss,
 };
 use ordu_sim::{
     Behaviour, Host, Model, N1, N2, N3, Starting, World, WorldBuilder, name, named, scope, seeds,
@@ -242,7 +242,7 @@ fn state_waits_behind_slow_starts_of_other_children() {
     for seed in seeds(8) {
         let slow = Behaviour::ok().starting_in(Duration::from_secs(2));
         let builder = World::builder(seed, 2).kind("slow", slow).absent(N2);
-        let mut world = builder.configure(|_, config| config.starts_at_once = 1).joined();
+        let mut world = builder.configure(|_, config| config.tuning.starts_at_once = 1).joined();
         world.run_for(LONG);
         start_children(&mut world, "slow", 10);
         let children = start_counters(&mut world, "counter", 1);
@@ -384,9 +384,8 @@ fn leave_waits_until_its_loser_is_merged() {
 fn state_outlives_a_lost_quorum() {
     for seed in seeds(4) {
         let builder = World::builder(seed, 2).configure(|_, config| {
-            config
-                .modes
-                .insert(Domain::Supervisor(scope()), Mode::Stopping(Quorum::Static { size: 2 }));
+            config.modes.insert(scope(), Mode::Stopping(Quorum::Voters));
+            config.voters = Some(ordu_core::Voters::new([N1.id(), N2.id()]));
         });
         let mut world = builder.joined();
         let children = start_counters(&mut world, "counter", 4);

@@ -9,7 +9,6 @@ mod assumptions;
 use std::time::Duration;
 
 use ordu_core::limits::REFUSALS_MAX;
-use ordu_core::message::ClaimKey;
 use ordu_core::placement::Placement;
 use ordu_core::{
     ChildId, ChildSpec, Command, Event, LeaveError, Node, Reply, StartReason, StopReason, Time,
@@ -41,7 +40,7 @@ fn start(world: &mut World, count: usize) -> Vec<ChildId> {
 }
 
 fn count_expired_leases(world: &World) -> usize {
-    let expired = |event: &&Event| matches!(event, Event::LeaseExpired(ClaimKey::Child(..)));
+    let expired = |event: &&Event| matches!(event, Event::LeaseExpired(_));
     world.events().iter().map(|(_, _, event)| event).filter(expired).count()
 }
 
@@ -556,7 +555,7 @@ fn rejections_can_span_several_answer_parts() {
             builder(seed, 3)
                 .unsupported(N3, "ok")
                 // The same number may wait for leases at once.
-                .configure(|_, config| config.starts_at_once = 5_000),
+                .configure(|_, config| config.tuning.starts_at_once = 5_000),
         );
         let specs: Vec<_> = (0..2_600).map(|_| (N3, spec("ok"))).collect();
         let children = start_at_once(&mut world, specs);

@@ -91,7 +91,7 @@ fn leaving_node_first_hands_over_unique_entries() {
     const CHILDREN: usize = 40;
     let far = Network { delay: Duration::from_millis(200), ..Network::lan() };
     for seed in seeds(20) {
-        let small = |_, config: &mut Config| config.delta_entries_max = 1;
+        let small = |_, config: &mut Config| config.tuning.delta_entries_max = 1;
         let mut world = World::builder(seed, 3).absent(N3).configure(small).joined();
         let start = |_| world.start_child(N2, spec("ok")).expect("the child starts").child;
         let children: Vec<_> = (0..CHILDREN).map(start).collect();
@@ -143,7 +143,7 @@ fn long_silent_member_does_not_delay_leave() {
 fn members_relay_leave_to_unreachable_member() {
     for seed in seeds(20) {
         let mut world = World::builder(seed, 4)
-            .configure(|_, config| config.digest_interval = Duration::from_secs(5))
+            .configure(|_, config| config.tuning.digest_interval = Duration::from_secs(5))
             .joined();
         start_children(&mut world, "counter", 4);
         world.run_until_converged(CONVERGENCE);

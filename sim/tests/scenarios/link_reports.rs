@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu_core::message::Link;
+use ordu_core::Link;
 use ordu_core::{LinkView, MemberStatus};
 use ordu_sim::{Host, N1, N2, N3, N4, World, seeds};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{Input, MemberStatus};
 use ordu_sim::{N1, N2, N3, N4, N5, Network, Topology, World, seeds};
 

@@ -1,6 +1,6 @@
 //! Messages reach their process, or the sender receives an error. Monitors report its end.
 
-use ordu_core::message::CallFailure;
+use ordu_core::CallFailure;
 use ordu_core::messages::EndReason;
 use ordu_core::{Blob, Command, ProcessId, Replicas, Reply, Target, WriteError};
 use ordu_sim::{

@@ -1,32 +1,27 @@
-//! Nodes in the minority stop their children and release their names, and cases where they do not.
+//! Nodes in the minority stop their children, and cases where they do not.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ordu_core::StartChildError::NoQuorum;
 use ordu_core::{
-    ChildId, Command, Delay, DeletionReason, Domain, Event, ExitReason, MemberStatus, Mode,
-    NameHolder, Quorum, Reply, StartChildError, StopReason, Voters, WriteError,
+    ChildId, Command, Delay, Event, ExitReason, MemberStatus, Mode, Quorum, Reply, StopReason,
+    Voters,
 };
-use ordu_sim::{
-    Host, N1, N2, N3, N4, N5, World, WorldBuilder, locks, name, named, scope, seeds, spec,
-};
+use ordu_sim::{Host, N1, N2, N3, N4, N5, World, WorldBuilder, named, scope, seeds, spec};
 
-use crate::names::stop_reason;
 use crate::{CONVERGENCE, LONG, SHORT, start_children};
 
 /// How long an isolated node on a LAN takes at most to detect that, and to stop its children.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Rules that let at most one side of a split continue, for up to five members.
-const RULES: [Quorum; 4] =
-    [Quorum::Voters, Quorum::Uniform, Quorum::KeepMajority, Quorum::Static { size: 3 }];
+/// Rules that let at most one side of a split continue.
+const RULES: [Quorum; 2] = [Quorum::Voters, Quorum::Uniform];
 
 fn builder(seed: u64, hosts: u16, quorum: Quorum) -> WorldBuilder {
     World::builder(seed, hosts).configure(move |_, config| {
         config.voters = Some(Voters::new((1..=hosts).map(|number| Host::new(number).id())));
-        config.modes.insert(Domain::Supervisor(scope()), Mode::Stopping(quorum));
-        config.modes.insert(Domain::Registry(locks()), Mode::Stopping(quorum));
+        config.modes.insert(scope(), Mode::Stopping(quorum));
     })
 }
 
@@ -55,11 +50,11 @@ fn overlapping_runs(world: &World, count: usize) -> usize {
 }
 
 /// Returns whether `host` had a quorum by its last event.
-fn last_reported_quorum(world: &World, host: Host, of: Domain) -> Option<bool> {
+fn last_reported_quorum(world: &World, host: Host) -> Option<bool> {
     let said = world.events().iter().rev().filter(|(_, at, _)| *at == host);
     let mut said = said.filter_map(|(_, _, event)| {
-        let Event::Quorum { domain, met, .. } = event else { return None };
-        (*domain == Some(of)).then_some(*met)
+        let Event::Quorum { supervisor, met, .. } = event else { return None };
+        (*supervisor == Some(scope())).then_some(*met)
     });
     said.next()
 }
@@ -79,11 +74,7 @@ fn minority_stops_its_children_in_time() {
             for run in world.runs().iter().filter(|run| small.contains(&run.host)) {
                 assert_eq!(run.stop, Some(StopReason::NoQuorum), "{quorum:?}, seed {seed}");
             }
-            assert_eq!(
-                last_reported_quorum(&world, N4, Domain::Supervisor(scope())),
-                Some(false),
-                "{quorum:?}, seed {seed}"
-            );
+            assert_eq!(last_reported_quorum(&world, N4), Some(false), "{quorum:?}, seed {seed}");
             world.run_for(LONG);
             assert_eq!(load(&world, &large), 20, "{quorum:?}, seed {seed}");
             assert_eq!(load(&world, &small), 0, "{quorum:?}, seed {seed}");
@@ -98,114 +89,8 @@ fn minority_stops_its_children_in_time() {
                 assert_eq!(world.running_child(child).len(), 1, "{quorum:?}, seed {seed}");
             }
             assert_eq!(world.runs().len(), 20 + moved, "unexpected number of starts");
-            assert_eq!(
-                last_reported_quorum(&world, N4, Domain::Supervisor(scope())),
-                Some(true),
-                "{quorum:?}, seed {seed}"
-            );
+            assert_eq!(last_reported_quorum(&world, N4), Some(true), "{quorum:?}, seed {seed}");
         }
-    }
-}
-
-/// Processes in the minority lose their names within a bound, receive the reason, and cannot take
-/// names. The majority keeps its names and grants free ones. After the heal all nodes see the same
-/// holders, and grant names again.
-#[test]
-fn minority_releases_its_names() {
-    for seed in seeds(5) {
-        for quorum in RULES {
-            let mut world = builder(seed, 5, quorum).joined();
-            world.run_until_converged(CONVERGENCE);
-            let (small, large) = ([N4, N5], [N1, N2, N3]);
-            let (lost, kept) = (world.spawn(N4), world.spawn(N1));
-            for text in ["ledger", "archive"] {
-                assert_eq!(world.lock(N4, text, &lost, SHORT), Ok(()), "{quorum:?}, seed {seed}");
-            }
-            assert_eq!(world.register(N4, "elsewhere", &lost), Ok(()), "{quorum:?}, seed {seed}");
-            assert_eq!(world.lock(N1, "gate", &kept, SHORT), Ok(()), "{quorum:?}, seed {seed}");
-            world.run_until_converged(CONVERGENCE);
-
-            world.partition(&small, &large);
-            let holds = |world: &World, text| world.lock_holder(N4, text).is_some();
-            let given_up = world.run_until(STOP_TIMEOUT, |world| {
-                !holds(world, "ledger") && !holds(world, "archive")
-            });
-            assert!(given_up, "{quorum:?}, seed {seed}: {}", world.tail());
-            assert_eq!(
-                stop_reason(&world, &lost),
-                Some(&StopReason::NoQuorum),
-                "{quorum:?}, seed {seed}"
-            );
-            assert_eq!(
-                last_reported_quorum(&world, N4, Domain::Registry(locks())),
-                Some(false),
-                "{quorum:?}, seed {seed}"
-            );
-            let loss = world.view(N4).losses.get(&(locks(), name("ledger")));
-            assert_eq!(loss, Some(&DeletionReason::NoQuorum), "{quorum:?}, seed {seed}");
-            let view = world.quorum_of(N4, Domain::Registry(locks()));
-            assert_eq!((view.mode, view.may_run), (Mode::Stopping(quorum), false));
-            let other = world.spawn(N4);
-            let refused = world.lock(N4, "ledger", &other, SHORT);
-            let (up, of) = (view.up, view.of);
-            assert_eq!(refused, Err(WriteError::NoQuorum { up, of }), "{quorum:?}, seed {seed}");
-
-            // A registry without a mode of its own continues to grant names on both sides.
-            assert_eq!(world.register(N4, "usual", &other), Ok(()), "{quorum:?}, seed {seed}");
-            world.run_for(LONG);
-            let next = world.spawn(N2);
-            assert_eq!(world.lock(N2, "ledger", &next, SHORT), Ok(()), "{quorum:?}, seed {seed}");
-            let taken = WriteError::NameTaken {
-                name: name("gate"),
-                holder: NameHolder::Process(kept.clone()),
-            };
-            assert_eq!(world.lock(N2, "gate", &next, SHORT), Err(taken), "{quorum:?}, seed {seed}");
-            assert_eq!(stop_reason(&world, &kept), None, "{quorum:?}, seed {seed}");
-
-            world.heal();
-            world.run_for(LONG);
-            world.run_until_converged(CONVERGENCE);
-            for host in [N1, N2, N3, N4, N5] {
-                let seen = |text| world.lock_holder(host, text).map(|holder| &holder.process);
-                assert_eq!(seen("ledger"), Some(&next), "{quorum:?}, seed {seed}");
-                assert_eq!(seen("gate"), Some(&kept), "{quorum:?}, seed {seed}");
-                assert_eq!(seen("archive"), None, "{quorum:?}, seed {seed}");
-            }
-            assert_eq!(world.lock(N4, "archive", &other, SHORT), Ok(()), "{quorum:?}, seed {seed}");
-            assert_eq!(
-                last_reported_quorum(&world, N4, Domain::Registry(locks())),
-                Some(true),
-                "{quorum:?}, seed {seed}"
-            );
-        }
-    }
-}
-
-/// A child cannot hold a name that a process may lose while it runs. A process requests such a name
-/// from its own node.
-#[test]
-fn revocable_names_require_a_local_unsupervised_process() {
-    for seed in seeds(3) {
-        let mut world = builder(seed, 3, Quorum::Uniform).joined();
-        world.run_until_converged(CONVERGENCE);
-        let mut with_name = named("counter", "ledger");
-        with_name.name = Some((locks(), name("ledger")));
-        let refused = world.start_child(N1, with_name).map(drop);
-        assert_eq!(
-            refused,
-            Err(StartChildError::NameNotAllowed { registry: locks() }),
-            "seed {seed}"
-        );
-
-        let child = world.start_child(N1, spec("counter")).expect("the child starts").process;
-        let host = Host::of(child.node()).expect("the node has a machine");
-        let refused = world.lock(host, "ledger", &child, SHORT);
-        assert_eq!(refused, Err(WriteError::RunsChild { process: child }), "seed {seed}");
-
-        let process = world.spawn(N2);
-        world.run_until_converged(CONVERGENCE);
-        let refused = world.lock(N1, "ledger", &process, SHORT);
-        assert_eq!(refused, Err(WriteError::OtherNode { process }), "seed {seed}");
     }
 }
 
@@ -238,23 +123,19 @@ fn equal_halves_stop_all_children_until_heal() {
     }
 }
 
-/// In an even split, the half with the lowest node id or the one with the higher ids continues,
-/// depending on the rule. The other half stops.
+/// In an even split, the half without the lowest node id continues. The other half stops.
 #[test]
-fn tie_breaking_rules_keep_one_half_running() {
+fn uniform_rule_keeps_one_half_running() {
     for seed in seeds(5) {
-        for (quorum, on, off) in
-            [(Quorum::KeepMajority, [N1, N4], [N2, N3]), (Quorum::Uniform, [N3, N4], [N1, N2])]
-        {
-            let (mut world, _) = world(seed, 4, quorum, 12);
-            world.partition(&on, &off);
-            world.run_for(LONG + STOP_TIMEOUT);
-            let loads = (load(&world, &on), load(&world, &off));
-            assert_eq!(loads, (12, 0), "{quorum:?}, seed {seed}");
-            world.heal();
-            world.run_for(LONG);
-            world.run_until_converged(CONVERGENCE);
-        }
+        let (quorum, on, off) = (Quorum::Uniform, [N3, N4], [N1, N2]);
+        let (mut world, _) = world(seed, 4, quorum, 12);
+        world.partition(&on, &off);
+        world.run_for(LONG + STOP_TIMEOUT);
+        let loads = (load(&world, &on), load(&world, &off));
+        assert_eq!(loads, (12, 0), "{quorum:?}, seed {seed}");
+        world.heal();
+        world.run_for(LONG);
+        world.run_until_converged(CONVERGENCE);
     }
 }
 
@@ -263,7 +144,7 @@ fn tie_breaking_rules_keep_one_half_running() {
 #[test]
 fn last_member_stops_children_until_another_returns() {
     for seed in seeds(5) {
-        for quorum in [Quorum::Voters, Quorum::Uniform, Quorum::KeepMajority] {
+        for quorum in RULES {
             let (mut world, children) = world(seed, 3, quorum, 22);
             world.kill(N2);
             world.kill(N3);
@@ -286,7 +167,7 @@ fn last_member_stops_children_until_another_returns() {
 #[test]
 fn minority_refuses_starts_and_keeps_reserved_names() {
     for seed in seeds(5) {
-        let mut world = builder(seed, 3, Quorum::KeepMajority).joined();
+        let mut world = builder(seed, 3, Quorum::Uniform).joined();
         let cart = world.start_child(N3, named("ok", "cart")).unwrap().child;
         world.run_until_converged(CONVERGENCE);
         world.partition(&[N3], &[N1, N2]);
@@ -375,27 +256,11 @@ fn one_way_partition_can_run_children_twice() {
     }
 }
 
-/// Both sides of a split can meet a static quorum of at most half of the members.
-#[test]
-fn small_static_quorum_keeps_both_sides_running() {
-    for seed in seeds(5) {
-        let (mut world, children) = world(seed, 4, Quorum::Static { size: 2 }, 12);
-        world.partition(&[N1, N2], &[N3, N4]);
-        world.run_for(LONG * 2);
-        for &child in &children {
-            assert_eq!(world.running_child(child).len(), 2, "seed {seed}");
-        }
-        world.heal();
-        world.run_for(LONG);
-        world.run_until_converged(CONVERGENCE);
-    }
-}
-
 /// Neither a link that flaps within the failure timeout nor a suspended node stops children.
 #[test]
 fn short_faults_stop_no_children() {
     for seed in seeds(5) {
-        let (mut world, _) = world(seed, 3, Quorum::KeepMajority, 12);
+        let (mut world, _) = world(seed, 3, Quorum::Uniform, 12);
         for _ in 0..10 {
             world.partition_closed(&[N1], &[N2, N3]);
             world.run_for(Duration::from_millis(700));
@@ -414,9 +279,10 @@ fn short_faults_stop_no_children() {
 #[test]
 fn nodes_with_different_quorum_rules_cannot_join() {
     for seed in seeds(3) {
-        let rule = |host| if host == N1 { Quorum::Uniform } else { Quorum::KeepMajority };
+        let rule = |host| if host == N1 { Quorum::Uniform } else { Quorum::Voters };
         let configure = move |host, config: &mut ordu_core::Config| {
-            config.modes.insert(Domain::Supervisor(scope()), Mode::Stopping(rule(host)));
+            config.voters = Some(Voters::new([N1.id(), N2.id()]));
+            config.modes.insert(scope(), Mode::Stopping(rule(host)));
         };
         let mut world = World::builder(seed, 2).configure(configure).build();
         world.run_for(LONG);
@@ -486,7 +352,7 @@ fn starts_without_voter_majority_are_refused() {
 #[test]
 fn members_agree_on_quorum_after_a_joining_node_fails() {
     for seed in seeds(10) {
-        let mut world = builder(seed, 3, Quorum::KeepMajority).absent(N3).joined();
+        let mut world = builder(seed, 3, Quorum::Uniform).absent(N3).joined();
         world.cut_link(N2, N3);
         world.start(N3);
         assert!(world.run_until(LONG, |world| world.status(N1, N3).is_some()), "seed {seed}");
@@ -495,7 +361,7 @@ fn members_agree_on_quorum_after_a_joining_node_fails() {
         world.run_for(LONG);
 
         for host in [N1, N2] {
-            let quorum = world.node(host).unwrap().quorum_of(Domain::Supervisor(scope()));
+            let quorum = world.node(host).unwrap().quorum_of(scope());
             assert_eq!((quorum.up, quorum.of), (2, 3), "{host}; seed {seed}");
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::message::ClaimKey;
+use ordu_core::ClaimKey;
 use ordu_core::{
     Command, NameConflict, NameHolder, ProcessId, Replicas, Reply, StartChildError, StopReason,
     WriteError,

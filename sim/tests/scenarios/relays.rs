@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{Config, Input, Node, NodeId, Output, Time, TimerKind};
 use ordu_sim::{Host, Machine, N1, N2, Network, World, seeds};
 

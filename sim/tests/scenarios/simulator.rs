@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{Incarnation, Input, MemberStatus, ProcessEvent, Time};
 use ordu_sim::{
     Behaviour, Host, N1, N2, N3, Network, Pace, Topology, World, WorldBuilder, seeds, spec,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu_core::message::{Envelope, Heartbeat, Message, Probe};
+use ordu_core::wire::message::{Envelope, Heartbeat, Message, Probe};
 use ordu_core::{
     CausalToken, ChildId, ChildView, Command, Config, Incarnation, Input, MemberId, MemberStatus,
     MemberView, NodeId, Output, ProcessEvent, ProcessId, Reply, Scope, Stamp, Start, StartReason,

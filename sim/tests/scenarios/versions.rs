@@ -1,7 +1,7 @@
 //! Clusters with members of different versions of a program, or of this library.
 
 use ordu_core::crdt::Written;
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{Blob, Input, Node, Output, Time, TimerKind};
 use ordu_sim::{Host, Machine, MachineMaker, N1, N2, N3, World, named, seeds};
 

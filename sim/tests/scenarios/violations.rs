@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use ordu_core::crdt::DeltaEntry;
-use ordu_core::message::Message;
+use ordu_core::wire::message::Message;
 use ordu_core::{
     CausalToken, ChildId, ChildSpec, Command, Event, Input, MemberStatus, Node, Output, Reply,
     Restart, Start, StartReason, StartedChild, StopReason, Time, TimerKind, ViewChange, WriteError,
@@ -371,7 +371,7 @@ fn unacknowledged_leave_is_detected() {
         let mut envelope = envelope.clone();
         // The nodes need the digests of the first two writes to become ready.
         let is_later =
-            |digest: &ordu_core::message::Digest| digest.rows.iter().any(|row| row.head > 2);
+            |digest: &ordu_core::wire::message::Digest| digest.rows.iter().any(|row| row.head > 2);
         if matches!(envelope.message, Message::Ack(_))
             || matches!(&envelope.message, Message::Digest(digest) if is_later(digest))
         {

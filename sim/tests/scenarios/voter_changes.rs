@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use ordu_core::message::ClaimKey;
 use ordu_core::{
     ChangeVotersError, ChildId, Command, Event, NodeId, Reply, VoterChange, VoterSet, VoterStore,
 };
@@ -41,7 +40,7 @@ fn names(voter_set: &VoterSet) -> Vec<&str> {
 }
 
 fn count_expired_leases(world: &World) -> usize {
-    let expired = |event: &&Event| matches!(event, Event::LeaseExpired(ClaimKey::Child(..)));
+    let expired = |event: &&Event| matches!(event, Event::LeaseExpired(_));
     world.events().iter().map(|(_, _, event)| event).filter(expired).count()
 }
 

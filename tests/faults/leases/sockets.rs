@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ordu::{
-    ChildSpec, Context, Event, FileStore, Incoming, Node, NodeId, ProcessId, RegistryConfig,
-    Secret, StopReason, SupervisorConfig, Voters, WriteError,
+    ChildSpec, Context, Event, FileStore, Incoming, Node, NodeId, ProcessId, Secret, StopReason,
+    SupervisorConfig, Voters, WriteError,
 };
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
@@ -25,9 +25,6 @@ const SHORT_LEASE: Duration = Duration::from_millis(600);
 
 /// The supervisor that runs its children under leases.
 const SUPERVISOR: &str = "payments";
-
-/// The registry that grants its names under leases.
-const LOCKS: &str = "locks";
 
 /// The activity of one process of a child.
 #[derive(Clone, Debug)]
@@ -158,7 +155,6 @@ impl Cluster {
             .voters(self.voters.clone())
             .voter_store(FileStore::new(self.stores.join(id.as_str())))
             .supervisor(SupervisorConfig::exclusive(SUPERVISOR))
-            .registry(RegistryConfig::exclusive(LOCKS))
             .rebalance(ordu::placement::Rebalance::Passive)
             .failure_timeout(lease)
             .configure(|config| config.heartbeat_interval = lease / 6)
@@ -389,85 +385,4 @@ async fn broken_link_among_three_restarts_no_children() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_link_among_five_restarts_no_children() {
     one_broken_link_restarts_no_children(5).await;
-}
-
-/// The times and reasons of the stop notices that processes received.
-#[derive(Clone, Default)]
-struct StopNotices(Arc<Mutex<Vec<(Instant, StopReason)>>>);
-
-impl StopNotices {
-    /// Spawns a process on `node` that records its stop notice.
-    async fn spawn(&self, node: &Node) -> ProcessId {
-        let notices = self.clone();
-        let process = |mut context: Context| async move {
-            loop {
-                if let Incoming::Stop(reason) = context.next().await {
-                    notices.0.lock().unwrap().push((Instant::now(), reason));
-                    return;
-                }
-            }
-        };
-        node.spawn(process).await.unwrap()
-    }
-}
-
-/// Registers `process` as soon as the name is free, and returns the time of registration.
-async fn register_when_free(node: &Node, process: &ProcessId) -> Instant {
-    let registering = async {
-        loop {
-            match node.registry(LOCKS).register("ledger", process).timeout(2 * SHORT_LEASE).await {
-                Ok(_) => return Instant::now(),
-                Err(WriteError::NameTaken { .. } | WriteError::NotGranted { .. }) => {
-                    sleep(PAUSE).await;
-                }
-                Err(error) => panic!("{error}"),
-            }
-        }
-    };
-    timeout(TIMEOUT, registering).await.expect("the name must become free")
-}
-
-/// A partitioned holder receives a stop notice before the name is granted to another process.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn partitioned_name_holder_stops_before_next_registration() {
-    let cluster = Cluster::start(3, SHORT_LEASE).await;
-    let notices = StopNotices::default();
-    let first = notices.spawn(&cluster.nodes[0]).await;
-    register_when_free(&cluster.nodes[0], &first).await;
-    sleep(3 * SHORT_LEASE).await;
-    assert!(notices.0.lock().unwrap().is_empty(), "a connected holder must keep its name");
-    let token = |place: usize| {
-        let found = cluster.nodes[place].registry(LOCKS).lookup("ledger");
-        found.and_then(|found| found.fencing_token)
-    };
-    let before = token(1).expect("all nodes must see the holder");
-
-    cluster.isolate(0);
-    let second = StopNotices::default().spawn(&cluster.nodes[1]).await;
-    let granted = register_when_free(&cluster.nodes[1], &second).await;
-    let (at, reason) = notices
-        .0
-        .lock()
-        .unwrap()
-        .first()
-        .cloned()
-        .expect("the holder must have received a stop notice");
-    assert!(at < granted, "stop notice {:?} too late", at - granted);
-    assert_eq!(reason, StopReason::NameLeaseExpired);
-    assert!(Some(before) < token(1), "the next holder must have a higher token");
-
-    // The partitioned node rejects registrations, because it reaches no majority.
-    let late = notices.spawn(&cluster.nodes[0]).await;
-    let refused = cluster.nodes[0].registry(LOCKS).register("other", &late).await;
-    assert_eq!(refused.unwrap_err(), WriteError::NoQuorum { up: 1, of: 3 });
-
-    cluster.faults[0].heal();
-    let is_seen = async {
-        while cluster.nodes[0].registry(LOCKS).lookup("ledger").is_none_or(|f| f.process != second)
-        {
-            sleep(PAUSE).await;
-        }
-    };
-    timeout(TIMEOUT, is_seen).await.expect("the healed node must see the new holder");
-    cluster.abort().await;
 }

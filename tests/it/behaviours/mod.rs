@@ -1,7 +1,6 @@
 //! Tests of the behaviours in `BEHAVIOURS.md`, on real sockets and on simulated machines.
 
 mod conflicts;
-mod exports;
 mod harness;
 mod members;
 mod messages;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::error::RequestError;
 use crate::api::explain::GivenUp;
 use crate::spec::{Exclusion, Outcome};
-use crate::types::{ChildId, Name, NameHolder, NodeId, Scope};
+use crate::types::{ChildId, Name, NameHolder, NodeId};
 
 /// Why a child was not started.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
@@ -123,20 +123,11 @@ pub enum StartChildError {
     NoQuorum {
         /// The number of members or voters that are up.
         up: usize,
-        /// The total number of members or voters. With [`Quorum::Static`](crate::Quorum::Static),
-        /// this field is instead the number of members that must be up.
+        /// The total number of members or voters.
         of: usize,
         /// The id of the child, if the start request was accepted despite the missing quorum. The
         /// child starts once there is a quorum. Wait for the child, or terminate it by its id.
         child: Option<ChildId>,
-    },
-    /// Children cannot hold names in this registry, because the registry's [`Mode`](crate::Mode)
-    /// can take a name away from a running process. Nothing was started. Choose a registry with
-    /// the default mode.
-    #[error("children cannot hold names of registry {registry:?}, because of its mode")]
-    NameNotAllowed {
-        /// The registry.
-        registry: Scope,
     },
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]

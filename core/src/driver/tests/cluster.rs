@@ -20,8 +20,8 @@ use crate::messages::{CallInfo, RouterInput, RouterOutput};
 use crate::node::{Node, TimerKind};
 use crate::spec::{Precedence, Voters, Weight};
 use crate::types::{
-    Address, Blob, Incarnation, Labels, MemberId, Name, NodeId, ProcessId, Role, Scope, Stamp,
-    Time, WallTime,
+    Address, Blob, Incarnation, Labels, MemberId, Name, NodeId, ProcessId, Role, Scope, Time,
+    WallTime,
 };
 use crate::wire::entry::{Entry as _, Key, MemberEntry, Presence};
 use crate::wire::message::{Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message};
@@ -328,7 +328,6 @@ impl Cluster {
             strategies: Vec::new(),
             weight: Weight::DEFAULT,
             can_lease: false,
-            joined: Stamp::default(),
         };
         entry.encode()
     }

@@ -287,27 +287,27 @@ fn down_member_does_not_keep_a_journal_full_of_end_records() {
 fn restore_that_does_not_fit_names_the_required_setting() {
     let mut c = Cluster::new(|_| ());
     (0..6).for_each(|key| c.write_spec(&format!("{key}"), ChildSpec::new("other", bytes(200_000))));
-    let export = c.node("a").export();
-    for has_store in [false, true] {
-        let start = |journal_bytes_max| {
-            let config = Config::new(id("c"), Address::new("c").unwrap());
-            let restore = if has_store { Default::default() } else { export.clone() };
-            let config = Config { journal_bytes_max, has_store, restore, ..config };
-            let mut node = Node::new(config, 1, Time::ZERO);
-            for (key, entry) in export.children.iter().filter(|_| has_store).cloned() {
-                let value = crate::api::StoredValue { entry, state: Blob::default() };
-                node.handle(Time::ZERO, Input::Load { key, value });
-            }
-            node.handle(Time::ZERO, Input::Flush);
-            let outputs: Vec<Output> = core::iter::from_fn(|| node.poll_output()).collect();
-            (node.children().count(), outputs)
-        };
-        let (children, outputs) = start(LIMIT);
-        let Some(&Output::Exit(ExitReason::RestoreTooLarge { bytes, max: LIMIT })) =
-            outputs.iter().find(|output| matches!(output, Output::Exit(_) | Output::Store { .. }))
-        else {
-            panic!("the node must stop before it changes its store")
-        };
-        assert_eq!((children, start(bytes).0), (0, 6));
-    }
+    let entries = c.journal.entries_after(0).filter(|(_, key, _)| Key::is_shared_key(key));
+    let records: Vec<(Blob, Blob)> = entries
+        .filter_map(|(_, key, written)| Some((key.clone(), written.value()?.clone())))
+        .collect();
+    let start = |journal_bytes_max| {
+        let config = Config::new(id("c"), Address::new("c").unwrap());
+        let config = Config { journal_bytes_max, has_store: true, ..config };
+        let mut node = Node::new(config, 1, Time::ZERO);
+        for (key, entry) in records.iter().cloned() {
+            let value = crate::api::StoredValue { entry, state: Blob::default() };
+            node.handle(Time::ZERO, Input::Load { key, value });
+        }
+        node.handle(Time::ZERO, Input::Flush);
+        let outputs: Vec<Output> = core::iter::from_fn(|| node.poll_output()).collect();
+        (node.children().count(), outputs)
+    };
+    let (children, outputs) = start(LIMIT);
+    let Some(&Output::Exit(ExitReason::RestoreTooLarge { bytes, max: LIMIT })) =
+        outputs.iter().find(|output| matches!(output, Output::Exit(_) | Output::Store { .. }))
+    else {
+        panic!("the node must stop before it changes its store")
+    };
+    assert_eq!((children, start(bytes).0), (0, 6));
 }

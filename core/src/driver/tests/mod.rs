@@ -129,7 +129,7 @@ fn heartbeat(of: &MemberId, counter: u64, silent_ms: u64, link: Link) -> Message
 fn name_entry(number: u64, stamp: u64, value: Blob) -> NameEntry {
     let stamp = Stamp::from_u64(stamp);
     let rank_inputs = RankInputs::unsupervised(number, stamp, Precedence::default());
-    NameEntry { rank_inputs, granted: None, value }
+    NameEntry { rank_inputs, value }
 }
 
 fn child(key: &str) -> ChildId {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::api::Config;
-use crate::quorum::{Domain, Mode};
+use crate::quorum::Mode;
 use crate::spec::{Budget, Voters};
 use crate::types::{Address, Scope};
 use crate::wire::entry::ClaimEntry;
@@ -85,19 +85,20 @@ const CHILDREN: &[Row] = &[
     }),
 ];
 
-/// Starts a cluster with `voter` as its only voter. Names in the registry `locks` require a lease.
+/// Starts a cluster with `voter` as its only voter. Children of the supervisor `locks` require a
+/// lease.
 fn with_voter(voter: &str) -> Cluster {
     Cluster::new(|config| {
         config.voters = Some(Voters { epoch: 2, ..Voters::new([id(voter)]) });
-        config.modes.insert(Domain::Registry(Scope::named("locks")), Mode::Exclusive);
+        config.modes.insert(Scope::named("locks"), Mode::Exclusive);
     })
 }
 
 /// Sends node `a` a forged lease grant, modified by `change`. Returns whether `a` gets the lease.
 fn is_granted(c: &mut Cluster, change: fn(&mut LeaseReply)) -> bool {
-    let (process, value, replicas) = (c.cart.clone(), bytes(0), Replicas::One);
-    let (scope, name) = (Scope::named("locks"), name("lock"));
-    let request_id = c.submit("a", Command::Register { scope, name, process, value, replicas });
+    let needs = vec![crate::spec::Requirement::Node(id("a"))];
+    let spec = ChildSpec { needs, ..ChildSpec::new("cart", bytes(0)) };
+    let request_id = c.submit("a", Command::Start { scope: Scope::named("locks"), spec });
     c.settle();
     for attempt in 1..100 {
         let (session, have, refused) = (c.a.key(), c.copy(&c.a).head(), vec![]);
@@ -114,7 +115,7 @@ fn is_granted(c: &mut Cluster, change: fn(&mut LeaseReply)) -> bool {
         change(&mut reply);
         c.send(Message::LeaseReply(reply));
     }
-    matches!(c.reply(request_id), Reply::Write(Ok(_)))
+    matches!(c.reply(request_id), Reply::Start(Ok(_)))
 }
 
 const LEASES: &[Row] = &[
@@ -133,8 +134,10 @@ const LEASES: &[Row] = &[
         *c = with_voter("a");
         c.run_for(4 * SECOND);
         assert!(is_granted(c, |reply| reply.epoch = 0));
-        let key = Key::Name(Scope::named("locks"), name("lock"));
-        let mut claim = NameEntry { granted: Some(false), ..name_entry(1, 1, bytes(0)) };
+        let (locks, child, before) = c.node("a").children().next().expect("the child runs");
+        let key = Key::Claim(locks, child);
+        let mut claim = ClaimEntry::decode(c.copy(&c.a).get(&key.encode()).unwrap()).unwrap();
+        claim.running = false;
         claim.rank_inputs.ballot = Some(u64::MAX);
         c.write(&key, claim.encode());
         c.journal.delete(&key.encode(), 0);
@@ -142,7 +145,8 @@ const LEASES: &[Row] = &[
         c.write(&key, claim.encode());
         c.send(Message::LeaseRequest(LeaseRequest { epoch: 2, attempt: 1 }));
         let refuses = |of: &Message| matches!(of, Message::LeaseReply(of) if of.refused.len() == 1);
-        assert_eq!((c.received(refuses), c.holder("lock")), (1, Some(c.cart.clone())));
+        assert_eq!(c.received(refuses), 1);
+        assert_eq!(c.node("a").children().next(), Some((locks, child, before)));
     }),
     ("Q-12", "a grant with impossible parts", Bounded, |c| {
         *c = with_voter("x");
@@ -175,7 +179,7 @@ const SETTINGS: &[Row] = &[
     }),
     ("A-6", "intervals and limits of zero", Fails("Zero"), |c| {
         check(c, |config| config.heartbeat_interval = Duration::ZERO);
-        check(c, |config| config.digest_interval = Duration::ZERO);
+        check(c, |config| config.tuning.digest_interval = Duration::ZERO);
         check(c, |config| config.backoff_min = Duration::ZERO);
         check(c, |config| config.journal_bytes_max = 0);
     }),
@@ -186,7 +190,7 @@ const SETTINGS: &[Row] = &[
     }),
     ("A-6", "endless intervals", Bounded, |c| {
         *c = Cluster::new(|config| {
-            (config.digest_interval, config.forget_after) = (Duration::MAX, Duration::MAX);
+            (config.tuning.digest_interval, config.forget_after) = (Duration::MAX, Duration::MAX);
             (config.backoff_min, config.backoff_max) = (Duration::MAX, Duration::MAX);
         });
         c.write_spec("job", ChildSpec::new("crash", ""));

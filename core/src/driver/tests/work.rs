@@ -6,9 +6,9 @@ use alloc::collections::BTreeSet;
 use super::*;
 use crate::api::Config;
 use crate::placement::Ring;
-use crate::quorum::{Domain, Mode};
+use crate::quorum::Mode;
 use crate::spec::Weight;
-use crate::types::{Address, NodeId, Scope};
+use crate::types::{Address, NodeId};
 use crate::wire::entry::{ClaimEntry, GivenUpEntry, HandoverEntry, MemberEntry};
 
 /// Writes all `entries` to the attacker's journal, and sends them in as few deltas as possible.
@@ -83,7 +83,7 @@ const CROWDS: &[Row] = &[
         c.reincarnate();
         c.run_for(2 * SECOND);
         assert!(1_000 < c.copy(&c.a).len(), "{}", c.copy(&c.a).len());
-        assert_eq!(c.node("a").export().metadata, [(scope(), name("color"), value(5_000))]);
+        assert!(c.node("a").metadata().eq([((scope(), name("color")), value(5_000))]));
     }),
     ("M-11", "a member list of 2,000 nodes, without the victim", Bounded, |c| {
         let listed: BTreeSet<NodeId> = invented(2_000).collect();
@@ -111,25 +111,18 @@ fn write_and_delete(c: &mut Cluster, key: &Key, value: Blob) {
     c.write(&Key::Assigned(scope(), child("none")), bytes(0));
 }
 
-/// Starts a cluster in which the names or children of `domain` need leases. Node `b` requests the
-/// lease for only one child at a time.
-fn with_leases(domain: Domain) -> Cluster {
+/// Starts a cluster in which children need leases. Node `b` requests the lease for only one child
+/// at a time.
+fn with_leases() -> Cluster {
     Cluster::new(|config| {
-        config.modes.insert(domain, Mode::Exclusive);
-        config.starts_at_once = if config.id == id("b") { 1 } else { 1_000 };
+        config.modes.insert(scope(), Mode::Exclusive);
+        config.tuning.starts_at_once = if config.id == id("b") { 1 } else { 1_000 };
     })
 }
 
 const CHURN: &[Row] = &[
-    ("R-5", "ever new names that need a lease", Bounded, |c| {
-        *c = with_leases(Domain::Registry(Scope::named("locks")));
-        assert_no_leak(c, |c, number| {
-            let key = Key::Name(Scope::named("locks"), name(&format!("{number}")));
-            write_and_delete(c, &key, name_entry(1, 1, bytes(0)).encode());
-        });
-    }),
     ("R-5", "ever new children that another member does not claim", Bounded, |c| {
-        *c = with_leases(Domain::Supervisor(scope()));
+        *c = with_leases();
         let ring: Ring = ["a", "b"].map(|node| (id(node), Weight::DEFAULT)).into_iter().collect();
         let placement_key = (1..).map(bytes).find(|key| ring.owner(key) == Some(&id("b")));
         let spec = ChildSpec { placement_key, ..ChildSpec::new("cart", "") };

@@ -287,7 +287,6 @@ impl TestCluster {
             strategies: Vec::new(),
             weight: Weight::DEFAULT,
             can_lease: false,
-            joined: Stamp::default(),
         };
         machine.entries.insert(own.clone(), entry.clone());
         machine.membership.at(now).handle_member(&own, Some(entry));

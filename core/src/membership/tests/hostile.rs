@@ -119,7 +119,6 @@ fn shared_address_takes_no_member_down() {
             strategies: Vec::new(),
             weight: crate::spec::Weight::DEFAULT,
             can_lease: false,
-            joined: crate::types::Stamp::default(),
         };
         let (now, four) = (cluster.now, cluster.member_id(4));
         for number in 1..=2 {

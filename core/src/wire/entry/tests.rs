@@ -47,7 +47,6 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         strategies: vec!["near".into()],
         weight: Weight::DEFAULT,
         can_lease: false,
-        joined: STAMP,
     };
     let rank_inputs = RankInputs {
         origin: Some(Origin { stamp: STAMP, id: CHILD }),
@@ -71,7 +70,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
     vec![
         sample(Key::Member, member),
         sample(Key::Group(scope(), name(), 4), value.clone()),
-        sample(Key::Name(scope(), name()), NameEntry { rank_inputs, granted: Some(true), value }),
+        sample(Key::Name(scope(), name()), NameEntry { rank_inputs, value }),
         sample(Key::Claim(scope(), CHILD), claim),
         sample(Key::Merged(MemberKey(9), 4), MergedEntry { winner: 1, round: 2 }),
         sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: node() }),
@@ -188,7 +187,6 @@ fn name_entry_is_small() {
             Stamp::first_of(WallTime::from_millis(1_800_000_000_000)),
             Precedence::default(),
         ),
-        granted: None,
         value: Blob::default(),
     };
     let key = Key::Name(Scope::named("default"), Name::new("cart/7").unwrap()).encode();

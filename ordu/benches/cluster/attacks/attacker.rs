@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use ordu::{Address, Blob, NodeId, Secret, Transport};
 use ordu_core::crdt::{Delta, DeltaLimits, Journal, Write};
-use ordu_core::message::{
+use ordu_core::placement::Requirement;
+use ordu_core::transport::TransportEvent;
+use ordu_core::wire::message::{
     Digest, DigestRow, Envelope, Excluded, Heartbeat, HeartbeatRow, Hello, Link, Message, Probe,
     Welcome,
 };
-use ordu_core::placement::Requirement;
-use ordu_core::transport::TransportEvent;
 use ordu_core::wire::{decode_frame, encode, encode_frame};
 use ordu_core::{ChildId, ChildSpec, Incarnation, MemberId, Origin, Scope, Stamp};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};

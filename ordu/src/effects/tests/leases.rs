@@ -162,30 +162,3 @@ async fn process_receives_its_fencing_token() {
     }
     assert_eq!(*TOKENS.lock().unwrap(), [Some(FencingToken::from_u64(77)), None]);
 }
-
-/// Simulates a pause of the program: the node renewed the lease in time, but the lease expired
-/// before the renewal was carried out.
-#[tokio::test(start_paused = true)]
-async fn late_name_renewal_stops_the_process() {
-    let mut harness = Harness::new();
-    harness.effects.conflict_grace = Duration::from_secs(1);
-    harness.started().await;
-    let (scope, name) = (Scope::named("locks"), Name::new("ledger").unwrap());
-    let lease = Some(Lease { token: FencingToken::from_u64(7), until: harness.now() + LEASE });
-    harness.handle_output(Output::Hold { number: 1, scope, name, lease });
-    harness.advance(LEASE / 2).await;
-    harness.renew(&[]);
-    harness.advance(LEASE / 2).await;
-    harness.renew(&[]);
-    assert!(harness.test_node.mails.try_recv().is_none(), "both renewals were in time");
-
-    harness.advance(2 * LEASE).await;
-    harness.renew(&[]);
-    harness.advance(LEASE).await;
-    let mail = harness.test_node.mails.try_recv();
-    let Some(Mail::Input(Input::Process { number: 1, event })) = mail else {
-        panic!("the process was not told to stop")
-    };
-    assert_eq!(event, ProcessEvent::Stopped { state: state(0), is_state_lost: false });
-    harness.assert_silent().await;
-}

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use ordu_core::CallFailure;
 use ordu_core::Time;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
-use ordu_core::message::CallFailure;
 use ordu_core::messages::RemoteCall;
 use ordu_core::wire::encode_onto;
 use serde::Serialize;

@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 
 use futures_util::future::OptionFuture;
 use ordu_core::transport::{BoxFuture, Runtime};
-use ordu_core::{Name, Scope, StopReason, Time};
+use ordu_core::{StopReason, Time};
 use tokio::select;
 
 use crate::locks::{lock, read};
@@ -65,7 +65,7 @@ impl InstanceState {
 
     /// Returns whether a running process has a deadline or a lease.
     pub(super) fn has_limit(&self) -> bool {
-        [self.stop_by, self.lease.0, self.name_lease.0].iter().any(Option::is_some)
+        self.stop_by.is_some() || self.lease.0.is_some()
     }
 
     /// Returns when the process must have started or stopped. Ignores the lease under which the
@@ -76,23 +76,8 @@ impl InstanceState {
             // A process that is told to stop during its start is dropped at once, because it has no
             // state to save.
             ProcessPhase::Starting | ProcessPhase::Ended => Some(Time::ZERO),
-            ProcessPhase::Running => {
-                let name_expiry = self.name_lease.0.filter(|_| self.drops_on_name_expiry);
-                self.stop_by.into_iter().chain(name_expiry).min()
-            }
+            ProcessPhase::Running => self.stop_by,
         }
-    }
-
-    /// Tells the process to stop if a lease on one of its names has expired. Returns whether this
-    /// request to stop is new. The node later sets the end of the grace period by
-    /// [`Instance::stop`].
-    fn check_names(&mut self, runtime: &dyn Runtime) -> bool {
-        let must_stop = self.stop_by.is_none() && self.name_lease.has_passed(runtime);
-        if must_stop {
-            self.stop_by = Some(Time::from_micros(u64::MAX));
-            self.stop = Some(StopReason::NameLeaseExpired);
-        }
-        must_stop
     }
 }
 
@@ -100,35 +85,8 @@ impl InstanceState {
 /// these times:
 ///
 /// * the deadline for the start of the process, or the end of its grace period;
-/// * the expiry of the lease under which the process runs;
-/// * the expiry of a lease on a name, if the process was already told to stop for another reason.
+/// * the expiry of the lease under which the process runs.
 impl Instance {
-    /// Records that the process holds `name` under a lease that expires at `until`. With `None`,
-    /// the process no longer holds the name.
-    pub(crate) fn hold_name(&self, name: (Scope, Name), until: Option<Time>) {
-        let mut state = lock(&self.state);
-        if let Some(until) = until {
-            state.leased_names.insert(name);
-            let first = state.name_lease.0.map_or(until, |earlier| earlier.min(until));
-            state.name_lease = Expiry(Some(first));
-            self.is_limited.store(true, Ordering::Release);
-        } else {
-            state.leased_names.remove(&name);
-            // An expired lease stays expired, even if the process no longer holds the name.
-            if state.leased_names.is_empty() && state.name_lease != Expiry::PASSED {
-                state.name_lease = Expiry(None);
-            }
-        }
-        drop(state);
-        self.deadline_changed.notify_waiters();
-    }
-
-    /// Extends the leases on the names of the process to `ends_at`. Returns `false` if one of these
-    /// leases has expired.
-    pub(crate) fn renew_names(&self, ends_at: Time) -> bool {
-        lock(&self.state).name_lease.extend(ends_at, self.runtime())
-    }
-
     /// Extends the lease to `ends_at`, unless it already lasts longer. Returns `false` if the lease
     /// has expired.
     pub(crate) fn renew(&self, ends_at: Time) -> bool {
@@ -149,9 +107,6 @@ impl Instance {
 
     /// Begins a poll, which lasts until the returned value is dropped. Returns `None` if the
     /// process must not be polled any more.
-    ///
-    /// If a lease on a name of the process has expired, tells the process to stop and wakes it. The
-    /// process receives this request before any message, even after a pause of the whole program.
     pub(crate) fn begin_poll(&self) -> Option<RwLockReadGuard<'_, ()>> {
         let mut state = lock(&self.state);
         if let Some(told_at) = state.told_at.take() {
@@ -160,11 +115,7 @@ impl Instance {
         if state.is_closed(self.runtime()) {
             return None;
         }
-        let active_poll = read(&self.polls);
-        if state.check_names(self.runtime()) {
-            self.notify(state);
-        }
-        Some(active_poll)
+        Some(read(&self.polls))
     }
 
     /// Waits until the process must not be polled any more.
@@ -468,33 +419,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn process_without_limit_can_still_be_stopped() {
         let runtime = test_runtime();
-        let name = (Scope::named("shop"), Name::new("cart").unwrap());
-        for holds_name in [false, true] {
-            let instance = starting(&runtime, HOUR, None);
-            let (body, wake) = (Arc::clone(&instance), Arc::new(Notify::new()));
-            let woken = Arc::clone(&wake);
-            let body: BoxFuture<()> = Box::pin(async move {
-                woken.notified().await;
-                body.report_started().await;
-                pending().await
-            });
-            let waiting = spawn_guarded(&instance, body);
-            tokio::task::yield_now().await;
-            if holds_name {
-                // The guard is notified of this name, and next polled after the name is released.
-                instance.hold_name(name.clone(), Some(runtime.now() + HOUR));
-                instance.hold_name(name.clone(), None);
-            }
-            wake.notify_one();
-            tokio::task::yield_now().await;
-            assert!(!instance.is_limited.load(Ordering::SeqCst));
+        let instance = starting(&runtime, HOUR, None);
+        let (body, wake) = (Arc::clone(&instance), Arc::new(Notify::new()));
+        let woken = Arc::clone(&wake);
+        let body: BoxFuture<()> = Box::pin(async move {
+            woken.notified().await;
+            body.report_started().await;
+            pending().await
+        });
+        let waiting = spawn_guarded(&instance, body);
+        tokio::task::yield_now().await;
+        wake.notify_one();
+        tokio::task::yield_now().await;
+        assert!(!instance.is_limited.load(Ordering::SeqCst));
 
-            let begin = runtime.now();
-            instance.stop(StopReason::Terminated, begin + Duration::from_secs(1));
-            let ended = tokio::time::timeout(HOUR, waiting).await;
-            assert_eq!(ended.expect("the guard notices the deadline").unwrap(), None);
-            assert!(runtime.now().since(begin) < Duration::from_secs(2));
-        }
+        let begin = runtime.now();
+        instance.stop(StopReason::Terminated, begin + Duration::from_secs(1));
+        let ended = tokio::time::timeout(HOUR, waiting).await;
+        assert_eq!(ended.expect("the guard notices the deadline").unwrap(), None);
+        assert!(runtime.now().since(begin) < Duration::from_secs(2));
     }
 
     /// A task of the process can still block within a poll, which the watchdog must detect.

@@ -6,8 +6,8 @@
 use std::iter::once;
 
 use ordu_core::Blob;
+use ordu_core::CallFailure;
 use ordu_core::limits::STATE_BYTES_MAX;
-use ordu_core::message::CallFailure;
 use ordu_core::wire::{decode_state, encode_onto};
 
 use crate::kind::Kind;

@@ -39,10 +39,6 @@ fn running(messages_max: usize) -> Arc<Instance> {
     instance
 }
 
-fn ledger() -> (Scope, Name) {
-    (Scope::named("locks"), Name::new("ledger").unwrap())
-}
-
 #[tokio::test]
 async fn full_inbox_refuses_messages_until_one_is_taken() {
     let instance = running(3);
@@ -94,53 +90,6 @@ async fn process_stopped_during_start_has_grace_period() {
     assert!((5_000..5_100).contains(&took.as_millis()), "after {took:?}");
 }
 
-/// A process learns that it has lost a name before its next message, even if its node has not
-/// noticed the loss yet.
-#[tokio::test(start_paused = true)]
-async fn name_loss_is_received_before_messages() {
-    let instance = running(3);
-    let after = |seconds| instance.runtime().now() + Duration::from_secs(seconds);
-    let guarded_next = || {
-        let polled = Arc::clone(&instance);
-        instance.guarded(Box::pin(async move { next(&polled).await }))
-    };
-    instance.hold_name(ledger(), Some(after(5)));
-    tokio::time::advance(Duration::from_secs(4)).await;
-    instance.renew_names(after(5));
-    tokio::time::advance(Duration::from_secs(4)).await;
-    deliver(&instance, 1).unwrap();
-    assert_eq!(guarded_next().await, Some(Ok(Next::Message(1))), "the lease was renewed in time");
-
-    deliver(&instance, 2).unwrap();
-    tokio::time::advance(Duration::from_secs(1)).await;
-    instance.renew_names(after(5));
-    assert_eq!(guarded_next().await, Some(Ok(Next::Stop(StopReason::NameLeaseExpired))));
-
-    // The request of the node sets the grace period. The process receives only one request to stop.
-    instance.stop(StopReason::NameLeaseExpired, after(1));
-    assert_eq!(guarded_next().await, Some(Ok(Next::Message(2))));
-    assert_eq!(guarded_next().await, None, "the grace period has ended");
-}
-
-/// A process that was told to stop is dropped when a lease on its names expires, even within its
-/// grace period.
-#[tokio::test(start_paused = true)]
-async fn name_loss_ends_the_grace_period() {
-    let instance = running(3);
-    let (begin, lease) = (instance.runtime().now(), Duration::from_secs(5));
-    instance.hold_name(ledger(), Some(begin + lease));
-    instance.stop(StopReason::Terminated, begin + Duration::from_secs(60));
-    assert_eq!(next(&instance).await, Next::Stop(StopReason::Terminated));
-    let polled = Arc::clone(&instance);
-    let dropped = tokio::spawn(async move { polled.guarded(Box::pin(pending::<()>())).await });
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert!(instance.renew_names(instance.runtime().now() + lease));
-
-    assert_eq!(dropped.await.unwrap(), None);
-    let took = instance.runtime().now().since(begin);
-    assert!((9_000..9_100).contains(&took.as_millis()), "after {took:?}");
-}
-
 #[tokio::test(start_paused = true)]
 async fn new_message_wakes_the_process() {
     let instance = running(3);
@@ -183,11 +132,7 @@ fn dropped_waits_do_not_block_the_inbox() {
 /// Another process may have taken over the child or the name.
 #[tokio::test]
 async fn process_that_was_replaced_receives_no_new_messages() {
-    for (reason, is_open) in [
-        (StopReason::Terminated, true),
-        (StopReason::NameLeaseExpired, false),
-        (StopReason::NoQuorum, false),
-    ] {
+    for (reason, is_open) in [(StopReason::Terminated, true), (StopReason::NoQuorum, false)] {
         let instance = running(3);
         deliver(&instance, 1).unwrap();
         instance.stop(reason.clone(), instance.runtime().now() + Duration::from_secs(60));

@@ -14,7 +14,7 @@ mod l18_nodes_agree_on_quorum;
 
 use std::collections::BTreeSet;
 
-use ordu_core::{ChildId, Domain, NodeId, ProcessId};
+use ordu_core::{ChildId, NodeId, ProcessId};
 
 use crate::World;
 use crate::host::Host;
@@ -66,7 +66,7 @@ impl Core {
     /// the voters, or a quorum by the view of the nodes.
     pub(crate) fn may_run(&self, world: &World) -> bool {
         let Some(config) = self.first().map(|host| &world.hosts[&host].config) else { return true };
-        let children = Domain::Supervisor(scope());
+        let children = scope();
         let mode = config.modes.get(&children).copied().unwrap_or_default();
         if mode.quorum().is_some() {
             let judge = |host| Some(world.node(host)?.quorum_of(children).may_run);

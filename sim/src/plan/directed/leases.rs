@@ -8,8 +8,8 @@ use crate::plan::directed::Script;
 use crate::plan::tuning::Leases;
 use crate::topology::Topology;
 
-/// A name that processes hold under a lease.
-const LOCK: &str = "lock-0";
+/// The name of the child that all nodes start.
+const CONTENDED: &str = "name-1";
 
 /// Sets up voters, clocks that differ as much as the configuration allows, and children under
 /// leases.
@@ -151,14 +151,14 @@ pub(super) fn hoarded_leases(script: &mut Script<'_>) {
     script.wait_until_detected();
 }
 
-/// The holder of a name is partitioned or frozen, while the other nodes request the name
-/// repeatedly. In some runs one of these restarts, too.
+/// A node starts a named child, and is partitioned or frozen, while the other nodes start that
+/// child repeatedly. In some runs one of these restarts, too.
 pub(super) fn contended_names(script: &mut Script<'_>) {
     set_up_leases(script);
     for _ in 0..2 {
         let hosts = script.shuffled();
         let (holder, others) = (hosts[0], hosts[1..].to_vec());
-        script.spawn(holder, LOCK);
+        script.start(holder, Some(CONTENDED));
         script.wait_within((300, 1_500));
         let shape = match script.random.below(3) {
             0 => Some(Topology::OneWay { from: vec![holder], to: others.clone() }),
@@ -171,13 +171,11 @@ pub(super) fn contended_names(script: &mut Script<'_>) {
             restart_in_turn(script, &others[..1], 100);
         }
         for &host in others.iter().chain(&others) {
-            script.spawn(host, LOCK);
+            script.start(host, Some(CONTENDED));
             script.wait_within((10, 1_200));
         }
         script.fault(shape.map_or(Fault::Thaw(holder), Fault::Restore));
         script.wait_within((500, 6_000));
-        let host = script.any_host();
-        script.unregister(host, LOCK);
     }
     script.wait_until_detected();
 }

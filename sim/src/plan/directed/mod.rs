@@ -87,8 +87,7 @@ pub enum Aim {
     SplitVotes,
     /// The network delivers lease requests and replies again much later.
     HoardedLeases,
-    /// The holder of a leased name is partitioned or frozen, while others request the name
-    /// repeatedly.
+    /// All nodes start one named child under leases, while one of them is partitioned or frozen.
     ContendedNames,
 }
 
@@ -213,7 +212,7 @@ impl Aim {
             Self::BounceVoters => "S19, S20, L7: most voters restart at once",
             Self::SplitVotes => "S19, L7: several sides reach a majority, or none does",
             Self::HoardedLeases => "S19: old lease requests and replies arrive again",
-            Self::ContendedNames => "S41, S42: others request names of an unreachable holder",
+            Self::ContendedNames => "S19: all nodes start one named child, and one is cut off",
         }
     }
 }

@@ -10,7 +10,7 @@ use ordu_console::model::{
     Action, ApiError, Control, ErrorCode, File, Severity, Snapshot, SourceKind,
 };
 use ordu_core::placement::{Cordon, Rebalance};
-use ordu_core::{ChildId, Command, Config, Domain, Node, Time, VoterStore, Voters};
+use ordu_core::{ChildId, Command, Config, Node, Time, VoterStore, Voters};
 use ordu_sim::{Host, N1, World, hex, named, scope};
 
 use crate::console::script::{Damage, Deed, PlayScript, STEPS_MAX, TIME_MAX_MS, invalid};
@@ -67,7 +67,7 @@ impl Take {
         let (taps, mode, voters) = (Taps::default(), script.mode, script.voters());
         let configure = move |_, config: &mut Config| {
             config.rebalance = Rebalance::ACTIVE;
-            config.modes.insert(Domain::Supervisor(scope()), mode);
+            config.modes.insert(scope(), mode);
             if mode.is_exclusive() {
                 config.voters = Some(Voters::new((1..=voters).map(|n| Host::new(n).id())));
                 config.voter_store = VoterStore::Empty;

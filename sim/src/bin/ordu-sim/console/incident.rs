@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use ordu_console::Timeline;
 use ordu_console::model::{ApiError, ErrorCode, File, Severity, Snapshot, SourceKind};
 use ordu_core::flight::Dump;
-use ordu_core::{Domain, Node, NodeId};
+use ordu_core::{Node, NodeId};
 
 use crate::console::inference::{Evidence, infer};
 use crate::console::script::{PlayScript, STEPS_MAX};
@@ -64,9 +64,9 @@ impl Incident {
         Ok(incident)
     }
 
-    /// Returns whether a dump shows a mode, a child or a name of `domain`.
-    pub(super) fn mentions(&self, domain: Domain) -> bool {
-        self.tapes.iter().any(|tape| tape.domains.contains(&domain))
+    /// Returns whether a dump shows a mode, a child or a name of `scope`.
+    pub(super) fn mentions(&self, scope: super::tape::ScopeUse) -> bool {
+        self.tapes.iter().any(|tape| tape.scopes.contains(&scope))
     }
 
     /// Returns the last tape of the observer that has begun by `time`, or else its first one.
@@ -176,7 +176,7 @@ impl Stage for Incident {
         let conflict = evidence.iter().find_map(|evidence| evidence.conflict);
         let supervisor = conflict.or_else(|| last.children().next().map(|(scope, ..)| scope));
         let config = &tape.dump.config;
-        let mode = supervisor.and_then(|scope| config.modes.get(&Domain::Supervisor(scope)));
+        let mode = supervisor.and_then(|scope| config.modes.get(&scope));
         let script = PlayScript {
             seed: 1,
             nodes: nodes.len() as u16,

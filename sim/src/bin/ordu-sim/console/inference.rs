@@ -3,7 +3,7 @@
 //! Members send heartbeats on all links, so each silence has a cause. The causes are tried in this
 //! order: a node froze, restarted, left or died; else the link was cut. Times are milliseconds.
 
-use ordu_core::message::ClaimKey;
+use ordu_core::ClaimKey;
 use ordu_core::{
     Config, Event, Incarnation, Input, MemberStatus, MemberView, Node, NodeId, Output, Scope,
     ViewChange,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use ordu_console::Console;
 use ordu_console::convert::ScopeNames;
-use ordu_core::{Domain, Scope};
+use ordu_core::Scope;
 
 use crate::args::Args;
 use crate::console::game::Game;
@@ -39,9 +39,9 @@ pub(crate) fn play(args: &Args) -> Outcome {
 /// Serves the replay of the dumps in `files` until the process ends.
 pub(crate) fn open(args: &Args, files: &[PathBuf]) -> Outcome {
     let incident = Incident::load(files)?;
-    let checked = |what: &str, names: &[String], domain: fn(Scope) -> Domain| {
+    let checked = |what: &str, names: &[String], used_as: fn(Scope) -> tape::ScopeUse| {
         let is_unknown =
-            |name: &&String| *name != "default" && !incident.mentions(domain(Scope::named(name)));
+            |name: &&String| *name != "default" && !incident.mentions(used_as(Scope::named(name)));
         match names.iter().find(is_unknown) {
             Some(name) => Err(CommandError::Page(format!(
                 "no dump contains the {what} {name:?}; correct or omit --{what}"
@@ -49,8 +49,8 @@ pub(crate) fn open(args: &Args, files: &[PathBuf]) -> Outcome {
             None => Ok([names, &["default".to_owned()]].concat()),
         }
     };
-    let supervisors = checked("supervisor", &args.page.supervisors, Domain::Supervisor)?;
-    let registries = checked("registry", &args.page.registries, Domain::Registry)?;
+    let supervisors = checked("supervisor", &args.page.supervisors, tape::ScopeUse::Supervisor)?;
+    let registries = checked("registry", &args.page.registries, tape::ScopeUse::Registry)?;
     serve(args, Player::new(Box::new(incident), ScopeNames::new(supervisors, registries), true))
 }
 

@@ -17,7 +17,7 @@ pub(super) const TIME_MAX_MS: u64 = 30 * 60_000;
 
 const MODES: [(&str, Mode); 3] = [
     ("eventual", Mode::Eventual),
-    ("minority", Mode::Stopping(Quorum::KeepMajority)),
+    ("minority", Mode::Stopping(Quorum::Uniform)),
     ("exclusive", Mode::Exclusive),
 ];
 

@@ -6,7 +6,7 @@ use std::iter;
 
 use ordu_console::Timeline;
 use ordu_core::flight::{Dump, ReplayError};
-use ordu_core::{ConfigError, Domain, Input, Node, Output, Time, ViewChange};
+use ordu_core::{ConfigError, Input, Node, Output, Scope, Time, ViewChange};
 
 use crate::console::inference::Evidence;
 use crate::console::stage::caught;
@@ -22,9 +22,16 @@ pub(super) struct Tape {
     checkpoints: Vec<Checkpoint>,
     pub(super) evidence: Evidence,
     /// The supervisors and registries that have a mode, a child or a name at any time.
-    pub(super) domains: BTreeSet<Domain>,
+    pub(super) scopes: BTreeSet<ScopeUse>,
     /// The message of the panic at which the dump ends. Its input is not in `inputs`.
     pub(super) panic: Option<String>,
+}
+
+/// A supervisor or a registry. Both can have the same name.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum ScopeUse {
+    Supervisor(Scope),
+    Registry(Scope),
 }
 
 struct Checkpoint {
@@ -47,9 +54,10 @@ impl Tape {
         let mut inputs = on_wall_time(&dump).ok_or("the dump has no reading of the wall clock")?;
         let node = dump.initial_node().map_err(|error| reason(&error))?;
         let mut evidence = Evidence::new(&dump.config, &node, inputs[0].0);
-        let mut domains: BTreeSet<Domain> = dump.config.modes.keys().copied().collect();
-        domains.extend(node.children().map(|(scope, ..)| Domain::Supervisor(scope)));
-        domains.extend(node.names().map(|(scope, ..)| Domain::Registry(scope)));
+        let mut scopes: BTreeSet<ScopeUse> =
+            dump.config.modes.keys().copied().map(ScopeUse::Supervisor).collect();
+        scopes.extend(node.children().map(|(scope, ..)| ScopeUse::Supervisor(scope)));
+        scopes.extend(node.names().map(|(scope, ..)| ScopeUse::Registry(scope)));
         let mut cursor = Cursor { timeline: Timeline::starting_at(&node), node, done: 0 };
         let mut checkpoints = Vec::new();
         let replayed = caught(&mut || {
@@ -59,7 +67,7 @@ impl Tape {
                 for entry in part {
                     let outputs = cursor.handle(entry);
                     evidence.record(entry.0, &entry.2, &outputs);
-                    domains.extend(outputs.iter().filter_map(changed_domain));
+                    scopes.extend(outputs.iter().filter_map(changed_scope));
                 }
             }
         });
@@ -78,7 +86,7 @@ impl Tape {
         };
         inputs.truncate(cursor.done);
         evidence.finish();
-        Ok(Self { dump, inputs, checkpoints, evidence, domains, panic })
+        Ok(Self { dump, inputs, checkpoints, evidence, scopes, panic })
     }
 
     /// Returns the times of the first and the last input.
@@ -115,11 +123,11 @@ impl Cursor {
     }
 }
 
-fn changed_domain(output: &Output) -> Option<Domain> {
+fn changed_scope(output: &Output) -> Option<ScopeUse> {
     if let Output::View(ViewChange::Child { scope, .. }) = output {
-        Some(Domain::Supervisor(*scope))
+        Some(ScopeUse::Supervisor(*scope))
     } else if let Output::View(ViewChange::Name { scope, .. }) = output {
-        Some(Domain::Registry(*scope))
+        Some(ScopeUse::Registry(*scope))
     } else {
         None
     }

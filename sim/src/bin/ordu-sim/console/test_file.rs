@@ -83,7 +83,7 @@ fn body(script: &PlayScript, end: u64, incident: Option<&Circumstances<'_>>) -> 
 use std::time::Duration;
 
 use ordu_core::placement::{cordon};
-use ordu_core::{{ChildId, {command}Config, Domain, Mode, Quorum, VoterStore, Voters}};
+use ordu_core::{{ChildId, {command}Config, Mode, Quorum, VoterStore, Voters}};
 use ordu_sim::{{Host, World, named, scope}};
 
 // CHANGE THIS LINE to try another mode. In `Mode::Exclusive`, no child runs twice.
@@ -92,7 +92,7 @@ const MODE: Mode = Mode::{mode};
 {hosts}
 fn configure(_: Host, config: &mut Config) {{
 {timeouts}    config.rebalance = Rebalance::ACTIVE;
-    config.modes.insert(Domain::Supervisor(scope()), MODE);
+    config.modes.insert(scope(), MODE);
     if matches!(MODE, Mode::Exclusive | Mode::Stopping(Quorum::Voters)) {{
         config.voters = Some(Voters::new((1..={voters}).map(|number| Host::new(number).id())));
         config.voter_store = VoterStore::Empty;
