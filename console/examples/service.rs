@@ -23,40 +23,29 @@ use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs, io, iter};
 
-use ordu::{
-    ChildSpec, Context, Copies, DnsSeeds, FileStore, FlightRecorder, Node, NodeBuilder, Process,
-    StartError, State, SupervisorConfig,
-};
+use ordu::config::{DnsSeeds, FileStore, FlightRecorder};
+use ordu::{Copies, Node, NodeBuilder, SupervisorConfig};
 use ordu_console::Console;
+use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
-/// The number of items in a cart.
-struct Cart(u64);
+#[derive(Default, Serialize, Deserialize)]
+struct Cart {
+    items: u64,
+}
 
-impl Process for Cart {
-    const KIND: &'static str = "cart";
-    const COPIES: Option<Copies> = Some(Copies::BEFORE_EACH_REPLY);
-    type Args = ();
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(0))
+#[ordu::process(kind = "cart", copies = Copies::BEFORE_EACH_REPLY)]
+impl Cart {
+    fn add(&mut self, items: u64) -> u64 {
+        self.items += items;
+        self.items
     }
 
-    async fn handle(&mut self, items: u64, _: &mut Context<Self>) -> u64 {
-        self.0 += items;
-        self.0
-    }
-
-    fn state(&mut self) -> State<'_> {
-        State::new(&mut self.0)
-    }
-
-    fn inspect(&self) -> Option<String> {
-        Some(serde_json::json!({ "items": self.0 }).to_string())
+    #[ordu(inspect)]
+    fn show(&self) -> Option<String> {
+        serde_json::to_string(self).ok()
     }
 }
 
@@ -90,7 +79,7 @@ fn configure() -> Result<NodeBuilder> {
     let listen = address("SHOP_LISTEN", "127.0.0.1:4000")?;
     let mut builder = Node::builder(&name)
         .cluster("shop")
-        .kind::<Cart>()
+        .kind::<Cart>(())
         .listen(listen)
         .may_create_cluster(variable("SHOP_FIRST").is_none_or(|first| first == name));
     if let Some(host) = variable("SHOP_ADVERTISE") {
@@ -138,8 +127,8 @@ async fn fill_carts(node: Node) {
 }
 
 async fn add_item(node: &Node, name: &str) -> Result<u64> {
-    let cart = node.supervisor("default").ensure(name, ChildSpec::new::<Cart>(&())).await?;
-    Ok(cart.call(&1).await?)
+    let cart = node.supervisor("default").ensure::<Cart>(name, ()).await?;
+    Ok(cart.add(1).await?)
 }
 
 /// An empty variable counts as not set.

@@ -122,7 +122,6 @@ function results(query) {
         ${badge(child.state, child.node ? `on ${child.node}` : child.state)}
       </button>
     </li>`;
-  const names = state.names.filter((entry) => entry.child === null);
   return html`${title(count(total, "child", "children"), close)}
     <ul class="results">${first.map(row)}</ul>
     ${total > first.length ? html`<p class="quiet">These are the first ${first.length}.</p>` : ""}
@@ -131,9 +130,9 @@ function results(query) {
           <code>state:waiting</code>, <code>node:a</code> or <code>kind:cart</code>.</p>`
       : ""}
     ${table(
-      "Other registered names",
+      "Registered names",
       ["Name", "Node", "Process"],
-      names.map(({ name, node, process }) => [name, memberLink(node), process]),
+      state.names.map(({ name, node, process }) => [name, memberLink(node), process]),
     )}`;
 }
 

@@ -1,6 +1,6 @@
 //! The text format of Prometheus, version 0.0.4.
 
-use ordu::Metric;
+use ordu::inspect::Metric;
 
 pub(crate) fn text(metrics: &[Metric]) -> String {
     let mut text = String::new();

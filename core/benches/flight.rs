@@ -45,8 +45,7 @@ impl Probe for Recording {
 
 fn start_children(cluster: &mut Cluster, count: u64) {
     for number in 0..count {
-        let spec =
-            ChildSpec { name: Some((scope(), name(number))), ..ChildSpec::new("cart", "40") };
+        let spec = ChildSpec { name: Some(name(number)), ..ChildSpec::new("cart", "40") };
         cluster.request(number as usize % MEMBERS, Command::Start { scope: scope(), spec });
     }
     cluster.run_for(Duration::from_secs(5));

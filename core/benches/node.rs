@@ -106,7 +106,7 @@ fn name(prefix: &str, number: u64) -> Name {
 fn start_children(cluster: &mut Cluster) {
     let scope = Scope::named("default");
     for number in 0..CHILDREN {
-        let name = Some((scope, name("cart", number)));
+        let name = Some(name("cart", number));
         let spec = ChildSpec { name, ..ChildSpec::new("cart", Blob::default()) };
         cluster.request(0, Command::Start { scope, spec });
     }

@@ -1,6 +1,7 @@
 //! The claim index lists, for each child and each name, the processes that claim it. A process
 //! claims a child in order to run it, and a name in order to hold it. Claims of members that are
-//! down are not included.
+//! down are not included. Neither is the only claim on a child, unless this node has made it: that
+//! claim conflicts with nothing, and the supervisor has it.
 //!
 //! The content of the index does not depend on the order in which journal entries arrive.
 
@@ -12,9 +13,8 @@ use core::mem;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Config, Holder};
-use crate::spec::{Outcome, Precedence, Rank, Rule};
-use crate::types::limits::CLAIMANTS_MAX;
-use crate::types::{Blob, ChildId, MemberId, ProcessId, Scope, Set, Stamp, Table, TableSecret};
+use crate::spec::{Precedence, Rank, Rule};
+use crate::types::{Blob, MemberId, ProcessId, Set, Stamp, Table, TableSecret};
 use crate::wire::entry::{DeletionReason, RankInputs};
 use crate::wire::message::ClaimKey;
 
@@ -22,15 +22,9 @@ use crate::wire::message::ClaimKey;
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Claimant {
     pub(crate) rank: Rank,
-    /// The child that the process runs. `None` if the claim is on a name that the process
-    /// registered at run time.
-    pub(crate) child: Option<(Scope, ChildId)>,
     /// Whether the process is running. `false` while the process is starting, waiting for a lease,
     /// or waiting for a restart.
     pub(crate) running: bool,
-    /// Whether the process is known to have run. Unlike `running`, the field can be `true` while
-    /// the process waits for a restart.
-    pub(crate) has_run: bool,
     pub(crate) value: Blob,
 }
 
@@ -40,21 +34,11 @@ impl Claimant {
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
         let inputs = RankInputs::unsupervised(process.number, stamp, Precedence::default());
         let (rank, value) = (inputs.rank(&process.member_id), Blob::default());
-        Self { rank, child: None, running: true, has_run: true, value }
-    }
-
-    /// Returns the outcome to record for a child that loses its name to this claimant.
-    pub(crate) fn outcome_of_loser(&self) -> Outcome {
-        match self.child {
-            Some((_, winner)) => Outcome::MergedInto { winner },
-            None => Outcome::NameLost,
-        }
+        Self { rank, running: true, value }
     }
 
     fn holder(&self) -> Holder {
-        let child = self.child.map(|(_, child)| child);
-        let (process, value) = (self.rank.process.clone(), self.value.clone());
-        Holder { process, child, value }
+        Holder::new(self.rank.process.clone(), self.value.clone())
     }
 }
 
@@ -79,7 +63,6 @@ impl Default for Claimants {
 impl From<Vec<Claimant>> for Claimants {
     fn from(claimants: Vec<Claimant>) -> Self {
         if let [only] = claimants.as_slice()
-            && only.child.is_none()
             && *only == Claimant::plain(&only.rank.process, only.rank.stamp)
         {
             return Self::Plain(only.rank.process.clone(), only.rank.stamp);
@@ -104,38 +87,21 @@ impl From<Claimants> for Vec<Claimant> {
 /// * Every key in the index has at least one claimant.
 /// * The claimants of a key are sorted by the conflict rule, best first.
 /// * `contested` contains exactly the keys on which claimants conflict.
-/// * `crowded` contains exactly the keys with at least [`CLAIMANTS_MAX`] claimants.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ClaimIndex {
     claim_keys: Table<ClaimKey, Claimants>,
     pub(crate) contested: Set<ClaimKey>,
-    crowded: Set<ClaimKey>,
 }
 
 impl ClaimIndex {
     pub(crate) fn new(secret: TableSecret) -> Self {
-        Self { claim_keys: Table::new(secret), contested: Set::new(), crowded: Set::new() }
+        Self { claim_keys: Table::new(secret), contested: Set::new() }
     }
 
-    /// Returns whether [`CLAIMANTS_MAX`] forbids `member_id` to add a claim on `claim_key`. If the
-    /// new claim replaces an old claim, `before` is the process of the old claim.
-    pub(crate) fn is_full_for(
-        &self,
-        claim_key: &ClaimKey,
-        member_id: &MemberId,
-        before: Option<&ProcessId>,
-    ) -> bool {
-        let theirs = || self.processes(claim_key).filter(|process| process.member_id == *member_id);
-        !self.crowded.is_empty()
-            && self.crowded.contains(claim_key)
-            && theirs().next().is_some()
-            && theirs().all(|process| Some(process) != before)
-    }
-
-    /// Replaces a claim on `claim_key`. `before` is the process that made the old claim. `after` is
-    /// the new claim. If the holder of a name changes, returns a pair: the new holder, and the
-    /// reason why the previous holder lost the name. The reason is `LostConflict` if the previous
-    /// holder still runs and still claims the name. Otherwise, the reason is `loss`.
+    /// Replaces a claim on the name `claim_key`. `before` is the process that made the old claim.
+    /// `after` is the new claim. If the holder of a name changes, returns a pair: the new holder,
+    /// and the reason why the previous holder lost the name. The reason is `LostConflict` if the
+    /// previous holder still runs and still claims the name. Otherwise, the reason is `loss`.
     pub(crate) fn replace(
         &mut self,
         config: &Config,
@@ -144,26 +110,43 @@ impl ClaimIndex {
         after: Option<Claimant>,
         loss: DeletionReason,
     ) -> Option<(Option<Holder>, Option<DeletionReason>)> {
-        let is_name = matches!(claim_key, ClaimKey::Name(..));
         let stored = self.claim_keys.get_or_default(claim_key);
         let mut claimants: Vec<Claimant> = mem::take(stored).into();
-        let was = first_running(&claimants).filter(|_| is_name).map(Claimant::holder);
+        let was = first_running(&claimants).map(Claimant::holder);
         replace(&config.rule, &mut claimants, before, after);
         if is_contested(config, claim_key, &claimants) {
             self.contested.insert(claim_key.clone());
         } else {
             self.contested.remove(claim_key);
         }
-        if CLAIMANTS_MAX <= claimants.len() || !self.crowded.is_empty() {
-            self.crowded.set(claim_key.clone(), CLAIMANTS_MAX <= claimants.len());
-        }
-        let change = if is_name { holder_change(was, &claimants, loss) } else { None };
+        let change = holder_change(was, &claimants, loss);
         if claimants.is_empty() {
             self.claim_keys.remove(claim_key);
         } else {
             *stored = claimants.into();
         }
         change
+    }
+
+    /// Replaces all claims on a child. `me` is this node.
+    pub(crate) fn set_child(
+        &mut self,
+        config: &Config,
+        me: &MemberId,
+        claim_key: &ClaimKey,
+        mut claimants: Vec<Claimant>,
+    ) {
+        if config.rule.is_built_in() {
+            claimants.sort_by(|a, b| config.rule.compare(&a.rank, &b.rank));
+        } else {
+            sort_by_rule(&config.rule, &mut claimants);
+        }
+        self.contested.set(claim_key.clone(), is_contested(config, claim_key, &claimants));
+        if 1 < claimants.len() || claimants.iter().any(|only| only.rank.process.member_id == *me) {
+            *self.claim_keys.get_or_default(claim_key) = Claimants::Any(claimants.into());
+        } else {
+            self.claim_keys.remove(claim_key);
+        }
     }
 
     /// Returns whether `winner` ranks ahead of `loser` among the claimants of `claim_key`.
@@ -197,10 +180,6 @@ impl ClaimIndex {
             None => (None, &[]),
         };
         plain.into_iter().chain(others.iter().map(|claimant| &claimant.rank.process))
-    }
-
-    pub(crate) fn best(&self, claim_key: &ClaimKey) -> Option<Claimant> {
-        self.claimants(claim_key).first().cloned()
     }
 
     pub(crate) fn claim(&self, claim_key: &ClaimKey, process: &ProcessId) -> Option<Claimant> {
@@ -294,19 +273,8 @@ fn sort_by_rule(rule: &Rule, claimants: &mut [Claimant]) {
 /// Returns whether two of the `claimants` conflict, so that one of them must stop. Claims that need
 /// a lease never conflict, because the voters grant the lease to only one claimant.
 fn is_contested(config: &Config, claim_key: &ClaimKey, claimants: &[Claimant]) -> bool {
-    let mut pairs = claimants.windows(2);
     let is_leased = matches!(claim_key, ClaimKey::Child(scope, _) if config.is_exclusive(*scope));
-    !is_leased && pairs.any(|pair| are_rivals(claim_key, &pair[0], &pair[1]))
-}
-
-/// Returns whether `a` and `b` conflict, so that only one of them can keep `claim_key`.
-///
-/// Two processes that run the same child do not conflict over a *name*. They already conflict over
-/// the child, and that conflict stops one of them.
-pub(crate) fn are_rivals(claim_key: &ClaimKey, a: &Claimant, b: &Claimant) -> bool {
-    let is_name = matches!(claim_key, ClaimKey::Name(..));
-    let is_of_one_child = is_name && a.child.is_some() && a.child == b.child;
-    a.rank.process != b.rank.process && !is_of_one_child
+    !is_leased && 1 < claimants.len()
 }
 
 #[cfg(test)]

@@ -23,13 +23,13 @@ use core::cell::RefCell;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Conflict, Event, NameConflict, Output, StateLoss};
-use crate::claims::{ClaimIndex, Claimant, are_rivals};
+use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::processes::Registry;
-use crate::spec::{Outcome, Rule};
+use crate::spec::Rule;
 use crate::supervisor::Supervisor;
 use crate::types::limits::LOSER_STATE_BYTES_MAX;
-use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, ProcessId, Set};
+use crate::types::{Blob, Map, MemberId, MemberKey, ProcessId, Set};
 use crate::wire::entry::{DeletionReason, Key, MergedEntry};
 use crate::wire::message::{ClaimKey, ConflictNotice, LoserState, Message};
 
@@ -73,12 +73,6 @@ pub(crate) struct Conflicts {
 pub(crate) struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
-    /// The outcome of the child that the losing process ran, or `None` if the child continues.
-    ///
-    /// The child ends only if the conflict is about the name in the child's specification. If the
-    /// conflict is about a name registered at run time, the child restarts without that name. If
-    /// the winner and the loser run the same child, the winner continues to run it.
-    outcome: Option<Outcome>,
     round: u64,
     /// The state that the losing process handed over when it stopped. The outer `None` means that
     /// the process has not stopped yet.
@@ -114,15 +108,14 @@ impl LocalState<'_> {
     }
 
     fn beats_all_rivals(&self, number: u64) -> bool {
-        let claim_keys = self.supervisor.claim_keys(number).chain(self.registry.claim_keys(number));
+        let claim_keys =
+            self.supervisor.claim_key(number).into_iter().chain(self.registry.claim_keys(number));
         let mut contested =
             claim_keys.filter(|claim_key| self.claim_index.contested.contains(claim_key));
         contested.all(|claim_key| {
             let claimants = self.claim_index.claimants(&claim_key);
-            self.claim(&claim_key, self.me, number).is_none_or(|own| {
-                let mut better = claimants.iter().take_while(|other| **other != own);
-                !better.any(|better| are_rivals(&claim_key, better, &own))
-            })
+            self.claim(&claim_key, self.me, number)
+                .is_none_or(|own| claimants.first() == Some(&own))
         })
     }
 
@@ -232,9 +225,8 @@ impl Conflicts {
         if self.frozen.contains_key(&notice.loser) || !is_present {
             return;
         }
-        let is_specified =
-            |child: &ChildKey| own.supervisor.child(child).is_some_and(|c| c.spec.is_some());
-        let is_complete = |winner: &Claimant| winner.child.as_ref().is_none_or(is_specified);
+        let is_complete =
+            |winner: &Claimant| own.supervisor.may_merge(notice.loser, &winner.rank.process);
         let winner = own.claim(&notice.claim_key, from, notice.winner).filter(is_complete);
         let loser = own.claim(&notice.claim_key, own.me, notice.loser);
         let Some(loser) = &loser else { return };
@@ -244,20 +236,16 @@ impl Conflicts {
             self.notices.get_or_default(notice.loser).insert(from.clone(), notice);
             return;
         };
-        if !own.claim_index.beats(&notice.claim_key, winner, loser)
-            || !are_rivals(&notice.claim_key, winner, loser)
-        {
+        if !own.claim_index.beats(&notice.claim_key, winner, loser) {
             return;
         }
-        let is_name = matches!(notice.claim_key, ClaimKey::Name(..));
-        let outcome = (is_name && loser.child.is_some()).then(|| winner.outcome_of_loser());
         let event = conflict_on(own.rule, &notice.claim_key, winner, loser);
         let winner = winner.rank.process.clone();
         self.rounds = self.rounds.wrapping_add(1);
         let ConflictNotice { claim_key, loser: number, .. } = notice;
         let conflict = NameConflict { claim_key: claim_key.clone(), winner: winner.clone() };
         let (round, state) = (self.rounds, None);
-        self.frozen.insert(number, FrozenLoser { claim_key, winner, outcome, round, state });
+        self.frozen.insert(number, FrozenLoser { claim_key, winner, round, state });
         self.effects.push_back(Effect::Freeze { number, conflict });
         self.effects.push_back(Effect::event(Event::Conflict(event)));
     }
@@ -300,14 +288,13 @@ impl Conflicts {
             && own.is_unbeaten(number);
         let winner = own.claim(&offer.claim_key, own.me, number).filter(|_| may_merge);
         let loser = own.claim(&offer.claim_key, from, offer.loser);
+        let loser = loser.filter(|loser| own.supervisor.may_merge(number, &loser.rank.process));
         let (Some(winner), Some(claim)) = (&winner, &loser) else { return };
         let conflict = conflict_on(own.rule, &offer.claim_key, winner, claim);
         self.effects.push_back(Effect::event(Event::Conflict(conflict)));
-        let claim_key = match (&claim.child, &offer.claim_key) {
-            (Some((scope, child)), _) | (None, ClaimKey::Child(scope, child)) => {
-                Key::Claim(*scope, *child)
-            }
-            (None, ClaimKey::Name(scope, name)) => Key::Name(*scope, name.clone()),
+        let claim_key = match &offer.claim_key {
+            ClaimKey::Child(scope, child) => Key::Claim(*scope, *child),
+            ClaimKey::Name(scope, name) => Key::Name(*scope, name.clone()),
         };
         let claim = claim_key.encode();
         self.merged.insert(key, MergedLoser { round: offer.round, winner: number, claim });
@@ -330,12 +317,8 @@ impl Conflicts {
         if !is_ours {
             return;
         }
-        // When the conflict began, this node stored the loser's `Outcome`. Use that stored value.
-        // Computing the outcome again could give a different result, because the winner's claim may
-        // have changed.
-        let outcome = frozen_loser.outcome.clone();
         self.frozen.remove(&number);
-        self.effects.push_back(Effect::Release { number, outcome });
+        self.effects.push_back(Effect::Release { number });
         self.effects.push_back(Effect::event(Event::Merged { winner, loser: number }));
     }
 
@@ -369,7 +352,7 @@ impl Conflicts {
             return;
         }
         self.notified.insert(claim_key.clone(), self.heartbeats);
-        for rival in claimants[1..].iter().filter(|rival| are_rivals(claim_key, best, rival)) {
+        for rival in &claimants[1..] {
             let ProcessId { member_id, number } = &rival.rank.process;
             let notice = ConflictNotice { claim_key: claim_key.clone(), winner, loser: *number };
             let (to, message) = (member_id.clone(), Message::ConflictNotice(notice));

@@ -5,7 +5,6 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Event, NameConflict, Output, StoredValue};
-use crate::spec::Outcome;
 use crate::types::{Blob, ChildKey, MemberId};
 use crate::wire::entry::{DeletionReason, Entry, Key, RankInputs};
 use crate::wire::message::Message;
@@ -47,14 +46,14 @@ pub(crate) enum Effect {
     /// The loser of a conflict has stopped, and hands over `state` to the winner.
     Frozen { number: u64, state: Option<Blob> },
     /// The winner of a conflict has merged the loser's state, so the node removes the losing
-    /// process. `outcome` is set if the loser's child also ends permanently.
-    Release { number: u64, outcome: Option<Outcome> },
+    /// process.
+    Release { number: u64 },
     /// Restart the stopped process `number` from its state, or end it if it is unsupervised. The
     /// process lost a conflict over a child or name. The winner or the loser then dropped its
     /// claim, so the winner did not merge that state.
     Resume { number: u64 },
-    /// Start the new child `key` from the `state` of a child that has ended because of its name.
-    Inherit { key: ChildKey, state: Option<Blob> },
+    /// The child has no active life any more. A start request that waits for it creates it again.
+    Ended { key: ChildKey },
     /// The process `number` has won a conflict and merged the loser's state. The winner gets a
     /// higher epoch (run number) than all other processes that run the same child.
     Merged { number: u64 },

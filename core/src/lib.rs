@@ -63,8 +63,8 @@ pub use crate::testing::laws;
 #[cfg(feature = "proptest")]
 pub use crate::testing::strategies;
 pub use crate::types::{
-    Address, Blob, ChildId, IdError, Incarnation, LabelError, Labels, MemberId, MemberKey, Name,
-    NameError, NameHolder, NodeId, ProcessId, Role, Scope, Stamp, Time, WallTime, limits,
+    Address, Blob, ChildId, IdError, Incarnation, LabelError, Labels, Life, MemberId, MemberKey,
+    Name, NameError, NodeId, ProcessId, Role, Scope, Stamp, Time, WallTime, limits,
 };
 #[doc(hidden)]
 pub use crate::types::{HybridClock, Random, hash64, hash64_seeded, hash128};

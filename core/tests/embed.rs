@@ -11,8 +11,7 @@ use std::time::Duration;
 use ordu_core::messages::{CallInfo, Payload, RouterInput, RouterOutput};
 use ordu_core::{
     Address, Blob, CallError, ChildSpec, Command, Config, Driver, DriverOutput, Input, Name,
-    NodeId, Output, Precedence, ProcessEvent, Replicas, Reply, Scope, StartChildError, Target,
-    Time, WallTime,
+    NodeId, Output, Precedence, ProcessEvent, Replicas, Reply, Scope, Target, Time, WallTime,
 };
 
 const DELAY: Duration = Duration::from_millis(1);
@@ -46,10 +45,7 @@ fn id(node: &str) -> NodeId {
 }
 
 fn spec(name: Option<&str>) -> ChildSpec {
-    ChildSpec {
-        name: name.map(|name| (Scope::named("default"), Name::new(name).unwrap())),
-        ..ChildSpec::new("cart", "40")
-    }
+    ChildSpec { name: name.map(|name| Name::new(name).unwrap()), ..ChildSpec::new("cart", "40") }
 }
 
 impl Cluster {
@@ -200,15 +196,12 @@ fn named_child_is_callable_from_every_node() {
         let Reply::Start(Ok(child)) = reply else { panic!("{name}: {reply:?}") };
         assert!(child.replicated);
 
-        // The name is now taken on every node.
+        // Every node now finds the child.
         cluster.run_for(DELAY * 5);
         for node in ["a", "b", "c"] {
-            let refused = cluster.request(node, start.clone());
-            assert!(
-                matches!(refused, Reply::Start(Err(StartChildError::NameTaken { .. }))),
-                "{refused:?}"
-            );
-            let target = Target::Name(scope, Name::new(name.as_str()).unwrap());
+            let again = cluster.request(node, start.clone());
+            assert!(matches!(&again, Reply::Start(Ok(again)) if again.found), "{again:?}");
+            let target = Target::Child(scope, child.child);
             assert_eq!(cluster.call(node, target, "2"), Ok(Blob::from("2").into()));
         }
 
@@ -296,8 +289,8 @@ const FUTURE_FRAMES: &[(&str, &str, bool)] = &[
     ("D-7 unknown write", "0600 00000000 01630202 0001010000 01 01 016b 02 0178", false),
     ("D-7 known end of a process", "4500 01 05 04", true),
     ("D-7 unknown end of a process", "4500 01 05 05", false),
-    ("D-7 known failure of a call", "4100 01 05 01 07", true),
-    ("D-7 unknown failure of a call", "4100 01 05 01 08", false),
+    ("D-7 known failure of a call", "4100 01 05 01 08", true),
+    ("D-7 unknown failure of a call", "4100 01 05 01 09", false),
     ("D-10 compressed control message", "0f02 789c636060606004000006 0002", false),
     ("D-10 compressed data message", "4602 789c6364050000090007", false),
 ];

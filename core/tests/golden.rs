@@ -22,8 +22,8 @@ use ordu_core::wire::{
     encode, encode_frame, plane_of,
 };
 use ordu_core::{
-    Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NameHolder, NodeId, ProcessId,
-    Scope, SharedSettings, Stamp, Time, WallTime, hash64, hash64_seeded, hash128,
+    Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId, Scope,
+    SharedSettings, Stamp, Time, WallTime, hash64, hash64_seeded, hash128,
 };
 
 fn member_id() -> MemberId {
@@ -141,7 +141,9 @@ fn messages(protocol: u16) -> Vec<Message> {
         Message::Forwarded(Forwarded { id: 1, result: Err(Refusal::Changed { value: blob }) }),
         Message::Forwarded(Forwarded {
             id: 1,
-            result: Err(Refusal::NameTaken { holder: NameHolder::Child(child) }),
+            result: Err(Refusal::NameTaken {
+                holder: ProcessId { member_id: member_id(), number: 4 },
+            }),
         }),
         Message::Excluded(Excluded::NotListed),
         Message::Excluded(Excluded::Evicted(Incarnation { counter: 1, nonce: 77 })),
@@ -167,8 +169,9 @@ fn messages(protocol: u16) -> Vec<Message> {
 fn copy_messages() -> [Message; 5] {
     let (scope, child) = (Scope::named("default"), ChildId::from_bytes([9; 16]));
     let version = CopyVersion { ballot: Some(1), epoch: 2, writer: MemberKey(7), sequence: 3 };
-    let (origin, saved_at) = (Stamp::default(), WallTime::from_millis(1_000));
-    let header = CopyHeader { version, origin, saved_at, number: 4, bytes: 3 };
+    let (life, saved_at) =
+        (ordu_core::Life::new(MemberKey(8), Stamp::default()), WallTime::from_millis(1_000));
+    let header = CopyHeader { version, life, saved_at, number: 4, bytes: 3 };
     [
         Message::CopyOffer(CopyOffer { scope, child, header, state: Some(Blob::from("xyz")) }),
         Message::CopyHeld(CopyId { scope, child, version }),
@@ -276,13 +279,17 @@ fn encoding_of_failures_is_stable() {
         CallFailure::NoProcess,
         CallFailure::Overloaded,
         CallFailure::Ended,
-        CallFailure::Malformed,
+        CallFailure::Malformed { reason: "no number".into() },
         CallFailure::OtherKind { kind: "a".into(), expected: "b".into() },
-        CallFailure::NoReply,
+        CallFailure::UnknownMethod { method: "add".into() },
+        CallFailure::UnencodableReply { reason: "no text".into() },
         CallFailure::ReplyTooLarge { bytes: 300 },
         CallFailure::NotCopied,
     ];
-    assert_eq!(hex(&encode(&failures)), "0001020304016101620506fb2c0107");
+    assert_eq!(
+        hex(&encode(&failures)),
+        "00010203096e6f206e756d6265720401610162050361646406076e6f207465787407fb2c0108"
+    );
 }
 
 /// Covers the variants that the golden frames lack.

@@ -9,12 +9,10 @@
 
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{
-    ChildSpec, Context, FlightRecorder, Node, NodeBuilder, Payloads, Process, Secret, StartError,
-};
+use ordu::config::{FlightRecorder, Payloads};
+use ordu::{Blob, Context, Node, NodeBuilder, Secret};
 use tokio::task::JoinSet;
 
 const ROUNDS: usize = 6;
@@ -24,19 +22,12 @@ const CALLS: u64 = 4_000;
 const PAYLOAD: usize = 200;
 
 /// A child that replies with the length of each message.
+#[derive(Default)]
 struct Echo;
 
-impl Process for Echo {
-    const KIND: &'static str = "echo";
-    type Args = ();
-    type Message = Vec<u8>;
-    type Reply = u64;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, payload: Vec<u8>, _: &mut Context<Self>) -> u64 {
+#[ordu::process(kind = "echo", stateless)]
+impl Echo {
+    fn length(&self, payload: Blob) -> u64 {
         payload.len() as u64
     }
 }
@@ -59,7 +50,7 @@ fn processor_time() -> Duration {
 fn node(id: &str, payloads: Option<Payloads>) -> NodeBuilder {
     let secret = Secret::from_bytes(*b"correct horse battery staple, 32")
         .expect("the secret is long enough");
-    let node = Node::builder(id).kind::<Echo>().secret(secret);
+    let node = Node::builder(id).kind::<Echo>(()).secret(secret);
     match payloads {
         Some(payloads) => {
             // No dump is written to this directory, because there are no conflicts.
@@ -77,22 +68,27 @@ async fn round(payloads: Option<Payloads>) -> Duration {
         node("b", payloads).seeds([a.local_addr()]).start().await.expect("loopback has free ports");
     b.wait_ready().timeout(Duration::from_secs(20)).await.expect("the other node listens");
     b.wait_converged().await.expect("the cluster converges");
-    let holder =
-        a.spawn(async |context: Context| context.stopped().await).await.expect("the process runs");
+    let holder = a.spawn_fn(async |context: Context| {
+        context.stopped().await;
+    });
+    let holder = holder.await.expect("the process runs");
     let before = processor_time();
     for number in 0..CHILDREN {
-        let child = ChildSpec::new::<Echo>(&()).named(format!("echo/{number}"));
-        a.supervisor("default").start_child(child).await.expect("the name is free");
+        let child = a.supervisor("default").ensure::<Echo>(format!("echo/{number}"), ());
+        child.await.expect("the child starts");
     }
-    let message = Arc::new(vec![7; PAYLOAD]);
+    b.wait_converged().await.expect("the cluster converges");
+    let message = Blob::from(vec![7; PAYLOAD]);
     let mut callers = JoinSet::new();
     for caller in 0..CALLERS {
-        let registry = [&a, &b][caller as usize % 2].registry("default");
-        let (holder, message) = (holder.clone(), Arc::clone(&message));
+        let node = [&a, &b][caller as usize % 2];
+        let (supervisor, registry) = (node.supervisor("default"), node.registry("default"));
+        let (holder, message) = (holder.clone(), message.clone());
         callers.spawn(async move {
             for call in 0..CALLS {
                 let name = format!("echo/{}", (call * 7 + caller) % CHILDREN);
-                registry.call::<Echo>(name, &message).await.expect("the process runs");
+                let echo = supervisor.get::<Echo>(name);
+                echo.length(message.clone()).await.expect("the process runs");
                 if call % 20 == 0 {
                     let name = format!("name/{caller}/{call}");
                     registry.register(name, holder.clone()).await.expect("the name is free");

@@ -22,7 +22,8 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ordu::{ChildSpec, Context, Node, StartChildError, SupervisorConfig, Voters};
+use ordu::config::Voters;
+use ordu::{Context, Node, StartChildError, SupervisorConfig};
 use tokio::io::AsyncReadExt as _;
 
 /// The voters, which grant the leases. Each node must be started with one of these names.
@@ -69,9 +70,9 @@ async fn run(name: &str, lease: &str, seeds: Vec<String>) -> Result<(), Box<dyn 
         node.wait_ready().timeout(START_TIMEOUT).await?;
         if is_first {
             let supervisor = node.supervisor(SUPERVISOR);
-            let ledger = || ChildSpec::of_kind("ledger", &()).named("ledger");
+            let ledger = || supervisor.ensure_fn("ledger", "ledger", ());
             // Starts are rejected until a quorum of voters is up.
-            while let Err(error) = supervisor.start_child(ledger()).timeout(START_TIMEOUT).await {
+            while let Err(error) = ledger().timeout(START_TIMEOUT).await {
                 let StartChildError::NoQuorum { child: None, .. } = error else {
                     return Err(error.into());
                 };

@@ -26,7 +26,6 @@ pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::SupervisorConfig;
 use crate::builder::tcp::TcpParts;
 use crate::builder::thread::NodeThread;
-use crate::context::Context;
 use crate::counters::Counters;
 use crate::credentials::CredentialFiles;
 use crate::discovery::{Discovery, DiscoveryTask};
@@ -44,8 +43,9 @@ use crate::machine::Machine;
 use crate::node::processes::Processes;
 use crate::node::{Node, Shared};
 use crate::panics::Contained;
+use crate::process::context::Context;
+use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::process::{Process, Termination, kind_of};
-use crate::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::scopes::Scopes;
 use crate::store::{self, RecordSaver, RecordStore};
 use crate::symptoms::Symptoms;
@@ -73,7 +73,7 @@ pub struct NodeBuilder {
     groups: Scopes,
     supervisors: Scopes,
     voter_store: Option<Arc<dyn RecordStore>>,
-    /// The supervisors with [`OnLeaseExpiry::Abort`](crate::OnLeaseExpiry::Abort).
+    /// The supervisors with [`OnLeaseExpiry::Abort`](crate::config::OnLeaseExpiry::Abort).
     watched: BTreeSet<Scope>,
     discoveries: Vec<Box<dyn Discovery>>,
     flight: Option<MakeFlight>,
@@ -150,30 +150,29 @@ impl NodeBuilder {
         self
     }
 
-    /// Registers the process type `P`, so that the node can run it.
-    pub fn kind<P: Process>(self) -> Self {
-        self.add_kind(&kind_of::<P>(), &process_code::<P>())
+    /// Lets the node run children of type `P`. They read `env` by [`Context::env`]; pass `()` if
+    /// the type has no environment. A node can call a `P` without this.
+    pub fn kind<P: Process>(mut self, env: P::Env) -> Self {
+        self.config.versions.extend((1 < P::VERSION).then(|| (P::KIND.to_owned(), P::VERSION)));
+        self.add_kind(kind_of::<P>(env), process_code::<P>())
     }
 
-    /// Registers the function `process` as the process kind `kind`, so that the node can run it.
-    ///
-    /// To send messages to a process of this kind, use the type [`Messages`](crate::Messages), or
-    /// define a [`Process`] type with the same [`KIND`](Process::KIND).
+    /// Lets the node run the function `process` as a child of `kind`, like a `Task` of Horde. A
+    /// function has no methods and no state.
+    /// [`Supervisor::ensure_fn`](crate::Supervisor::ensure_fn) starts such a child.
     pub fn kind_fn<F, Fut>(self, kind: &str, process: F) -> Self
     where
         F: Fn(Context) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Termination> + Send + 'static,
     {
-        self.add_kind(&Kind::new(kind, Vec::new()), &function_code(process))
+        self.add_kind(Kind::function(kind), function_code(process))
     }
 
-    fn add_kind(mut self, kind: &Arc<Kind>, code: &Arc<ProcessFn>) -> Self {
-        let replaced = kind.replaced.iter().map(|old| old.name.to_owned());
-        self.config.replaced_kinds.extend(replaced.clone().map(|old| (old, kind.name.clone())));
-        for name in replaced.chain([kind.name.clone()]) {
-            if self.kinds.insert(name.clone(), (Arc::clone(kind), Arc::clone(code))).is_some() {
-                self.error.get_or_insert(StartNodeError::DuplicateKind { kind: name });
-            }
+    fn add_kind(mut self, kind: Arc<Kind>, code: Arc<ProcessFn>) -> Self {
+        let name = kind.name().to_owned();
+        self.valid(format!("kind {name:?}"), Name::new(name.as_str()));
+        if self.kinds.insert(name.clone(), (kind, code)).is_some() {
+            self.error.get_or_insert(StartNodeError::DuplicateKind { kind: name });
         }
         self
     }
@@ -254,13 +253,13 @@ impl NodeBuilder {
     /// Restricts the cluster to `nodes`, which must include this node. Set the same list on all
     /// nodes.
     ///
-    /// Once [ready](Node::wait_ready), the node sets the list like [`Node::set_members`], unless
-    /// the cluster already has a list. Nodes that are not on the list leave the cluster, and cannot
-    /// join it.
+    /// Once [ready](Node::wait_ready), the node sets the list like
+    /// [`Admin::set_members`](crate::admin::Admin::set_members), unless the cluster already has a
+    /// list. Nodes that are not on the list leave the cluster, and cannot join it.
     ///
     /// Later changes by operators take precedence over this setting. If an operator [removes the
-    /// list](Node::open_membership), nodes that start with this setting do not set the list again
-    /// for at least ten minutes.
+    /// list](crate::admin::Admin::open_membership), nodes that start with this setting do not set
+    /// the list again for at least ten minutes.
     pub fn members<S: Into<String>>(mut self, nodes: impl IntoIterator<Item = S>) -> Self {
         let id = |node: S| {
             let node: String = node.into();
@@ -288,7 +287,7 @@ impl NodeBuilder {
     /// If the discovery finds no member within the failure timeout, the node starts a new cluster.
     /// If the discovery finds a member later, the two clusters merge.
     ///
-    /// [`SeedFile`]: crate::SeedFile
+    /// [`SeedFile`]: crate::config::SeedFile
     pub fn discover(mut self, discovery: impl Discovery) -> Self {
         self.discoveries.push(Box::new(discovery));
         self.config.tuning.awaits_seeds = true;
@@ -324,7 +323,8 @@ impl NodeBuilder {
     /// ```
     /// use std::cmp::Ordering;
     ///
-    /// use ordu::{ConflictRule, Contender, Node};
+    /// use ordu::config::{ConflictRule, Contender};
+    /// use ordu::Node;
     ///
     /// struct MostPlayers;
     ///
@@ -344,7 +344,7 @@ impl NodeBuilder {
     /// ```
     ///
     /// In this example, each game is started with `.precedence(players.to_be_bytes())`; see
-    /// [`ChildSpec::precedence`](crate::ChildSpec::precedence).
+    /// [`StartChild::precedence`](crate::StartChild::precedence).
     pub fn conflict_rule(self, rule: impl Into<Rule>) -> Self {
         let rule = rule.into().wrapped(Contained::new);
         self.configure(|config| config.rule = rule)
@@ -485,6 +485,8 @@ impl NodeBuilder {
                 conflicts: Mutex::default(),
                 lifecycle: Lifecycle::default(),
                 messages_max: self.messages_max,
+                always_encodes: cfg!(debug_assertions) || runtime.is_simulated(),
+                publications: Mutex::default(),
                 dropped: AtomicU64::new(0),
                 registries: self.registries,
                 groups: self.groups,

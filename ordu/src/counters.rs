@@ -195,18 +195,20 @@ pub(crate) const CALL_ERRORS: [&str; 9] = [
 
 fn reason_of(error: &CallError) -> &'static str {
     match error {
-        CallError::NotFound => "not_found",
+        CallError::NotFound | CallError::NotStarted(_) => "not_found",
         CallError::Unreachable { .. } => "unreachable",
         CallError::TimedOut { .. } => "timed_out",
         CallError::WouldDeadlock { .. } => "deadlock",
-        CallError::MalformedReply => "wrong_type",
+        CallError::MalformedReply { .. } => "wrong_type",
         CallError::Failed { failure, .. } => match failure {
             CallFailure::NoProcess => "not_found",
             CallFailure::Overloaded => "overloaded",
             CallFailure::Ended => "ended",
-            CallFailure::Malformed | CallFailure::OtherKind { .. } => "wrong_type",
+            CallFailure::Malformed { .. }
+            | CallFailure::UnknownMethod { .. }
+            | CallFailure::OtherKind { .. } => "wrong_type",
             CallFailure::NotCopied => "not_copied",
-            CallFailure::NoReply | CallFailure::ReplyTooLarge { .. } => "other",
+            CallFailure::UnencodableReply { .. } | CallFailure::ReplyTooLarge { .. } => "other",
         },
         CallError::Request(_) => "other",
         _ => "other",

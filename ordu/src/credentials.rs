@@ -1,12 +1,10 @@
 //! Replaces the secrets or certificates of a running node.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ordu_core::NodeId;
 use ordu_transport_tcp::{Credentials, CredentialsError, Secret};
 use tokio::select;
 use zeroize::Zeroizing;
@@ -17,44 +15,19 @@ use crate::node::Node;
 /// The maximum size of a file with credentials, in bytes.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-impl Node {
-    /// Replaces the secrets or the certificate of the node. New sessions use the new credentials.
-    /// Open sessions continue until [`Node::end_outdated_sessions`], so no call fails.
-    ///
-    /// A rotation has three steps, and all nodes must finish each step before the next one: accept
-    /// the new credentials too, then use them, then remove the old ones.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a certificate does not contain the name of the node, or if the node does not run
-    /// the default transport. The old credentials then stay.
-    pub fn set_credentials(
-        &self,
-        credentials: impl Into<Credentials>,
-    ) -> Result<(), SetCredentialsError> {
-        let tcp = self.shared.tcp.upgrade().ok_or(SetCredentialsError::NoTransport)?;
-        let credentials = credentials.into();
-        tcp.set_credentials(&credentials)?;
-        self.shared.symptoms.set_validity(credentials.validity());
-        tracing::info!(node = %self.id(), %credentials, "replaced the credentials");
-        Ok(())
-    }
-
-    /// Ends each session that the current credentials would not admit, and returns the peers of
-    /// these sessions. Call it on all nodes after a rotation if a secret or a key has leaked.
-    ///
-    /// A session is outdated if its secret or the authority of the peer was removed, or if the
-    /// certificate that the peer has shown has expired. Peers with valid credentials connect again
-    /// at once, but calls in flight can fail. The method has no effect on a custom transport.
-    ///
-    /// A renewal under the same authority ends no session, and a leaked key stays valid until its
-    /// certificate expires. To withdraw a key, replace the authority.
-    pub fn end_outdated_sessions(&self) -> BTreeSet<NodeId> {
-        self.shared.tcp.upgrade().map(|tcp| tcp.end_outdated_sessions()).unwrap_or_default()
-    }
+pub(crate) fn replace_credentials(
+    node: &Node,
+    credentials: Credentials,
+) -> Result<(), SetCredentialsError> {
+    let tcp = node.shared.tcp.upgrade().ok_or(SetCredentialsError::NoTransport)?;
+    tcp.set_credentials(&credentials)?;
+    node.shared.symptoms.set_validity(credentials.validity());
+    tracing::info!(node = %node.id(), %credentials, "replaced the credentials");
+    Ok(())
 }
 
-/// The error of [`Node::set_credentials`]. The node keeps its credentials.
+/// The error of [`Admin::set_credentials`](crate::admin::Admin::set_credentials). The node keeps
+/// its credentials.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetCredentialsError {
@@ -71,10 +44,11 @@ pub enum SetCredentialsError {
 /// to [`NodeBuilder::credential_files`](crate::NodeBuilder::credential_files).
 ///
 /// The node reads the files at an interval, on the blocking threads of tokio. It applies a change
-/// like [`Node::set_credentials`] once two reads have returned the same content. While a file is
-/// missing or invalid, the node keeps its credentials, logs a warning, and reports
-/// [`Problem::InvalidCredentials`](crate::Problem::InvalidCredentials). The same applies once the
-/// certificate in the files has expired. A file can have 1 MiB.
+/// like [`Admin::set_credentials`](crate::admin::Admin::set_credentials) once two reads have
+/// returned the same content. While a file is missing or invalid, the node keeps its credentials,
+/// logs a warning, and reports
+/// [`Problem::InvalidCredentials`](crate::inspect::Problem::InvalidCredentials). The same applies
+/// once the certificate in the files has expired. A file can have 1 MiB.
 #[derive(Clone, Debug)]
 pub struct CredentialFiles {
     paths: Vec<PathBuf>,
@@ -238,7 +212,7 @@ impl CredentialWatcher {
                 .map_err(|error| self.files.describe(&error.to_string()));
         }
         let credentials = self.files.credentials(&contents)?;
-        node.set_credentials(credentials.clone()).map_err(|error| error.to_string())?;
+        replace_credentials(node, credentials.clone()).map_err(|error| error.to_string())?;
         if CredentialFiles::first_secret(&contents) != CredentialFiles::first_secret(&self.applied)
         {
             tracing::info!(node = %node.id(), "dialling with another secret");

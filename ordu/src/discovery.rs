@@ -30,7 +30,8 @@ pub use crate::discovery::file::SeedFile;
 /// # Example
 ///
 /// ```
-/// use ordu::{Address, DiscoverError, Discovery, Node};
+/// use ordu::config::{DiscoverError, Discovery};
+/// use ordu::{Address, Node};
 ///
 /// /// Reads the addresses from an environment variable.
 /// struct Environment;

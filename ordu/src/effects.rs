@@ -24,7 +24,7 @@ use crate::node::Node;
 use crate::node::instance::Instance;
 use crate::node::instance::luggage::Luggage;
 use crate::node::mail::ProcessFnOnce;
-use crate::runner::Kinds;
+use crate::process::runner::Kinds;
 use crate::spans;
 use crate::store::RecordSaver;
 use crate::watchdog::Watchdog;

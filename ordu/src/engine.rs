@@ -26,7 +26,7 @@ use tokio::task::yield_now;
 use crate::locks::{lock, try_lock, wait_for};
 
 /// A state machine that handles mails of type `M`, one at a time.
-pub(crate) trait Handler<M>: Send {
+pub(crate) trait MailHandler<M>: Send {
     /// Handles `mail`, and carries out the outputs.
     fn handle(&mut self, mail: M);
 
@@ -76,7 +76,7 @@ struct Queue<M> {
 
 /// A state machine that was started.
 struct Running<M> {
-    handler: Box<dyn Handler<M>>,
+    handler: Box<dyn MailHandler<M>>,
     /// When the timer of the keeper expires; `None` if the timer is not set.
     armed: Option<Time>,
     /// The panic that has ended the state machine.
@@ -85,7 +85,7 @@ struct Running<M> {
 
 impl<M> Running<M> {
     /// Calls `act` with the state machine, and catches a panic.
-    fn run(&mut self, act: impl FnOnce(&mut dyn Handler<M>)) {
+    fn run(&mut self, act: impl FnOnce(&mut dyn MailHandler<M>)) {
         self.panic = catch_unwind(AssertUnwindSafe(|| act(&mut *self.handler))).err();
     }
 
@@ -311,7 +311,7 @@ impl<M> Engine<M> {
 
 impl<M: Send + 'static> Engine<M> {
     /// Starts `handler`, and the keeper. Must be called only once.
-    pub(crate) fn start(self: &Arc<Self>, handler: Box<dyn Handler<M>>) {
+    pub(crate) fn start(self: &Arc<Self>, handler: Box<dyn MailHandler<M>>) {
         *lock(&self.running) = Some(Running { handler, armed: None, panic: None });
         self.runtime.spawn(Box::pin(Keeper(Arc::clone(self)).run()));
     }

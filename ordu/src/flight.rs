@@ -22,7 +22,7 @@ use crate::blocking::run_blocking;
 /// * A process of this node is part of a conflict. The node writes at most one dump per minute for
 ///   conflicts.
 /// * The state machine panics.
-/// * [`Node::dump_flight`] is called.
+/// * [`Admin::dump_flight`](crate::admin::Admin::dump_flight) is called.
 ///
 /// A file name consists of the name of the node, an increasing number, and the reason. Existing
 /// files are not replaced.
@@ -34,7 +34,7 @@ use crate::blocking::run_blocking;
 /// See [`ordu_core::flight`] for the contents of a dump, the replay, and the cost of recording.
 ///
 /// [`NodeBuilder::flight_recorder`]: crate::NodeBuilder::flight_recorder
-/// [`Node::dump_flight`]: crate::Node::dump_flight
+/// [`Admin::dump_flight`](crate::admin::Admin::dump_flight): crate::Node::dump_flight
 #[derive(Clone, Debug)]
 #[must_use = "pass it to `NodeBuilder::flight_recorder`"]
 pub struct FlightRecorder {

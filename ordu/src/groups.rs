@@ -1,21 +1,32 @@
 //! Process groups: names that any number of processes share.
 
+pub(crate) mod subscription;
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ordu_core::messages::Payload;
 use ordu_core::{
-    Blob, CausalToken, Command, Name, NameError, NodeId, ProcessId, Published, RequestError, Scope,
-    UnknownRegistry, WriteError,
+    Blob, CausalToken, Command, MemberId, Name, NameError, ProcessId, Published, Replicas,
+    RequestError, Scope, Time, UnknownRegistry, WriteError,
 };
+use serde::Serialize;
+use tokio::sync::oneshot;
 
-use crate::kind::{Kind, OldKind};
+use crate::encoding::{Data, encode_onto};
+use crate::groups::subscription::{GroupReader, Subscription};
+use crate::kind::Kind;
+use crate::locks::lock;
+use crate::message::{Message, PUBLICATION_HEADER_BYTES, check_length};
 use crate::node::Node;
+use crate::node::instance::Instance;
 use crate::node::instance::delivery::Delivery;
+use crate::node::mail::ProcessFnOnce;
 use crate::operation::{Operation, TIMEOUT};
-use crate::process::{Process, kind_of};
+use crate::process::runner::run_function;
 use crate::recipient::Recipient;
-use crate::typed_message::{Message, encode_message};
 
 /// A namespace of process groups, as seen by one node. Clones refer to the same namespace.
 ///
@@ -31,22 +42,14 @@ use crate::typed_message::{Message, encode_message};
 ///
 /// # Example
 ///
-/// ```no_run
-/// # use ordu::{Context, Node, Process, ProcessId, StartError};
-/// # struct Guest;
-/// # impl Process for Guest {
-/// #     const KIND: &'static str = "guest";
-/// #     type Args = ();
-/// #     type Message = String;
-/// #     type Reply = ();
-/// #     async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> { Ok(Self) }
-/// #     async fn handle(&mut self, _: String, _: &mut Context<Self>) {}
-/// # }
-/// # async fn example(node: Node, guest: ProcessId) -> Result<(), Box<dyn std::error::Error>> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = ordu::test::node().start().await?;
 /// let rooms = node.groups("default");
-/// rooms.join("lobby", &guest).metadata("speaks Mongolian").await?;
-/// let sent = rooms.publish::<Guest>("lobby", &"welcome".to_owned()).await?;
-/// println!("{} members on {} nodes", sent.members, sent.nodes);
+/// let mut lines = rooms.subscribe::<String>("lobby").await?;
+/// rooms.publish("lobby", "welcome").await?;
+/// assert_eq!(lines.next().await, Some(Ok("welcome".to_owned())));
 /// # Ok(())
 /// # }
 /// ```
@@ -79,7 +82,8 @@ pub struct GroupMember {
 
 impl Groups {
     /// Adds `process`, which may run on any node, to `group`. Replaces the metadata if the process
-    /// is already a member. Default timeout: 5 s.
+    /// is already a member. The hook `#[ordu(receive)]` of the process gets what is published.
+    /// Default timeout: 5 s.
     ///
     /// Returns a causal token, with which another node can [wait](Node::wait_for) until it sees the
     /// membership.
@@ -93,7 +97,9 @@ impl Groups {
         JoinGroup::new(Blob::default(), TIMEOUT, |metadata, timeout| async move {
             let (scope, group) = key?;
             let process = process.process(&node)?.ok_or(WriteError::NotFound)?;
-            node.request(Command::JoinGroup { scope, group, process, metadata }, timeout).await
+            let replicas = Replicas::One;
+            let command = Command::JoinGroup { scope, group, process, metadata, replicas };
+            node.request(command, timeout).await
         })
     }
 
@@ -156,32 +162,100 @@ impl Groups {
         Ok(tables.scope(self.scope.clone()?).groups.keys().cloned().collect())
     }
 
-    /// Sends `message` to all members of `group` on all nodes, without waiting for replies. Default
-    /// timeout: 5 s.
+    /// Returns a stream of the values that any node publishes to `group` from now on. Waits until
+    /// all members that are up know of the subscription. Default timeout: 5 s.
     ///
-    /// The message is sent only once to each node with members of the group, which delivers the
-    /// message to them. The network traffic therefore depends on the number of nodes, not on the
-    /// number of members. Messages from one node to the same member arrive in order, including
-    /// messages of [`send`](crate::Node::send). [`Published`] contains how many members the message
-    /// was sent to, not how many received it.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `message` cannot be encoded.
-    pub fn publish<P: Process>(
+    /// Each subscription is a member of the group, so it costs a small entry on every node.
+    pub fn subscribe<T: Data>(
         &self,
         group: impl TryInto<Name, Error: Into<NameError>>,
-        message: &P::Message,
-    ) -> Operation<Result<Published, RequestError>> {
+    ) -> Operation<Result<Subscription<T>, WriteError>> {
         let (node, key) = (self.node.clone(), self.key(Name::new(group)));
-        let message = encode_message(P::KIND, message);
         Operation::new((), TIMEOUT, |(), timeout| async move {
-            let sender = node.clone();
-            node.on_machine(async move {
-                sender.publish_to_group(&key?, &kind_of::<P>(), &message, timeout).await
-            })
-            .await
+            let ((scope, group), deadline) = (key?, node.shared.runtime.now() + timeout);
+            let (sender, reader) = oneshot::channel();
+            let begin = |instance: Arc<Instance>| {
+                // If the caller is gone, the dropped reader ends the process.
+                drop(sender.send(GroupReader::new(Arc::clone(&instance))));
+                Box::pin(run_function(instance, async |cx| drop(cx.stopped().await))) as _
+            };
+            let code = ProcessFnOnce { kind: Kind::subscriber(), begin: Box::new(begin) };
+            let process = node.spawn_code(Ok(code), |_, process| process).timeout(timeout).await?;
+            let reader = reader.await.map_err(|_| RequestError::Interrupted)?;
+            let (metadata, replicas) = (Blob::default(), Replicas::Up);
+            let command = Command::JoinGroup { scope, group, process, metadata, replicas };
+            let joined: Result<CausalToken, WriteError> =
+                node.request(command, deadline.since(node.shared.runtime.now())).await;
+            joined.map(|_| Subscription::new(reader))
         })
+    }
+
+    /// Sends `value` to all subscribers and other members of `group`, without waiting for them.
+    /// Default timeout: 5 s.
+    ///
+    /// Each node with members receives the value once, so the traffic does not depend on the number
+    /// of members. Values from one node to the same member arrive in order, also relative to
+    /// [sent](crate::Call::send) messages. The result counts the members that the value was sent
+    /// to, not those that have received it.
+    pub fn publish(
+        &self,
+        group: impl TryInto<Name, Error: Into<NameError>>,
+        value: &(impl Serialize + ?Sized),
+    ) -> Operation<Result<Published, RequestError>> {
+        let (this, key) = (self.clone(), self.key(Name::new(group)));
+        let mut message = vec![0; PUBLICATION_HEADER_BYTES];
+        let encoded = encode_onto(value, &mut message);
+        Operation::new((), TIMEOUT, |(), timeout| async move {
+            encoded?;
+            check_length(&message)?;
+            let node = this.node.clone();
+            let publish = async move {
+                let (group, deadline) = (key?, this.node.shared.runtime.now() + timeout);
+                this.node.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
+                Ok(this.send_to_members(&group, message))
+            };
+            node.on_machine(publish).await
+        })
+    }
+
+    fn send_to_members(&self, group: &(Scope, Name), mut message: Vec<u8>) -> Published {
+        let shared = &self.node.shared;
+        let has_members = |(scope, name): &(Scope, Name)| {
+            shared.view.read().scope(*scope).groups.contains_key(name)
+        };
+        // The lock makes the publications leave in the order of their numbers.
+        let mut publications = lock(&shared.publications);
+        let (me, now) = (shared.me.load(Ordering::Acquire), shared.runtime.now());
+        publications.stamp(me, group, now, has_members).write(&mut message);
+        let (message, mut published) = (Payload::from(Blob::from(message)), Published::default());
+        for (member_id, numbers) in shared.view.members_by_node(group.0, &group.1) {
+            if self.node.is_me(&member_id) {
+                for number in &numbers {
+                    let delivery = Delivery::new(Message::Encoded(message.clone()), None);
+                    self.node.receive(*number, delivery.since(now));
+                }
+            } else if !self.send_to_peer(&member_id, group, &message) {
+                published.unreachable += numbers.len();
+                continue;
+            }
+            published.nodes += 1;
+            published.members += numbers.len();
+        }
+        published
+    }
+
+    /// Returns `false` if the peer is out of reach or too slow. It then learns of the gap later.
+    fn send_to_peer(&self, peer: &MemberId, group: &(Scope, Name), message: &[u8]) -> bool {
+        let Some(link) = self.node.shared.links.get(peer.node()) else { return false };
+        let is_sent = matches!(link.publish(peer.key(), group, message), Ok(Some(())));
+        if !is_sent && link.owe_gap() {
+            let (node, to, group) = (self.node.clone(), peer.key(), group.clone());
+            self.node.shared.runtime.spawn(Box::pin(async move {
+                let never = Time::from_micros(u64::MAX);
+                drop(node.with_room(never, Duration::MAX, || link.report_gap(to, &group)).await);
+            }));
+        }
+        is_sent
     }
 
     fn key(&self, group: Result<Name, NameError>) -> Result<(Scope, Name), RequestError> {
@@ -189,57 +263,9 @@ impl Groups {
     }
 }
 
-impl Node {
-    /// Returns the kind that `node` runs instead of `kind`, during an upgrade.
-    fn old_kind_on<'a>(&self, node: &NodeId, kind: &'a Kind) -> Option<&'a OldKind> {
-        if kind.replaced.is_empty() {
-            return None;
-        }
-        kind.old_among(&self.shared.view.read().members.get(node)?.kinds)
-    }
-
-    /// Sends `message` to all members of `group`. Each node receives the message once, and delivers
-    /// it to its own members.
-    async fn publish_to_group(
-        &self,
-        group: &(Scope, Name),
-        kind: &Kind,
-        message: &[u8],
-        timeout: Duration,
-    ) -> Result<Published, RequestError> {
-        self.ready_for(message, self.shared.runtime.now() + timeout).await?;
-        let mut published = Published::default();
-        for (member_id, numbers) in self.shared.view.members_by_node(group.0, &group.1) {
-            let converted = self.old_kind_on(member_id.node(), kind);
-            let converted = converted.map(|old| old.convert_message(message));
-            let Some(message) = converted.as_ref().map_or(Some(message), Option::as_deref) else {
-                published.unreachable += numbers.len();
-                continue;
-            };
-            if self.is_me(&member_id) {
-                let payload = Payload::from(Blob::from(message));
-                for number in &numbers {
-                    let payload = Message::Shared(payload.clone());
-                    self.receive(*number, Delivery::new(payload, None));
-                }
-            } else {
-                let link = self.shared.links.get(member_id.node());
-                let sent = link.map(|link| link.publish(member_id.key(), group, message));
-                if !matches!(sent, Some(Ok(Some(())))) {
-                    published.unreachable += numbers.len();
-                    continue;
-                }
-            }
-            published.nodes += 1;
-            published.members += numbers.len();
-        }
-        Ok(published)
-    }
-}
-
 /// An operation that adds a process to a group. Its setting is the [metadata](JoinGroup::metadata)
 /// of the membership.
-pub type JoinGroup = Operation<Result<CausalToken, WriteError>, Blob>;
+type JoinGroup = Operation<Result<CausalToken, WriteError>, Blob>;
 
 impl JoinGroup {
     /// Sets the metadata of the membership, which all nodes can read.

@@ -136,7 +136,7 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
     let stranded = machine.stranded(scope);
     if let Some(&first) = stranded.first() {
         let spec = machine.spec(scope, first);
-        let name = spec.and_then(|spec| spec.name.as_ref()).map(|(_, name)| name.to_string());
+        let name = spec.as_ref().and_then(|spec| spec.name.as_ref()).map(ToString::to_string);
         let kind = spec.map(|spec| spec.kind.clone()).unwrap_or_default();
         let (supervisor, count, children) = summary(stranded);
         problems.push(Problem::Stranded { supervisor, count, children, name, kind });
@@ -153,8 +153,8 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
         problems.push(Problem::Failing { supervisor, kind, count, children, reason });
     }
     if let Some((first, bytes)) = machine.oversized(scope).next() {
-        let name = machine.spec(scope, first).and_then(|spec| spec.name.as_ref());
-        let name = name.map(|(_, name)| name.to_string());
+        let name = machine.spec(scope, first).and_then(|spec| spec.name);
+        let name = name.as_ref().map(ToString::to_string);
         let (supervisor, count, children) =
             summary(machine.oversized(scope).map(|(child, _)| child).collect());
         problems.push(Problem::StateTooLarge { supervisor, count, children, name, bytes });

@@ -2,68 +2,42 @@
 //!
 //! * A [`Node`] is one member of a cluster. [`Node::builder`] configures and starts a node.
 //! * A [`Supervisor`] keeps children running somewhere in the cluster. Each child runs a
-//!   [`Process`], an async task with a mailbox.
-//! * A [`Registry`] finds processes by name on any node.
-//! * [`Groups`] publish messages to all processes that share a name.
-//! * [`Node::health`] and [`Node::stats`] show how a node is doing.
+//!   [`macro@process`]: a struct with methods, which any node calls through a [`Handle`].
+//! * A [`Registry`] holds further names that processes register.
+//! * [`Groups`] publish values to subscribers on all nodes.
+//! * [`Node::health`] shows how a node is doing, and [`Node::admin`] operates the cluster.
 //!
-//! If a node leaves, its children continue on other nodes with their [state](Process::state). If a
-//! node fails, other nodes restart its children, from [`Copies`] of their state if they have any. A
-//! [`Mode`] defines what happens to children and names when the network splits. If two processes
-//! claim the same child or name, a [conflict rule](NodeBuilder::conflict_rule) decides which
-//! process continues.
+//! If a node leaves, its children continue on other nodes with their states. If a node fails, other
+//! nodes restart its children, from [`Copies`] of their state if they have any. A [`Mode`] defines
+//! what happens to children when the network splits. If two processes claim the same child or name,
+//! a [conflict rule](NodeBuilder::conflict_rule) decides which process continues.
 //!
 //! ```
-//! use std::net::Ipv4Addr;
-//! use std::time::Duration;
+//! use ordu::Node;
 //!
-//! use ordu::{ChildSpec, Context, Node, Process, Replicas, Secret, StartError};
+//! #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! struct Cart {
+//!     items: Vec<String>,
+//! }
 //!
-//! struct Cart(u64);
-//!
-//! impl Process for Cart {
-//!     const KIND: &'static str = "cart";
-//!     type Args = u64;
-//!     type Message = u64;
-//!     type Reply = u64;
-//!
-//!     async fn start(items: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
-//!         Ok(Self(items))
-//!     }
-//!
-//!     async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
-//!         self.0 += more;
-//!         self.0
+//! #[ordu::process(kind = "cart")]
+//! impl Cart {
+//!     fn add(&mut self, item: String) -> usize {
+//!         self.items.push(item);
+//!         self.items.len()
 //!     }
 //! }
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! // In production, use Secret::from_env("SHOP_SECRET")?.
-//! let secret = Secret::from_bytes(*b"correct horse battery staple, 32")?;
-//! let loopback = (Ipv4Addr::LOCALHOST, 0);
-//! let a = Node::builder("a").cluster("shop").kind::<Cart>().secret(secret.clone());
-//! let a = a.listen(loopback).start().await?;
-//! let b = Node::builder("b").cluster("shop").kind::<Cart>().secret(secret);
-//! let b = b.listen(loopback).seeds([a.local_addr()]).start().await?;
-//! b.wait_ready().await?;
+//! let a = Node::builder("a").kind::<Cart>(()).start().await?;
+//! let cart = a.supervisor("default").ensure::<Cart>("cart/7", ()).await?;
+//! assert_eq!(cart.add("tea".into()).await?, 1);
 //!
-//! // The subscription returns a snapshot of all names, and then every change.
-//! let mut names = b.registry("default").subscribe()?;
-//! let cart = ChildSpec::new::<Cart>(&40).named("cart/7");
-//! let cart = a.supervisor("default").start_child(cart).await?;
-//!
+//! let b = Node::builder("b").kind::<Cart>(()).seeds([a.local_addr()]).start().await?;
 //! b.wait_converged().await?;
-//! let total = b.registry("default").call::<Cart>("cart/7", &2);
-//! assert_eq!(total.timeout(Duration::from_secs(1)).await?, 42);
-//!
-//! let alias = a.registry("default").register("alias/7", cart.process());
-//! alias.replicated(Replicas::All).await?;
-//! let found = b.registry("default").lookup("alias/7").expect("all members hold it");
-//! assert_eq!(found.process, cart.process());
-//! println!("{:?}", names.next().await);
-//!
 //! a.leave().await?;
+//! assert_eq!(b.supervisor("default").get::<Cart>("cart/7").add("milk".into()).await?, 2);
 //! # Ok(())
 //! # }
 //! ```
@@ -84,24 +58,23 @@
 //! Most asynchronous methods return an [`Operation`], which ends within its timeout with a result
 //! or a typed error. [`RequestError`] contains the errors that are common to all operations.
 //!
-//! A [`Runtime`] provides the clock and the tasks. A [`Transport`] provides the sessions between
-//! nodes. By default, nodes use tokio and TCP.
+//! A [`config::Runtime`] provides the clock and the tasks. A [`config::Transport`] provides the
+//! sessions between nodes. By default, nodes use tokio and TCP.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests run on tokio"))]
 
-mod ask;
+pub mod admin;
 mod blocking;
 mod builder;
 mod call;
-mod context;
 mod copies;
 mod counters;
 mod credentials;
 mod current;
 mod discovery;
 mod disk;
-mod drain;
 mod effects;
+mod encoding;
 mod engine;
 mod events;
 #[cfg(feature = "flight")]
@@ -111,15 +84,14 @@ mod flight;
 mod flight;
 mod groups;
 mod health;
-mod inspect;
 mod kind;
-mod later;
+mod leave;
 mod lifecycle;
 mod links;
 mod locks;
 mod log;
 mod machine;
-mod membership;
+mod message;
 mod monitor;
 mod node;
 mod open_calls;
@@ -127,24 +99,22 @@ mod operation;
 mod panics;
 mod problem;
 mod process;
+mod publications;
 mod recipient;
-mod registry;
+pub mod registry;
 mod request;
-mod runner;
 mod scopes;
 mod spans;
 mod spawn;
-mod state;
 mod stats;
 mod store;
 mod supervisor;
 mod symptoms;
+pub mod test;
 #[cfg(test)]
 mod testing;
 mod timeouts;
 mod transport_events;
-mod typed_message;
-mod upgrade;
 mod view;
 mod waits;
 mod watchdog;
@@ -157,59 +127,195 @@ pub mod placement {
     };
 }
 
-#[cfg(feature = "flight")]
-pub use ordu_core::flight::Payloads;
+/// What a [`NodeBuilder`] takes beyond the basics: credentials, discovery, voters and runtimes.
+pub mod config {
+    #[cfg(feature = "flight")]
+    pub use ordu_core::flight::Payloads;
+    pub use ordu_core::transport::{BoxFuture, Runtime, Transport};
+    pub use ordu_core::{
+        ConfigError, ConflictRule, Contender, IdError, LabelError, Labels, Quorum, Role, Rule,
+        VoterRecordError, Voters, VotersError,
+    };
+    pub use ordu_transport_tcp::{Credentials, CredentialsError, SecretError};
+
+    pub use crate::credentials::CredentialFiles;
+    #[cfg(feature = "dns")]
+    pub use crate::discovery::DnsSeeds;
+    pub use crate::discovery::{DiscoverError, Discovery, SeedFile};
+    pub use crate::disk::StoreError;
+    #[cfg(feature = "flight")]
+    pub use crate::flight::FlightRecorder;
+    pub use crate::store::{FileStore, RecordStore};
+    pub use crate::watchdog::OnLeaseExpiry;
+}
+
+/// What a node shows: views of the cluster, health, numbers, and the details of events.
+pub mod inspect {
+    pub use ordu_core::{
+        BootstrapProgress, CandidateView, ChildMove, ChildView, ClaimKey, ClaimView, Conflict,
+        Delay, DeletionReason, Explanation, GivenUp, Incarnation, Link, LinkView, MemberId,
+        MemberStatus, MemberView, Origin, Outcome, Published, Quarantined, QuorumView, Rank,
+        StateLoss,
+    };
+
+    pub use crate::admin::tools::Inspection;
+    pub use crate::counters::{Histogram, MachineStats, Totals, Traffic};
+    pub use crate::events::{Events, Missed};
+    pub use crate::groups::GroupMember;
+    pub use crate::health::Health;
+    pub use crate::monitor::ProcessEnd;
+    pub use crate::node::instance::inspection::NoState;
+    pub use crate::problem::{Problem, Seed, SeedFailure};
+    pub use crate::stats::{
+        ChildCounts, Metric, MetricKind, MetricUnit, ProcessStats, Sample, Stats,
+    };
+}
+
+/// The traits behind [`macro@process`], for a generic process or one without the attribute.
+///
+/// ```
+/// use ordu::manual::{Handler, Method, State};
+/// use ordu::{Context, Handle, Later, Process, StartError};
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct Counter(u64);
+///
+/// impl Process for Counter {
+///     const KIND: &'static str = "counter";
+///     const STATE: Option<State<Self>> = Some(State::new());
+///     const METHODS: &'static [Handler<Self>] = &[Handler::of::<Add>()];
+///     type Env = ();
+///     type Args = u64;
+///     type Handle = Handle<Self>;
+///
+///     async fn create(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
+///         Ok(Self(first))
+///     }
+/// }
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct Add {
+///     more: u64,
+/// }
+///
+/// impl Method<Counter> for Add {
+///     const NAME: &'static str = "add";
+///     type Reply = u64;
+///
+///     async fn run(self, counter: &mut Counter, _: &mut Context<Counter>) -> Later<u64> {
+///         counter.0 += self.more;
+///         Later::now(counter.0)
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let counter = ordu::test::start::<Counter>((), 40).await;
+/// assert_eq!(counter.call(Add { more: 2 }).await, Ok(42));
+/// # }
+/// ```
+pub mod manual {
+    #[doc(hidden)]
+    pub use serde;
+
+    pub use crate::encoding::{Data, EncodingError};
+    pub use crate::process::Termination;
+    pub use crate::process::method::{Handler, Method};
+    pub use crate::process::state::State;
+    #[doc(hidden)]
+    pub use crate::process::{IntoStart, WithoutNew};
+}
+
 pub use ordu_core::messages::{EndReason, TraceContext};
-pub use ordu_core::transport::{BoxFuture, Runtime, Transport};
 pub use ordu_core::{
-    Address, Blob, BootstrapProgress, Budget, CallError, CandidateView, CausalToken,
-    ChangeVotersError, ChildError, ChildId, ChildMove, ChildView, ClaimView, Config, ConfigError,
-    Conflict, ConflictRule, Contender, Copies, CopyError, CopyTrigger, Delay, DeletionReason,
-    Event, EvictError, ExitReason, Explanation, FencingToken, GivenUp, Holder, IdError,
-    Incarnation, LabelError, Labels, LeaveError, LinkView, MemberId, MemberStatus, MemberView,
-    Mode, Name, NameConflict, NameError, NameHolder, NodeId, Origin, Outcome, Precedence,
-    ProcessId, Published, Quarantined, Quorum, QuorumView, Rank, Replicas, RequestError, Restart,
-    Role, Rule, Scope, Stamp, StartChildError, StartReason, StateLoss, StopReason, Time,
-    UnknownRegistry, VoterRecordError, VoterSet, Voters, VotersError, WaitError, WallTime,
-    WriteError,
+    Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config,
+    Copies, CopyError, CopyTrigger, Event, ExitReason, FencingToken, LeaveError, Mode, Name,
+    NodeId, ProcessId, Replicas, RequestError, Restart, StartChildError, StartReason, StopReason,
+    Time, WaitError, WallTime, WriteError,
 };
-pub use ordu_core::{CallFailure, ClaimKey, Link};
+/// Makes a type a [`Process`]. Each method in the `impl` block becomes a message.
+///
+/// For a type `Cart`, the attribute adds the type `CartHandle`. It has the same methods with the
+/// same visibility, without the context. Each of them returns a [`Call`]. Helpers belong in another
+/// `impl` block.
+///
+/// ```
+/// use ordu::Context;
+///
+/// struct Shop {
+///     items_max: usize,
+/// }
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Cart {
+///     items: Vec<String>,
+/// }
+///
+/// #[ordu::process(kind = "cart", env = Shop)]
+/// impl Cart {
+///     pub async fn add(&mut self, item: String, cx: &mut Context<Self>) -> Result<(), String> {
+///         if cx.env().items_max <= self.items.len() {
+///             return Err("the cart is full".into());
+///         }
+///         self.items.push(item);
+///         Ok(())
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let cart = ordu::test::start::<Cart>(Shop { items_max: 0 }, ()).await;
+/// assert_eq!(cart.add("tea".into()).await, Ok(Err("the cart is full".into())));
+/// # }
+/// ```
+///
+/// A method takes `&self` or `&mut self`, then owned values, and last the [`Context`] if it needs
+/// one. It can be `async`, and can reply [`Later`]. Messages contain the names of the method and of
+/// its parameters. After a rename, `#[ordu(name = "old")]` keeps the name of a method. A parameter
+/// accepts serde's attributes for fields, such as `#[serde(default)]`.
+///
+/// | option | meaning |
+/// |---|---|
+/// | `kind = "cart"` | The [name of the type](Process::KIND) in the cluster. It is required. |
+/// | `env = Shop` | The type of the [environment](Context::env). Default: `()`. |
+/// | `stateless` | The value is no [state](Process::STATE), and needs no serde. |
+/// | `version = 2` | The state has had a breaking change, and implements [`Upgrade`]. |
+/// | `copies = Copies::BEFORE_EACH_REPLY` | Other nodes keep [`Copies`] of the state. |
+///
+/// These functions are hooks, and no messages. All are optional.
+///
+/// | hook | runs |
+/// |---|---|
+/// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. |
+/// | `#[ordu(start)] fn(&mut self)` | At [each start](Process::start), also after a move. |
+/// | `#[ordu(stop)] fn(&mut self, reason)` | When the process is [told to stop](Process::stop). |
+/// | `#[ordu(receive)] fn(&mut self, value)` | For each value that its [`Groups`] publish. |
+/// | `#[ordu(merge)] fn(&mut self, other: Self)` | When the process has won a conflict. |
+/// | `#[ordu(inspect)] fn(&self) -> Option<String>` | For [operators](Process::inspect). |
+///
+/// The first four can be `async` and take the context. The first two can return a `Result` with a
+/// [`StartError`]. Both sides of a merge can have started from the same state, so the hook should
+/// not count the common part twice: a union of sets is right, and a sum of counters is not.
+pub use ordu_macros::process;
+pub use ordu_transport_tcp::Secret;
 
-pub use ordu_transport_tcp::{Credentials, CredentialsError, Secret, SecretError};
-
-pub use crate::ask::{AnyReply, Returns};
 pub use crate::builder::{NodeBuilder, StartNodeError, SupervisorConfig};
-pub use crate::call::{Call, CallSettings, SendMessage, SendSettings};
-pub use crate::context::{Clock, Context};
-pub use crate::counters::{Histogram, MachineStats, Totals, Traffic};
-pub use crate::credentials::{CredentialFiles, SetCredentialsError};
-#[cfg(feature = "dns")]
-pub use crate::discovery::DnsSeeds;
-pub use crate::discovery::{DiscoverError, Discovery, SeedFile};
-pub use crate::disk::StoreError;
-pub use crate::drain::DrainError;
-pub use crate::events::{Events, Missed};
-#[cfg(feature = "flight")]
-pub use crate::flight::{DumpFlightError, FlightRecorder};
-pub use crate::groups::{GroupMember, Groups, JoinGroup};
-pub use crate::health::Health;
-pub use crate::inspect::Inspection;
-pub use crate::kind::Replaces;
-pub use crate::later::{PendingReply, Timer};
-pub use crate::membership::{Evict, ExitError};
-pub use crate::monitor::ProcessEnd;
+pub use crate::call::Call;
+pub use crate::groups::Groups;
+pub use crate::groups::subscription::{Gap, Subscription};
 pub use crate::node::Node;
-pub use crate::node::instance::inspection::NoState;
-pub use crate::node::instance::{Incoming, Request};
-pub use crate::operation::{Operation, Write};
-pub use crate::problem::{Problem, Seed, SeedFailure};
-pub use crate::process::{Messages, Process, StartError, Termination};
+pub use crate::operation::Operation;
+pub use crate::process::context::{Clock, Context, Timer};
+pub use crate::process::handle::Handle;
+pub use crate::process::method::Later;
+pub use crate::process::state::Upgrade;
+pub use crate::process::{Process, StartError};
 pub use crate::recipient::Recipient;
-pub use crate::registry::{NameEvent, Register, Registry, Select, Subscription, ValueChange};
-pub use crate::spawn::Spawn;
-pub use crate::state::{SavedState, State, WrongType};
-pub use crate::stats::{ChildCounts, Metric, MetricKind, MetricUnit, ProcessStats, Sample, Stats};
-pub use crate::store::{FileStore, RecordStore};
-pub use crate::supervisor::{Child, ChildSpec, PlanMoves, StartChild, Supervisor};
-pub use crate::waits::{ReadyError, StopError};
-pub use crate::watchdog::OnLeaseExpiry;
+#[doc(inline)]
+pub use crate::registry::Registry;
+pub use crate::supervisor::{StartChild, Supervisor};
+
+// Lets the unit tests use the attribute, which names this crate.
+#[cfg(test)]
+extern crate self as ordu;

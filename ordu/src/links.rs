@@ -13,11 +13,11 @@ use ordu_core::{
     Address, Blob, CallError, Incarnation, MemberId, MemberKey, MemberStatus, MemberView, Name,
     NodeId, ProcessId, Scope,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::counters::{FrameCounter, Traffic};
 use crate::locks::{lock, read, write};
-use crate::typed_message::Answer;
+use crate::message::Answer;
 
 /// The links to all members, and to all nodes with a session.
 pub(crate) struct Links {
@@ -25,6 +25,8 @@ pub(crate) struct Links {
     /// Whether the state machine uses the same sessions. If not, the links dial the members.
     pub(crate) are_shared: bool,
     links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+    /// Changes whenever publications of a peer may have been lost.
+    interruptions: watch::Sender<()>,
 }
 
 impl Links {
@@ -34,7 +36,20 @@ impl Links {
         messages: Option<&Arc<dyn Transport>>,
     ) -> Self {
         let (transport, are_shared) = (messages.unwrap_or(transport).clone(), messages.is_none());
-        Self { transport, are_shared, links: RwLock::default() }
+        Self {
+            transport,
+            are_shared,
+            links: RwLock::default(),
+            interruptions: watch::Sender::new(()),
+        }
+    }
+
+    pub(crate) fn interruptions(&self) -> watch::Receiver<()> {
+        self.interruptions.subscribe()
+    }
+
+    pub(crate) fn interrupt(&self) {
+        self.interruptions.send_replace(());
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<Arc<Link>> {
@@ -69,12 +84,22 @@ impl Links {
     }
 
     pub(crate) fn handle_connected(&self, peer: &NodeId) {
-        self.get_or_add(peer).handle_connected();
+        let link = self.get_or_add(peer);
+        link.handle_connected();
+        if mem::take(&mut lock(&link.state).was_cut) {
+            self.interrupt();
+        }
     }
 
     pub(crate) fn handle_disconnected(&self, peer: &NodeId) {
         if let Some(link) = self.get(peer) {
             link.handle_disconnected();
+            let mut state = lock(&link.state);
+            // The session with a leaving member ends after its last frame.
+            state.was_cut = state.member.is_some();
+            if state.was_cut && !state.is_leaving {
+                self.interrupt();
+            }
         }
         self.prune();
     }
@@ -88,7 +113,11 @@ impl Links {
     /// Handles a change of a member in the view. `view` is `None` if the member was removed.
     pub(crate) fn handle_member(&self, node: &NodeId, view: Option<&MemberView>) {
         let link = self.get_or_add(node);
+        let is_interrupted = view.is_some_and(|view| lock(&link.state).is_interrupted_by(view));
         link.handle_member(view);
+        if is_interrupted {
+            self.interrupt();
+        }
         if !self.are_shared {
             let up = view.filter(|view| view.status != MemberStatus::Down);
             let address = up.and_then(|view| view.address.as_ref());
@@ -151,6 +180,24 @@ struct LinkState {
     member: Option<(Incarnation, bool)>,
     /// The address at which this link dials the peer whenever there is no session.
     address: Option<Address>,
+    is_leaving: bool,
+    /// Whether a session with the current member has ended, and no other has begun.
+    was_cut: bool,
+    /// Whether the peer has yet to learn that a publication was not sent.
+    owes_gap: bool,
+}
+
+impl LinkState {
+    /// Returns whether subscribers must learn that the member has changed to `view`.
+    fn is_interrupted_by(&self, view: &MemberView) -> bool {
+        let is_up = |known| known == view.incarnation && view.status != MemberStatus::Down;
+        match self.member {
+            // The end of the session may have reported the same fault.
+            Some((known, true)) => !is_up(known) && (!self.was_cut || self.is_leaving),
+            Some((known, false)) => is_up(known),
+            None => false,
+        }
+    }
 }
 
 /// The task that waits for the result of a call or monitor.
@@ -222,6 +269,25 @@ impl Link {
         self.send(frame)
     }
 
+    /// Records that a publication was not sent. Returns `false` if a report is already due.
+    pub(crate) fn owe_gap(&self) -> bool {
+        !mem::replace(&mut lock(&self.state).owes_gap, true)
+    }
+
+    /// Tells the subscribers on the peer that a publication was not sent, by an empty one.
+    pub(crate) fn report_gap(&self, to: MemberKey, group: &(Scope, Name)) -> Sent<()> {
+        let mut state = lock(&self.state);
+        let sent = if state.peer.is_connected() {
+            self.send(state.peer.publish(to, group, &[]))
+        } else if matches!(state.member, Some((_, true))) {
+            Ok(None)
+        } else {
+            Err(self.unreachable())
+        };
+        state.owes_gap = matches!(sent, Ok(None));
+        sent
+    }
+
     /// Monitors a process, which can be on a peer without a session. Fails if the view does not
     /// show the incarnation of the process as up.
     pub(crate) fn monitor(self: &Arc<Self>, process: &ProcessId) -> Sent<Open<EndReason>> {
@@ -248,8 +314,7 @@ impl Link {
     }
 
     /// Answers a call of the peer.
-    pub(crate) fn reply(&self, call: RemoteCall, answer: &Answer) {
-        let result = answer.as_ref().map(|reply| &**reply).map_err(Clone::clone);
+    pub(crate) fn reply(&self, call: RemoteCall, result: Result<&[u8], CallFailure>) {
         let mut state = lock(&self.state);
         let frame = state.peer.reply(call, result);
         self.send_all(frame);
@@ -308,6 +373,8 @@ impl Link {
     fn handle_member(&self, view: Option<&MemberView>) {
         let member = view.map(|view| (view.incarnation, view.status != MemberStatus::Down));
         let mut state = lock(&self.state);
+        state.is_leaving = view.is_some_and(|view| view.status == MemberStatus::Leaving);
+        state.was_cut &= view.is_some();
         if mem::replace(&mut state.member, member) == member {
             return;
         }

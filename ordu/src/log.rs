@@ -20,9 +20,6 @@ pub(crate) fn event(event: &Event) {
         Event::Merged { winner, loser } => {
             info!(%winner, loser, "merged a process into the winner of a conflict");
         }
-        Event::ChildReplaced { child, by } => {
-            info!(%child, %by, "a new child continues a child that has lost its name");
-        }
         Event::StateMoved { child, to, bytes, duration, .. } => {
             debug!(%child, %to, bytes, ?duration, "a child has moved with its state");
         }

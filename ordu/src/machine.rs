@@ -8,7 +8,7 @@ use ordu_core::{Blob, Event, Input, Output, StoredValue, Time, WallTime};
 
 use crate::counters::Peak;
 use crate::effects::Effects;
-use crate::engine::Handler;
+use crate::engine::MailHandler;
 use crate::flight::Flight;
 use crate::lifecycle::Phase;
 use crate::node::Node;
@@ -146,7 +146,7 @@ impl Machine {
     }
 }
 
-impl Handler<Mail> for Machine {
+impl MailHandler<Mail> for Machine {
     fn handle(&mut self, mail: Mail) {
         self.read_clocks();
         match mail {
@@ -226,7 +226,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::context::Context;
+    use crate::process::context::Context;
     use crate::testing::{TestTransport, test_runtime};
 
     /// Starts a node without peers.
@@ -246,11 +246,11 @@ mod tests {
             let _ends = ends;
             pending::<()>().await;
         };
-        node.spawn(process).await.unwrap();
+        node.spawn_fn(process).await.unwrap();
         assert_eq!(node.inspect(|_| -> u8 { panic!("planned") }).await, None);
         assert_eq!(node.stopped().await, None);
         assert!(ended.await.is_err(), "the process is dropped");
-        let refused = node.spawn(async |_: Context| ()).await;
+        let refused = node.spawn_fn(async |_: Context| ()).await;
         assert_eq!(refused, Err(RequestError::NotReady));
     }
 

@@ -1,5 +1,6 @@
 //! The handle of a running node. Other modules of this crate add methods to the type `Node`.
 
+pub(crate) mod decoder;
 pub(crate) mod instance;
 pub(crate) mod mail;
 pub(crate) mod processes;
@@ -12,11 +13,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures_util::future::Either;
 use ordu_core::CallFailure;
 use ordu_core::transport::Runtime;
 use ordu_core::{
-    Address, ChildId, Command, Conflict, Event, ExitReason, MemberView, NodeId, Reply,
-    RequestError, StateLoss, Time,
+    Address, CallError, ChildId, Command, Conflict, Event, ExitReason, MemberId, MemberKey,
+    MemberView, NodeId, ProcessId, Reply, RequestError, StateLoss, Time,
 };
 use ordu_transport_tcp::{Tcp, TokioNet};
 use tokio::select;
@@ -27,15 +29,13 @@ use tracing::Instrument as _;
 use crate::counters::Counters;
 use crate::engine::Engine;
 use crate::events::{Broadcast, Events};
-#[cfg(feature = "flight")]
-use crate::flight::{DumpFlightError, DumpSender};
 use crate::lifecycle::{Lifecycle, Phase};
-use crate::links::Links;
-use crate::locks::lock;
+use crate::links::{Link, Links, Sent};
 use crate::log;
 use crate::node::mail::{Mail, ProcessFnOnce};
 use crate::node::processes::Processes;
 use crate::open_calls::OpenCalls;
+use crate::publications::Publications;
 use crate::request::RequestResult;
 use crate::scopes::{Domains, Scopes};
 use crate::spans;
@@ -77,6 +77,9 @@ pub(crate) struct Shared {
     pub(crate) conflicts: Mutex<VecDeque<Conflict>>,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) messages_max: usize,
+    /// Whether the values of local calls pass through their encoding.
+    pub(crate) always_encodes: bool,
+    pub(crate) publications: Mutex<Publications>,
     /// Number of messages that were dropped without notice to the sender.
     pub(crate) dropped: AtomicU64,
     pub(crate) registries: Scopes,
@@ -90,10 +93,18 @@ pub(crate) struct Shared {
 /// microseconds, less than a task switch.
 const SPINS_MAX: usize = 64;
 
+/// How long a sender waits before it tries again if the queue to a peer is full.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
+
 impl Node {
     /// Returns the id of the node.
     pub fn id(&self) -> &NodeId {
         &self.shared.id
+    }
+
+    /// Returns the [name of the cluster](crate::NodeBuilder::cluster).
+    pub fn cluster(&self) -> &str {
+        &self.shared.domains.cluster
     }
 
     /// Returns the address that peers connect to.
@@ -125,24 +136,6 @@ impl Node {
         self.shared.view.read().members.values().cloned().collect()
     }
 
-    /// Writes the latest inputs of the node to a file for replay, and returns the path. The node
-    /// needs a [`FlightRecorder`](crate::FlightRecorder).
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node has no recorder, if the recorder is empty, or if the file cannot be
-    /// written. These errors do not affect the node.
-    #[cfg(feature = "flight")]
-    pub async fn dump_flight(&self) -> Result<std::path::PathBuf, DumpFlightError> {
-        let dump = |answer: DumpSender| {
-            Mail::Inspect(Box::new(|machine, flight| match flight {
-                Some(flight) => flight.dump(machine, answer),
-                None => drop(answer.send(Err(DumpFlightError::NoRecorder))),
-            }))
-        };
-        self.send_mail(dump).await.unwrap_or(Err(DumpFlightError::Stopped))
-    }
-
     /// Subscribes to all events from now on: changes of members, failures and conflicts.
     pub fn events(&self) -> Events {
         Events { listener: self.shared.events.listen() }
@@ -155,13 +148,6 @@ impl Node {
     /// [`Event::MessageDropped`] contains the reason.
     pub fn dropped_messages(&self) -> u64 {
         self.shared.dropped.load(Ordering::Relaxed)
-    }
-
-    /// Returns the last 256 conflicts that processes of this node won or lost, oldest first. Each
-    /// entry contains the name or child that both processes claimed, the ranks of the processes,
-    /// and the conflict rule.
-    pub fn conflicts(&self) -> Vec<Conflict> {
-        lock(&self.shared.conflicts).iter().cloned().collect()
     }
 
     /// Waits until the node has stopped, and returns the reason; `None` if it was aborted.
@@ -200,6 +186,78 @@ impl Node {
         let event = Event::StateLost { child, number, reason: StateLoss::NotMerged };
         self.shared.counters.count_event(&event);
         self.publish(event);
+    }
+
+    /// Shows in the health that a value cannot be decoded. Returns `reason`.
+    pub(crate) fn record_undecodable(&self, reason: String) -> String {
+        self.shared.symptoms.add_undecodable(self.shared.runtime.now(), &reason);
+        reason
+    }
+
+    /// Runs `operation` on the machine of this node, so that a simulated machine handles no
+    /// messages while it is frozen ([`Runtime::is_same_machine`]).
+    ///
+    /// [`Runtime::is_same_machine`]: ordu_core::transport::Runtime::is_same_machine
+    pub(crate) fn on_machine<T, E>(
+        &self,
+        operation: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> impl Future<Output = Result<T, E>> + Send + 'static
+    where
+        T: Send + 'static,
+        E: From<RequestError> + Send + 'static,
+    {
+        if self.shared.runtime.is_same_machine() {
+            return Either::Left(operation);
+        }
+        let (answer, answered) = oneshot::channel();
+        let task = async move { drop(answer.send(operation.await)) };
+        self.shared.runtime.spawn(Box::pin(task));
+        Either::Right(async { answered.await.unwrap_or(Err(RequestError::Interrupted.into())) })
+    }
+
+    /// Returns whether `process` runs on this node. Fails if it ran on an earlier incarnation of
+    /// this node.
+    pub(crate) fn is_local(&self, process: &ProcessId) -> Result<bool, CallError> {
+        if process.node() != self.id() {
+            return Ok(false);
+        }
+        if self.is_me(&process.member_id) {
+            return Ok(true);
+        }
+        Err(CallFailure::NoProcess.at(process.clone()))
+    }
+
+    /// Returns whether `member_id` is the current incarnation of this node.
+    pub(crate) fn is_me(&self, member_id: &MemberId) -> bool {
+        self.is_own_key(member_id.key())
+    }
+
+    pub(crate) fn is_own_key(&self, key: MemberKey) -> bool {
+        key.0 == self.shared.me.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn link(&self, process: &ProcessId) -> Result<Arc<Link>, CallError> {
+        let link = self.shared.links.get(process.node());
+        link.ok_or_else(|| CallError::Unreachable { node: process.node().clone() })
+    }
+
+    /// Repeats `send` until there is a session with room in its queue, or until `deadline`.
+    pub(crate) async fn with_room<T>(
+        &self,
+        deadline: Time,
+        timeout: Duration,
+        send: impl Fn() -> Sent<T>,
+    ) -> Result<T, CallError> {
+        loop {
+            if let Some(sent) = send()? {
+                return Ok(sent);
+            }
+            let now = self.shared.runtime.now();
+            if deadline <= now {
+                return Err(CallError::TimedOut { timeout });
+            }
+            self.shared.runtime.sleep_until(now + FULL_QUEUE_PAUSE).await;
+        }
     }
 
     /// Logs `event`, and sends it to all subscribers.
@@ -261,7 +319,10 @@ impl Node {
     }
 
     /// Sends a mail to the state machine and waits for the answer; `None` if the node has stopped.
-    async fn send_mail<T>(&self, mail: impl FnOnce(oneshot::Sender<T>) -> Mail) -> Option<T> {
+    pub(crate) async fn send_mail<T>(
+        &self,
+        mail: impl FnOnce(oneshot::Sender<T>) -> Mail,
+    ) -> Option<T> {
         let (answer, mut answered) = oneshot::channel();
         if self.shared.engine.send(mail(answer)).await {
             for _ in 0..SPINS_MAX {

@@ -1,6 +1,5 @@
 //! Counts the open calls of a node, so that a leave can wait for them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
@@ -19,9 +18,9 @@ pub(crate) struct OpenCalls {
 impl OpenCalls {
     /// Counts a call until the returned value is dropped. Returns `None` after
     /// [`OpenCalls::close`].
-    pub(crate) fn open(self: &Arc<Self>) -> Option<OpenCall> {
+    pub(crate) fn open(&self) -> Option<OpenCall<'_>> {
         let before = self.state.fetch_add(1, Ordering::AcqRel);
-        let call = OpenCall(Arc::clone(self));
+        let call = OpenCall(self);
         (before < CLOSED).then_some(call)
     }
 
@@ -38,9 +37,9 @@ impl OpenCalls {
     }
 }
 
-pub(crate) struct OpenCall(Arc<OpenCalls>);
+pub(crate) struct OpenCall<'a>(&'a OpenCalls);
 
-impl Drop for OpenCall {
+impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         if self.0.state.fetch_sub(1, Ordering::AcqRel) == CLOSED + 1 {
             self.0.last_ended.notify_one();

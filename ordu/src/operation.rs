@@ -13,6 +13,9 @@ use crate::request::RequestResult;
 /// Default timeout of most operations.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Default timeout of operations on children.
+pub(crate) const CHILD_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Default timeout of operations that wait for other members.
 pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -25,24 +28,10 @@ pub struct Operation<T, S = ()> {
     pub(crate) settings: S,
     timeout: Duration,
     /// The mutex only makes the operation `Sync`, and is never locked.
-    code: Mutex<Box<dyn Code<T, S>>>,
+    code: Mutex<Box<Code<T, S>>>,
 }
 
-/// The code of an operation with the result `T`, and settings of type `S`.
-pub(crate) trait Code<T, S>: Send {
-    /// Returns the future of the operation, which can reuse the memory of the code.
-    fn start(self: Box<Self>, settings: S, timeout: Duration) -> BoxFuture<T>;
-}
-
-impl<T, S, C, F> Code<T, S> for C
-where
-    C: FnOnce(S, Duration) -> F + Send,
-    F: Future<Output = T> + Send + 'static,
-{
-    fn start(self: Box<Self>, settings: S, timeout: Duration) -> BoxFuture<T> {
-        Box::pin(self(settings, timeout))
-    }
-}
+type Code<T, S> = dyn FnOnce(S, Duration) -> BoxFuture<T> + Send;
 
 impl<T, S> Operation<T, S> {
     pub(crate) fn new<F: Future<Output = T> + Send + 'static>(
@@ -50,23 +39,8 @@ impl<T, S> Operation<T, S> {
         timeout: Duration,
         code: impl FnOnce(S, Duration) -> F + Send + 'static,
     ) -> Self {
-        Self::with_code(settings, timeout, Box::new(code))
-    }
-
-    pub(crate) fn with_code(settings: S, timeout: Duration, code: Box<dyn Code<T, S>>) -> Self {
-        Self { settings, timeout, code: Mutex::new(code) }
-    }
-
-    /// Returns the same operation with the result that `change` computes.
-    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U + Send + 'static) -> Operation<U, S>
-    where
-        T: 'static,
-        U: 'static,
-        S: Send + 'static,
-    {
-        let code = self.code.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let code = |settings, timeout| async move { change(code.start(settings, timeout).await) };
-        Operation::new(self.settings, self.timeout, code)
+        let code = |settings, timeout| Box::pin(code(settings, timeout)) as BoxFuture<T>;
+        Self { settings, timeout, code: Mutex::new(Box::new(code)) }
     }
 
     /// Sets the maximum time to wait for the result.
@@ -78,7 +52,7 @@ impl<T, S> Operation<T, S> {
 
 /// An operation that writes metadata or the list of members. Its setting is the number of members
 /// that must store the change.
-pub type Write = Operation<Result<CausalToken, WriteError>, Replicas>;
+pub(crate) type Write = Operation<Result<CausalToken, WriteError>, Replicas>;
 
 impl<T> Operation<T, Replicas> {
     /// Sets how many members must store the change before the operation completes. Default: one.
@@ -94,7 +68,7 @@ impl<T, S> IntoFuture for Operation<T, S> {
 
     fn into_future(self) -> BoxFuture<T> {
         let code = self.code.into_inner().unwrap_or_else(PoisonError::into_inner);
-        code.start(self.settings, self.timeout)
+        code(self.settings, self.timeout)
     }
 }
 

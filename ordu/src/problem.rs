@@ -46,14 +46,14 @@ pub enum Problem {
         /// The seeds, including those that a discovery has found.
         seeds: Vec<Seed>,
     },
-    /// The last call of a [`Discovery`](crate::Discovery) has failed.
+    /// The last call of a [`Discovery`](crate::config::Discovery) has failed.
     #[error("a discovery fails: {error}; check its settings")]
     DiscoveryFails {
         /// The text of the error.
         error: String,
     },
-    /// The [credential files](crate::CredentialFiles) have become unreadable or invalid, or their
-    /// certificate has expired. The node still has the credentials that it applied last.
+    /// The [credential files](crate::config::CredentialFiles) have become unreadable or invalid, or
+    /// their certificate has expired. The node still has the credentials that it applied last.
     #[error("the node cannot use its credential files: {error}")]
     InvalidCredentials {
         /// What is wrong with the files.
@@ -122,9 +122,9 @@ pub enum Problem {
     NoQuorum {
         /// The name of the supervisor.
         supervisor: String,
-        /// See [`QuorumView::up`](crate::QuorumView::up).
+        /// See [`QuorumView::up`](crate::inspect::QuorumView::up).
         up: usize,
-        /// See [`QuorumView::of`](crate::QuorumView::of).
+        /// See [`QuorumView::of`](crate::inspect::QuorumView::of).
         of: usize,
     },
     /// No member can run some children.
@@ -134,7 +134,8 @@ pub enum Problem {
         .name.clone().unwrap_or_else(|| first_text(.children))
     )]
     Stranded {
-        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        /// The name of the supervisor, as in
+        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
         supervisor: String,
         /// The number of these children.
         count: usize,
@@ -151,7 +152,8 @@ pub enum Problem {
         first_text(.children), delay_text(*.delay)
     )]
     Delayed {
-        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        /// The name of the supervisor, as in
+        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
         supervisor: String,
         /// The number of these children.
         count: usize,
@@ -169,7 +171,8 @@ pub enum Problem {
         first_text(.children)
     )]
     Failing {
-        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        /// The name of the supervisor, as in
+        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
         supervisor: String,
         /// The kind.
         kind: String,
@@ -187,7 +190,8 @@ pub enum Problem {
         first_text(.children)
     )]
     Quarantined {
-        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        /// The name of the supervisor, as in
+        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
         supervisor: String,
         /// The number of these children.
         count: usize,
@@ -205,7 +209,8 @@ pub enum Problem {
         .name.clone().unwrap_or_else(|| first_text(.children))
     )]
     StateTooLarge {
-        /// The name of the supervisor, as in [`Node::supervisors`](crate::Node::supervisors).
+        /// The name of the supervisor, as in
+        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
         supervisor: String,
         /// The number of these children.
         count: usize,
@@ -215,6 +220,17 @@ pub enum Problem {
         name: Option<String>,
         /// The size of the first child's state, when that child tried to move.
         bytes: usize,
+    },
+    /// A state, arguments, a message or a reply did not fit its type within the last minute.
+    #[error(
+        "cannot decode {reason} ({count} in all); give new fields a default, or run the release \
+         that wrote the value"
+    )]
+    Undecodable {
+        /// The number of such values since the problem began.
+        count: u64,
+        /// The kind, the child, the type and the field of the last value.
+        reason: String,
     },
     /// The wall clock of a peer differs by more than
     /// [`Config::clock_tolerance`](crate::Config::clock_tolerance).
@@ -281,6 +297,7 @@ impl Problem {
             Self::Failing { .. } => "failing",
             Self::Quarantined { .. } => "quarantined",
             Self::StateTooLarge { .. } => "state-too-large",
+            Self::Undecodable { .. } => "undecodable",
             Self::ClocksApart { .. } => "clocks-apart",
             Self::CopiesMissing { .. } => "copies-missing",
             Self::JournalFull { .. } => "journal-full",
@@ -333,10 +350,9 @@ pub(crate) fn exit_text(reason: &Option<ExitReason>) -> String {
 }
 
 /// The delays that can last, and that no other problem reports, with their texts.
-pub(crate) const LASTING_DELAYS: [(Delay, &str); 3] = [
+pub(crate) const LASTING_DELAYS: [(Delay, &str); 2] = [
     (Delay::TooFewMembers, "too few members are up; start more nodes"),
     (Delay::MaybePartitioned, "they may still run on members that are down; evict these members"),
-    (Delay::NameTaken, "other processes hold their names; end these processes, or the children"),
 ];
 
 fn delay_text(delay: Delay) -> &'static str {

@@ -1,22 +1,29 @@
-//! The trait [`Process`], which users implement for their processes.
+//! The trait [`Process`], which the attribute `#[ordu::process]` implements.
 
-use std::convert::Infallible;
+pub(crate) mod context;
+pub(crate) mod handle;
+pub(crate) mod method;
+pub(crate) mod runner;
+pub(crate) mod state;
+
 use std::error::Error;
 use std::fmt;
 use std::iter::successors;
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use ordu_core::{Copies, StopReason};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::context::Context;
-use crate::kind::{Kind, Replaces};
+use crate::encoding::Data;
+use crate::kind::Kind;
 use crate::panics::Contained;
-use crate::state::State;
+use crate::process::context::Context;
+use crate::process::handle::Handle;
+use crate::process::method::Handler;
+use crate::process::state::State;
 
-/// A process: an async task with a mailbox, which handles one message at a time.
+/// A struct with methods, which runs as a task and handles one message at a time. The attribute
+/// [`process`](macro@crate::process) implements this trait, and [`manual`](crate::manual) shows how
+/// to do that by hand.
 ///
 /// An error, a panic or an endless wait in one process affects neither other processes nor the
 /// node. Panics of destructors are caught too, with one exception: if the destructor of a local
@@ -26,217 +33,140 @@ use crate::state::State;
 /// block all threads, all processes of the node wait. Other nodes still consider the node up, and
 /// do not take over its children. A process should use the clock and the tasks of its [`Context`],
 /// so that it can also run in a simulation.
-///
-/// An `async fn(Context)` can be a process too, see
-/// [`NodeBuilder::kind_fn`](crate::NodeBuilder::kind_fn).
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a process",
+    label = "add `#[ordu::process(kind = \"..\")]` to its `impl` block"
+)]
 pub trait Process: Sized + Send + 'static {
-    /// The kind: the name of this type of process, which must be the same on all nodes.
-    ///
-    /// A child only runs on nodes that have its kind, and rejects messages for other kinds. When
-    /// the arguments, the state or the messages change, use a new name such as `cart/2`, and
-    /// declare that it [replaces](Process::replaces) the old one.
+    /// The name of this type of process on all nodes and in all releases. A child runs only on
+    /// nodes that have its kind, and refuses messages for other kinds.
     const KIND: &'static str;
 
-    /// The copies of the [state](Process::state) that new children of this type get. Default: none.
-    /// [`ChildSpec::copies`](crate::ChildSpec::copies) overrides this setting for one child.
+    /// Rises by one when the state changes in a way that needs an [`Upgrade`](crate::Upgrade).
+    const VERSION: u32 = 1;
+
+    /// The copies of the state that new children of this type get. Default: none.
     const COPIES: Option<Copies> = None;
 
-    /// The arguments of [`Process::start`]. The cluster stores the arguments until the child ends
-    /// permanently.
-    type Args: Serialize + DeserializeOwned + Send;
-    /// The type of messages that the process receives.
-    type Message: Serialize + DeserializeOwned + Send;
-    /// The type of replies. With [`AnyReply`](crate::AnyReply), each message has its own type.
-    type Reply: Serialize + DeserializeOwned + Send;
+    /// How the value of the process is passed on; `None` if each start creates a new value.
+    ///
+    /// The state follows the child when its node leaves, and when the child moves. If the next node
+    /// cannot decode it, the start fails, and the previous node keeps it for the next attempt.
+    /// Without [copies](Process::COPIES), the state is lost if the process or its node fails, or if
+    /// the current message outlasts the grace period.
+    ///
+    /// The encoded state can have 16 MiB. A child with a larger state stays on its node, and
+    /// [health](crate::inspect::Problem::StateTooLarge) names it. A leave or a conflict loses such
+    /// a state, and reports [`Event::StateLost`](crate::Event::StateLost). The limit is 512 KiB for
+    /// a process that loses a registered name.
+    const STATE: Option<State<Self>>;
 
-    /// Starts the process. [`Context::start_reason`] returns why the process starts, and
-    /// [`Context::take_state`] the state of a child that has moved.
+    /// The methods that other tasks can call.
+    const METHODS: &'static [Handler<Self>];
+
+    /// What all processes of this kind on one node share, such as a pool. It is never encoded.
+    type Env: Send + Sync + 'static;
+
+    /// The arguments of [`Process::create`]. The cluster stores them until the child ends.
+    type Args: Data;
+
+    /// The handle that callers get: a [`Handle<Self>`], or a type that wraps one.
+    type Handle: From<Handle<Self>> + Send + 'static;
+
+    /// Creates the value of a process that receives no state.
     ///
-    /// The start must finish within [`start_timeout`](crate::Config::start_timeout). If the
-    /// child is told to stop during the start, the future of this method is dropped.
+    /// # Errors
     ///
-    /// Calls to the child wait while it starts. If this method calls a process that may be calling
-    /// the child, use [`Call::fail_fast`](crate::Call::fail_fast) or a short timeout.
+    /// An error fails the start, as in [`Process::start`].
+    fn create(
+        args: Self::Args,
+        cx: &mut Context<Self>,
+    ) -> impl Future<Output = Result<Self, StartError>> + Send;
+
+    /// Runs at each start, with the created value or the received state. This is the place to fill
+    /// caches, to set timers, and to join groups.
+    ///
+    /// The start must finish within [`start_timeout`](crate::Config::start_timeout). If the child
+    /// is told to stop before that, this future is dropped. Calls to the child wait meanwhile. If
+    /// this method calls a process that may be calling the child, use a short timeout.
     ///
     /// # Errors
     ///
     /// Return an error if this node cannot run the child now. If the first start of a child fails,
     /// the child ends with the error. Later starts of the child are retried after a delay.
     fn start(
-        args: Self::Args,
-        context: &mut Context<Self>,
-    ) -> impl Future<Output = Result<Self, StartError>> + Send;
-
-    /// Handles one message. The result is sent as the reply if the message was a call. To reply
-    /// later, use [`Context::reply_later`].
-    ///
-    /// The process receives no other message meanwhile. Therefore, a call in this method to a
-    /// process that waits for this one fails with
-    /// [`CallError::WouldDeadlock`](crate::CallError::WouldDeadlock).
-    fn handle(
         &mut self,
-        message: Self::Message,
-        context: &mut Context<Self>,
-    ) -> impl Future<Output = Self::Reply> + Send;
-
-    /// Declares the state of the process. By default, a process has no state.
-    ///
-    /// The state follows the child when its node leaves or is evicted, and when rebalancing moves
-    /// the child. On the next node, [`Process::start`] runs first. The state then replaces the
-    /// declared field, before the process handles a message. If the state cannot be decoded, the
-    /// start fails, and the previous node keeps the state for the next attempt.
-    ///
-    /// Without [copies](Process::COPIES), the state is lost if the process or its node fails, or if
-    /// the current message outlasts the grace period. The child then starts from its arguments, and
-    /// so does a child that is restarted on request.
-    ///
-    /// # Example
-    ///
-    /// ```
-    /// use std::collections::BTreeSet;
-    ///
-    /// use ordu::{Context, Process, StartError, State};
-    ///
-    /// struct Cart {
-    ///     items: BTreeSet<String>,
-    /// }
-    ///
-    /// impl Process for Cart {
-    ///     const KIND: &'static str = "cart";
-    ///     type Args = ();
-    ///     type Message = String;
-    ///     type Reply = bool;
-    ///
-    ///     async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-    ///         Ok(Self { items: BTreeSet::new() })
-    ///     }
-    ///
-    ///     async fn handle(&mut self, item: String, _: &mut Context<Self>) -> bool {
-    ///         self.items.insert(item)
-    ///     }
-    ///
-    ///     fn state(&mut self) -> State<'_> {
-    ///         State::with_merge(&mut self.items, |items, other| items.extend(other))
-    ///     }
-    /// }
-    /// ```
-    fn state(&mut self) -> State<'_> {
-        State::NONE
+        cx: &mut Context<Self>,
+    ) -> impl Future<Output = Result<(), StartError>> + Send {
+        let _ = cx;
+        async { Ok(()) }
     }
 
-    /// Returns JSON text that shows the process to operators, in
-    /// [`Node::inspect_process`](crate::Node::inspect_process). By default, a process shows
-    /// nothing.
+    /// Cleans up when the process is told to stop. Changes of the state are passed on.
     ///
-    /// A typical body is `serde_json::to_string(&self.items).ok()`. Every member of the cluster can
-    /// read the text, so leave out secrets. The method runs between two messages. A text of more
-    /// than 64 KiB is not sent.
-    fn inspect(&self) -> Option<String> {
-        None
-    }
-
-    /// Declares the older kinds that this type replaces. By default, it replaces none.
-    ///
-    /// A node with this type runs the children of these kinds, and converts their arguments, states
-    /// and messages. Callers of each kind reach processes of each kind. A call of this type to an
-    /// old process takes one more round trip.
-    ///
-    /// # Example
-    ///
-    /// ```
-    /// use ordu::{Context, Process, Replaces, StartError, State};
-    ///
-    /// /// The kind `counter` had a `u32` as its state and as its reply.
-    /// struct Counter(u64);
-    ///
-    /// impl Process for Counter {
-    ///     const KIND: &'static str = "counter/2";
-    ///     type Args = ();
-    ///     type Message = u8;
-    ///     type Reply = u64;
-    ///
-    ///     fn replaces() -> Vec<Replaces<Self>> {
-    ///         let narrow = |total: u64| u32::try_from(total).unwrap_or(u32::MAX);
-    ///         vec![Replaces::kind("counter").state(u64::from, narrow).replies(u64::from, narrow)]
-    ///     }
-    ///     # async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-    ///     #     Ok(Self(0))
-    ///     # }
-    ///     # async fn handle(&mut self, more: u8, _: &mut Context<Self>) -> u64 {
-    ///     #     self.0 += u64::from(more);
-    ///     #     self.0
-    ///     # }
-    ///
-    ///     fn state(&mut self) -> State<'_> {
-    ///         State::new(&mut self.0)
-    ///     }
-    /// }
-    /// ```
-    fn replaces() -> Vec<Replaces<Self>> {
-        Vec::new()
-    }
-
-    /// Cleans up before the process ends. Changes of the [state](Process::state) in this method are
-    /// passed on.
-    ///
-    /// This method is called after the current message has been handled. The message and this
-    /// method must both finish within the grace period of the child. If this method panics or takes
-    /// too long, the state from before the call is passed on.
+    /// The current message and this method must both finish within the grace period of the child.
+    /// If this method panics or takes too long, the state from before the call is passed on.
     fn stop(
         &mut self,
         reason: StopReason,
-        context: &mut Context<Self>,
+        cx: &mut Context<Self>,
     ) -> impl Future<Output = ()> + Send {
-        let _ = (reason, context);
+        let _ = (reason, cx);
         async {}
     }
-}
 
-pub(crate) fn kind_of<P: Process>() -> Arc<Kind> {
-    Kind::new(P::KIND, P::replaces().into_iter().map(|replaces| replaces.0).collect())
-}
-
-/// Describes the messages of a process that is an `async fn(Context)`, or that has an unknown type.
-/// Use `Messages<M, R>` in place of the process type to send messages of type `M` and to receive
-/// replies of type `R`.
-///
-/// Such messages name no kind, so every process accepts them. The process must expect messages of
-/// type `M`, because the bytes of another type can decode to a wrong value.
-///
-/// # Example
-///
-/// ```no_run
-/// # async fn example(node: ordu::Node) -> Result<(), Box<dyn std::error::Error>> {
-/// use ordu::{Context, Incoming, Messages};
-///
-/// let log = node.spawn(async |mut context: Context| {
-///     while let Incoming::Message(request) = context.next().await {
-///         println!("{}", request.message::<String>().unwrap_or_default());
-///     }
-/// });
-/// let log = log.await?;
-/// node.send::<Messages<String>>(&log, &"hello".to_owned()).await?;
-/// # Ok(())
-/// # }
-/// ```
-pub struct Messages<M, R = ()>(Infallible, PhantomData<fn(M) -> R>);
-
-impl<M, R> Process for Messages<M, R>
-where
-    M: Serialize + DeserializeOwned + Send + 'static,
-    R: Serialize + DeserializeOwned + Send + 'static,
-{
-    const KIND: &'static str = "";
-    type Args = ();
-    type Message = M;
-    type Reply = R;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Err(StartError::new("`Messages` only describes the messages of a process"))
+    /// Returns JSON text that shows the process to operators, in
+    /// [`Admin::inspect_process`](crate::admin::Admin::inspect_process). By default, a process
+    /// shows nothing.
+    ///
+    /// Every member of the cluster can read the text, so leave out secrets. The method runs between
+    /// two messages. A text of more than 64 KiB is not sent.
+    fn inspect(&self) -> Option<String> {
+        None
     }
+}
 
-    async fn handle(&mut self, _: M, _: &mut Context<Self>) -> R {
-        match self.0 {}
+pub(crate) fn kind_of<P: Process>(env: P::Env) -> Arc<Kind> {
+    Kind::new(P::KIND, P::METHODS.iter().map(Handler::name).collect(), env)
+}
+
+/// Lets `new` and the start hook return their value with or without a `Result`.
+#[diagnostic::on_unimplemented(
+    message = "this function cannot return `{Self}`",
+    label = "return `{T}`, or `Result<{T}, ordu::StartError>`"
+)]
+pub trait IntoStart<T> {
+    /// Adds the `Result` if it is missing.
+    fn into_start(self) -> Result<T, StartError>;
+}
+
+impl<T> IntoStart<T> for T {
+    fn into_start(self) -> Result<T, StartError> {
+        Ok(self)
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<T, E: Into<StartError>> IntoStart<T> for Result<T, E> {
+    fn into_start(self) -> Result<T, StartError> {
+        self.map_err(E::into)
+    }
+}
+
+/// `Default`, with an error message for processes.
+#[diagnostic::on_unimplemented(
+    message = "a node cannot create a `{Self}`",
+    label = "derive `Default`, or add `fn new(args: Args) -> Self` to this block"
+)]
+pub trait WithoutNew {
+    /// Returns the default value.
+    fn create() -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Default> WithoutNew for T {
+    fn create() -> Self {
+        Self::default()
     }
 }
 

@@ -1,57 +1,38 @@
-//! The address of a message: a process, a name or a child.
-
-use std::fmt;
+//! The address of a process.
 
 use ordu_core::{ChildId, Name, ProcessId, RequestError, Scope};
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
 
-/// The address of a process: by its id, by a name, or by a child.
+/// The address of a process, without its type. A [`ProcessId`] and a reference to a
+/// [`Handle`](crate::Handle) convert into it.
 ///
-/// [`Registry::recipient`](crate::Registry::recipient) creates an address from a name. A
-/// [`ProcessId`] or a [`Child`](crate::Child) also converts into an address. An address can be
-/// stored, printed, and sent to other nodes. Each use of the address looks up the current process.
-#[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Recipient {
-    /// The process with this id.
-    Process(ProcessId),
-    /// The process that holds a name.
-    Name {
-        /// The registry.
-        registry: String,
-        /// The name.
-        name: Name,
-    },
-    /// The process that runs a child.
-    Child {
-        /// The supervisor.
-        scope: Scope,
-        /// The child.
-        child: ChildId,
-    },
-}
+/// An address can be compared, and stored outside the cluster. [`Node::handle`] turns it into a
+/// handle.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Recipient(pub(crate) To);
 
-impl fmt::Display for Recipient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Process(process) => write!(f, "process {process}"),
-            Self::Name { registry, name } => write!(f, "{name} in {}", registry.escape_debug()),
-            Self::Child { child, .. } => write!(f, "child {child}"),
-        }
-    }
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) enum To {
+    Process(ProcessId),
+    /// The holder of a name in a registry.
+    Holder(Scope, Name),
+    Child(Scope, ChildId),
+    NamedChild(Scope, Name),
+    /// Each use reports why the address is invalid.
+    Invalid(Box<RequestError>),
 }
 
 impl From<ProcessId> for Recipient {
     fn from(process: ProcessId) -> Self {
-        Self::Process(process)
+        Self(To::Process(process))
     }
 }
 
 impl From<&ProcessId> for Recipient {
     fn from(process: &ProcessId) -> Self {
-        Self::Process(process.clone())
+        process.clone().into()
     }
 }
 
@@ -62,18 +43,32 @@ impl From<&Self> for Recipient {
 }
 
 impl Recipient {
+    pub(crate) fn process(&self, node: &Node) -> Result<Option<ProcessId>, RequestError> {
+        self.0.process(node)
+    }
+}
+
+impl To {
+    pub(crate) fn invalid(error: impl Into<RequestError>) -> Self {
+        Self::Invalid(Box::new(error.into()))
+    }
+
+    pub(crate) fn child(&self) -> Option<(Scope, ChildId)> {
+        match self {
+            Self::Child(scope, child) => Some((*scope, *child)),
+            Self::NamedChild(scope, name) => Some((*scope, ChildId::of_name(name))),
+            Self::Process(_) | Self::Holder(..) | Self::Invalid(_) => None,
+        }
+    }
+
     /// Looks up the process in the node's local view.
     pub(crate) fn process(&self, node: &Node) -> Result<Option<ProcessId>, RequestError> {
+        let view = &node.shared.view;
         Ok(match self {
             Self::Process(process) => Some(process.clone()),
-            Self::Name { registry, name } => {
-                let scope = node.shared.registries.scope(registry)?;
-                node.shared.view.holder(scope, name.as_bytes()).map(|holder| holder.process)
-            }
-            Self::Child { scope, child } => {
-                let tables = node.shared.view.read();
-                tables.scope(*scope).children.get(child).and_then(|seen| seen.info.process.clone())
-            }
+            Self::Holder(scope, name) => view.holder(*scope, name.as_bytes()).map(|of| of.process),
+            Self::Child(..) | Self::NamedChild(..) => self.child().and_then(|of| view.process(of)),
+            Self::Invalid(error) => return Err(RequestError::clone(error)),
         })
     }
 }

@@ -1,24 +1,24 @@
-//! Registries of process names.
+//! Registries of the names that processes register, and the results of their queries.
 
 mod select;
 mod subscription;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use ordu_core::{
-    Blob, CausalToken, Command, Holder, Name, NameError, ProcessId, Replicas, RequestError, Scope,
-    UnknownRegistry, WriteError,
+    Blob, CausalToken, Command, Name, ProcessId, Replicas, RequestError, Scope, WriteError,
 };
 
-use crate::call::{Call, SendMessage};
 use crate::node::Node;
 use crate::operation::{Operation, TIMEOUT, Write};
 use crate::process::Process;
-use crate::recipient::Recipient;
+use crate::process::handle::Handle;
+use crate::recipient::{Recipient, To};
+
+pub use ordu_core::{Holder, NameConflict, NameError, UnknownRegistry};
 
 pub use crate::registry::select::Select;
-pub use crate::registry::subscription::{NameEvent, Subscription};
+pub use crate::registry::subscription::{NameEvent, NameEvents};
 
 /// A registry of process names, as seen by one node. Clones refer to the same registry.
 ///
@@ -31,7 +31,6 @@ pub use crate::registry::subscription::{NameEvent, Subscription};
 #[derive(Clone, Debug)]
 pub struct Registry {
     node: Node,
-    name: Arc<str>,
     /// The scope of the registry, or an error if the registry is not declared on this node.
     scope: Result<Scope, UnknownRegistry>,
 }
@@ -44,7 +43,7 @@ impl Node {
     /// return a `Result` fail.
     pub fn registry(&self, name: &str) -> Registry {
         let scope = self.shared.registries.scope(name);
-        Registry { node: self.clone(), name: Arc::from(name), scope }
+        Registry { node: self.clone(), scope }
     }
 }
 
@@ -77,18 +76,11 @@ impl Registry {
         Ok(self.select().entries()?.into_iter().collect())
     }
 
-    /// Returns the address of the process that holds `name`, for use on any node. The name need not
-    /// have a holder yet.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `name` is invalid. Does not check whether the registry is declared; operations that
-    /// use the address report this error.
-    pub fn recipient(
-        &self,
-        name: impl TryInto<Name, Error: Into<NameError>>,
-    ) -> Result<Recipient, NameError> {
-        Ok(Recipient::Name { registry: self.name.to_string(), name: Name::new(name)? })
+    /// Returns a handle to the `P` that holds `name` at the time of each call. A call fails at once
+    /// while the name is free, and if it is invalid.
+    pub fn get<P: Process>(&self, name: impl TryInto<Name, Error: Into<NameError>>) -> P::Handle {
+        let to = self.key(Name::new(name)).map(|(scope, name)| To::Holder(scope, name));
+        Handle::to(&self.node, to.unwrap_or_else(To::invalid)).into()
     }
 
     /// Registers `name` for `process`, which may run on any node. Default timeout: 5 s.
@@ -135,8 +127,6 @@ impl Registry {
 
     /// Unregisters the names of `process` for which `matches` returns true, one after the other,
     /// and returns these names. Default timeout: 5 s for the whole operation.
-    ///
-    /// A child keeps the name that it was started with until the child ends.
     pub fn unregister_matching(
         &self,
         process: impl Into<Recipient>,
@@ -151,7 +141,7 @@ impl Registry {
             let process = process.process(node)?.ok_or(WriteError::NotFound)?;
             let mut freed = Vec::new();
             for name in registry.names_of(&process) {
-                let is_own = |found: &Holder| found.process == process && found.child.is_none();
+                let is_own = |found: &Holder| found.process == process;
                 let Some(found) = registry.lookup(&name).filter(is_own) else { continue };
                 if !matches(&name, &found) {
                     continue;
@@ -176,8 +166,7 @@ impl Registry {
     ///
     /// `process` must hold the name. No concurrent change is lost: if another caller changes the
     /// value first, `change` is called again with that value. When the operation completes, this
-    /// node and the node of the process show the new value. If a child was started with the name,
-    /// each restart of the child resets the value to [`ChildSpec::value`](crate::ChildSpec::value).
+    /// node and the node of the process show the new value.
     pub fn update<V: Into<Blob>>(
         &self,
         name: impl TryInto<Name, Error: Into<NameError>>,
@@ -216,32 +205,6 @@ impl Registry {
         })
     }
 
-    /// Calls the process that holds `name`, and waits for the reply. Default timeout: 5 s.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `message` cannot be encoded.
-    pub fn call<P: Process>(
-        &self,
-        name: impl TryInto<Name, Error: Into<NameError>>,
-        message: &P::Message,
-    ) -> Call<P::Reply> {
-        self.node.call_recipient::<P>(self.recipient(name).map_err(Into::into), message)
-    }
-
-    /// Sends `message` to the process that holds `name`, without waiting for a reply.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `message` cannot be encoded.
-    pub fn send<P: Process>(
-        &self,
-        name: impl TryInto<Name, Error: Into<NameError>>,
-        message: &P::Message,
-    ) -> SendMessage {
-        self.node.send_to_recipient::<P>(self.recipient(name).map_err(Into::into), message)
-    }
-
     fn key(&self, name: Result<Name, NameError>) -> Result<(Scope, Name), RequestError> {
         Ok((self.scope.clone()?, name?))
     }
@@ -249,7 +212,7 @@ impl Registry {
 
 /// An operation that registers a name. Its settings are the value of the name, and how many members
 /// must store the entry.
-pub type Register = Operation<Result<CausalToken, WriteError>, (Blob, Replicas)>;
+type Register = Operation<Result<CausalToken, WriteError>, (Blob, Replicas)>;
 
 impl Register {
     /// Stores `value` with the name.

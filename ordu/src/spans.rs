@@ -39,8 +39,7 @@ pub(crate) fn moving(process: &ProcessId, start: &Start, reason: &StopReason) ->
 /// Returns the name of a command without its arguments, which can be large or confidential.
 const fn name_of(command: &Command) -> &'static str {
     match command {
-        Command::Start { .. } | Command::StartOnce { .. } => "start_child",
-        Command::Ensure { .. } => "ensure",
+        Command::Start { .. } => "start_child",
         Command::Restart { .. } => "restart_child",
         Command::Release { .. } => "release",
         Command::ChangeVoters { .. } => "change_voters",

@@ -1,68 +1,71 @@
 //! Unsupervised processes, which are never restarted.
 
-use std::sync::Arc;
+use ordu_core::{Blob, Command, ProcessId, RequestError};
 
-use ordu_core::transport::BoxFuture;
-use ordu_core::wire::encode;
-use ordu_core::{Blob, Command, ProcessEvent, ProcessId, RequestError};
-
-use crate::context::Context;
+use crate::encoding::encode;
 use crate::kind::Kind;
 use crate::node::Node;
-use crate::node::instance::Instance;
 use crate::node::mail::ProcessFnOnce;
 use crate::operation::{Operation, TIMEOUT};
 use crate::panics::Contained;
+use crate::process::context::Context;
+use crate::process::handle::Handle;
+use crate::process::runner::{run_function, run_process};
 use crate::process::{Process, Termination, kind_of};
+use crate::recipient::Recipient;
 use crate::request::RequestResult;
-use crate::runner::{run_function, run_process};
 use crate::supervisor::checked_precedence;
 
 impl Node {
-    /// Runs `process` on this node as an unsupervised process. The process is never restarted, and
-    /// its names are released when it ends. The process accepts messages for any kind of process.
-    /// Default timeout: 5 s.
-    pub fn spawn<F, Fut>(&self, process: F) -> Spawn
+    /// Runs a `P` on this node as an unsupervised process. The process never restarts or moves, and
+    /// its names are released when it ends. Default timeout: 5 s.
+    pub fn spawn<P: Process>(&self, env: P::Env, args: P::Args) -> Spawn<P::Handle> {
+        let code = encode(&args).map(Blob::from).map(|args| ProcessFnOnce {
+            kind: kind_of::<P>(env),
+            begin: Box::new(|instance| Box::pin(run_process::<P>(instance, args))),
+        });
+        self.spawn_code(code.map_err(RequestError::from), |node, process| node.handle::<P>(process))
+    }
+
+    /// Like [`Node::spawn`], for an `async fn`. A function has no methods.
+    pub fn spawn_fn<F, Fut>(&self, process: F) -> Spawn<ProcessId>
     where
         F: FnOnce(Context) -> Fut + Send + 'static,
         Fut: Future<Output: Termination> + Send + 'static,
     {
         // The node drops the function if it does not start the process, so use `Contained`.
         let process = Contained::new(process);
-        self.spawn_code(Arc::default(), |instance| {
-            Box::pin(run_function(instance, process.into_inner()))
-        })
+        let code = ProcessFnOnce {
+            kind: Kind::function("function"),
+            begin: Box::new(|instance| Box::pin(run_function(instance, process.into_inner()))),
+        };
+        self.spawn_code(Ok(code), |_, process| process)
     }
 
-    /// Like [`Node::spawn`], but for a process of type `P`.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `args` cannot be encoded.
-    pub fn spawn_process<P: Process>(&self, args: &P::Args) -> Spawn {
-        let args = Blob::from(encode(args));
-        let kind = kind_of::<P>();
-        self.spawn_code(kind, |instance| Box::pin(run_process::<P>(instance, args)))
+    /// Returns a handle to the `P` at `address`, which calls from this node. A process of another
+    /// kind refuses its calls.
+    pub fn handle<P: Process>(&self, address: impl Into<Recipient>) -> P::Handle {
+        Handle::to(self, address.into().0).into()
     }
 
-    fn spawn_code(
+    pub(crate) fn spawn_code<H: 'static>(
         &self,
-        kind: Arc<Kind>,
-        begin: impl FnOnce(Arc<Instance>) -> BoxFuture<ProcessEvent> + Send + 'static,
-    ) -> Spawn {
-        let (node, code) = (self.clone(), ProcessFnOnce { kind, begin: Box::new(begin) });
-        Spawn::new(Blob::default(), TIMEOUT, |precedence, timeout| async move {
+        code: Result<ProcessFnOnce, RequestError>,
+        handle: fn(&Self, ProcessId) -> H,
+    ) -> Spawn<H> {
+        let node = self.clone();
+        Spawn::new(Blob::default(), TIMEOUT, move |precedence, timeout| async move {
             let command = Command::Spawn { precedence: checked_precedence(precedence)? };
-            RequestResult::from_reply(node.execute(command, Some(code), timeout).await)
+            let reply = node.execute(command, Some(code?), timeout).await;
+            Ok(handle(&node, Result::<_, RequestError>::from_reply(reply)?))
         })
     }
 }
 
-/// An operation that starts an unsupervised process. Its setting is the
-/// [precedence](Spawn::precedence) of the process.
-pub type Spawn = Operation<Result<ProcessId, RequestError>, Blob>;
+/// An operation that starts an unsupervised process. Its setting is the precedence of the process.
+type Spawn<H> = Operation<Result<H, RequestError>, Blob>;
 
-impl Spawn {
+impl<H> Spawn<H> {
     /// Sets up to 64 bytes that the cluster's conflict rule can compare. The bytes apply to all
     /// names of the process, and do not change while it runs.
     pub fn precedence(mut self, bytes: impl AsRef<[u8]>) -> Self {

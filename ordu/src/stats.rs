@@ -41,7 +41,7 @@ pub struct Stats {
     /// The children of the whole cluster, by kind. After 64 kinds, the rest counts as `(other)`.
     pub children: BTreeMap<String, ChildCounts>,
     /// The processes of this node, by kind, with the same limit. The kind of a spawned function is
-    /// empty.
+    /// `function`.
     pub processes: BTreeMap<String, ProcessStats>,
     /// The names in all registries of the cluster.
     pub names: usize,
@@ -85,7 +85,7 @@ pub struct ProcessStats {
     pub messages: usize,
     /// The unread messages in the fullest mailbox.
     pub mailbox_len_max: usize,
-    /// The highest [age](crate::Inspection::mailbox_age) of a mailbox.
+    /// The highest [age](crate::inspect::Inspection::mailbox_age) of a mailbox.
     pub mailbox_age_max: Duration,
 }
 
@@ -147,9 +147,9 @@ impl Node {
         for scope in tables.scopes() {
             stats.names += scope.names.len();
             for child in scope.children.values() {
-                let counts = of_kind(&mut stats.children, &child.info.kind);
-                counts.running += usize::from(child.info.process.is_some());
-                counts.waiting += usize::from(child.info.process.is_none());
+                let counts = of_kind(&mut stats.children, &child.kind);
+                counts.running += usize::from(child.process.is_some());
+                counts.waiting += usize::from(child.process.is_none());
             }
         }
         stats
@@ -159,7 +159,7 @@ impl Node {
         let (now, mut kinds) = (self.shared.runtime.now(), BTreeMap::new());
         for instance in instances {
             let (len, age) = instance.mailbox(now);
-            let stats: &mut ProcessStats = of_kind(&mut kinds, &instance.kind.name);
+            let stats: &mut ProcessStats = of_kind(&mut kinds, instance.kind.name());
             stats.count += 1;
             stats.messages += len;
             stats.mailbox_len_max = stats.mailbox_len_max.max(len);

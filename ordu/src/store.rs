@@ -22,7 +22,7 @@ use crate::panics::catch_future;
 /// Each store belongs to one node id. Two nodes can hold the same lease if a voter starts with the
 /// store of another node, with an outdated copy of its own store, or without its store after a
 /// change of the voters. If the store is lost, start the node under another name, or with the
-/// current voters and their epoch ([`Voters::epoch`](crate::Voters::epoch)).
+/// current voters and their epoch ([`Voters::epoch`](crate::config::Voters::epoch)).
 #[async_trait]
 pub trait RecordStore: Send + Sync + 'static {
     /// Returns the last saved record, or `None` if no record was ever saved.

@@ -1,29 +1,22 @@
 //! Supervisors: starting, finding and terminating children.
 
-mod child;
-mod spec;
+mod start;
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use futures_util::future::join_all;
 use ordu_core::placement::MovePlan;
 use ordu_core::{
-    Blob, CausalToken, ChildError, ChildId, ChildView, Command, Explanation, Name, NameError,
-    NodeId, ProcessId, Quarantined, QuorumView, RequestError, Scope, StartChildError, StartedChild,
+    CausalToken, ChildError, ChildId, ChildView, Command, Explanation, Name, NameError, NodeId,
+    Quarantined, QuorumView, RequestError, Scope,
 };
+use serde::Serialize;
 
 use crate::node::Node;
-use crate::operation::Operation;
-use crate::supervisor::child::Handle;
-use crate::view::Location;
+use crate::operation::{CHILD_TIMEOUT, Operation};
+use crate::process::Process;
+use crate::process::handle::Handle;
+use crate::recipient::To;
 
-pub use crate::supervisor::child::Child;
-pub use crate::supervisor::spec::ChildSpec;
-pub(crate) use crate::supervisor::spec::checked_precedence;
-
-/// Default timeout of operations on children.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub use crate::supervisor::start::StartChild;
+pub(crate) use crate::supervisor::start::checked_precedence;
 
 /// A supervisor, as seen by one node. Clones refer to the same supervisor.
 ///
@@ -37,119 +30,66 @@ pub struct Supervisor {
 
 impl Node {
     /// Returns the supervisor called `name`. Supervisors need no declaration, and exist on every
-    /// node. A name of `#` and 16 hexadecimal digits is a hash from [`Node::supervisors`].
+    /// node. A name of `#` and 16 hexadecimal digits is a hash from
+    /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
     pub fn supervisor(&self, name: &str) -> Supervisor {
         Supervisor { node: self.clone(), scope: self.shared.domains.supervisor(name) }
     }
 }
 
 impl Supervisor {
-    /// Starts a child and keeps it running on some node of the cluster. Default timeout: 10 s.
+    /// Returns a handle to the child `name`, and creates that child from `args` unless it exists.
+    /// Waits until it runs, on some node of the cluster. Default timeout: 10 s.
     ///
-    /// Each call starts a new child, even if the specifications are equal. For a child that must
-    /// exist only once, set a key with [`once`](StartChild::once). To start a child only if no
-    /// child has its name, use [`ensure`](Self::ensure).
-    pub fn start_child<P: 'static>(&self, spec: ChildSpec<P>) -> StartChild<P> {
-        self.start(spec, |scope, spec, key| match key {
-            Some(key) => Command::StartOnce { scope, key, spec },
-            None => Command::Start { scope, spec },
-        })
-    }
-
-    /// Starts several children concurrently. Returns one result for each child, in the order of
-    /// `specs`. Default timeout: 10 s for the whole operation.
-    pub fn start_children<P: 'static>(
-        &self,
-        specs: impl IntoIterator<Item = ChildSpec<P>>,
-    ) -> Operation<Vec<Result<Child<P>, StartChildError>>> {
-        let starts: Vec<_> = specs.into_iter().map(|spec| self.start_child(spec)).collect();
-        Operation::new((), TIMEOUT, |(), timeout| {
-            join_all(starts.into_iter().map(move |start| start.timeout(timeout).into_future()))
-        })
-    }
-
-    /// Starts a child called `name`, unless a child with this name exists. Waits until the child
-    /// runs. Default timeout: 10 s. If several nodes do this, even at the same moment, only one
-    /// child runs, and all nodes get a handle to it.
+    /// The name is the child. Any number of nodes can do this at the same moment, or repeat it
+    /// after an error. An existing child keeps its arguments and settings. If it is of another
+    /// kind, the operation fails.
     ///
-    /// An existing child is not changed, even if its specification differs from `spec`. If the
-    /// existing child is of another kind, the operation fails with [`StartChildError::OtherKind`],
-    /// unless a member that is up [replaces](crate::Process::replaces) one kind by the other.
-    /// If the child ends during the call, a new child is started.
-    ///
-    /// During a network split, each side can start a child. When the sides connect, one child is
-    /// merged into the other (see [`Child`]). The same can happen if two nodes request a name while
-    /// a member joins or leaves, because they may see different members.
-    ///
-    /// The name is also the default [placement key](ChildSpec::placement_key) of the child.
-    ///
-    /// # Example
-    ///
-    /// ```
-    /// # use ordu::{ChildSpec, Context, Node};
-    /// # async fn example(node: &Node) -> Result<(), Box<dyn std::error::Error>> {
-    /// let spec = ChildSpec::of_kind("clock", &());
-    /// let clock = node.supervisor("default").ensure("clock/main", spec).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn ensure<P: 'static>(
+    /// If the child has ended, a call by the returned handle creates it again.
+    pub fn ensure<P: Process>(
         &self,
         name: impl TryInto<Name, Error: Into<NameError>>,
-        spec: ChildSpec<P>,
-    ) -> StartChild<P> {
-        let registry = spec.name.as_ref().map_or("default", |(registry, _)| registry).to_owned();
-        let spec = spec.named_in(&registry, name);
-        self.start(spec, |scope, spec, _key| Command::Ensure { scope, spec })
+        args: P::Args,
+    ) -> StartChild<P::Handle> {
+        self.start::<P>(args).named(Name::new(name))
     }
 
-    /// Sends the request that `command` creates, and waits until the child runs. `command` receives
-    /// the idempotency key, if there is one.
-    fn start<P: 'static>(
+    /// Like [`ensure`](Self::ensure), for a new child without a name.
+    pub fn start<P: Process>(&self, args: P::Args) -> StartChild<P::Handle> {
+        StartChild::new::<P>(self.clone(), P::KIND, &args).copies(P::COPIES)
+    }
+
+    /// Like [`ensure`](Self::ensure), for a [function](crate::NodeBuilder::kind_fn).
+    pub fn ensure_fn(
         &self,
-        spec: ChildSpec<P>,
-        command: fn(Scope, ordu_core::ChildSpec, Option<Blob>) -> Command,
-    ) -> StartChild<P> {
-        let supervisor = self.clone();
-        StartChild::new(None, TIMEOUT, move |key, timeout| async move {
-            let Self { node, scope } = &supervisor;
-            let command = command(*scope, spec.resolved(node)?, key);
-            let started: Result<_, StartChildError> = node.request(command, timeout).await;
-            let StartedChild { child, process, replicated, found, token } = started?;
-            let replicated = (!found).then_some(replicated);
-            let (id, location) = supervisor.locate(child).await;
-            Ok(Child::new(Handle { supervisor, id, process, location, replicated, token }))
-        })
+        name: impl TryInto<Name, Error: Into<NameError>>,
+        kind: &str,
+        args: impl Serialize,
+    ) -> StartChild<Handle> {
+        self.start_fn(kind, args).named(Name::new(name))
     }
 
-    /// Returns `child` with its location in the view. If the child was merged since the node has
-    /// replied, it is no longer in the view. Then returns the child that remains.
-    async fn locate(&self, child: ChildId) -> (ChildId, Arc<Location>) {
-        let (view, scope) = (&self.node.shared.view, self.scope);
-        if let Some(seen) = view.child(scope, child) {
-            return (child, seen.location);
-        }
-        let winner = self.node.inspect(move |machine| machine.merged_into(scope, child)).await;
-        let child = winner.flatten().unwrap_or(child);
-        let seen = view.child(scope, child);
-        (child, seen.map_or_else(Arc::default, |seen| seen.location))
+    /// Like [`start`](Self::start), for a [function](crate::NodeBuilder::kind_fn).
+    pub fn start_fn(&self, kind: &str, args: impl Serialize) -> StartChild<Handle> {
+        StartChild::new::<()>(self.clone(), kind, &args)
     }
 
-    /// Terminates a child permanently, wherever it runs. Default timeout: 10 s.
-    ///
-    /// Nested children are terminated too, and stop before their parent. If children are nested in
-    /// several levels, the operation can take the sum of the grace periods of all levels.
-    ///
-    /// Returns a causal token. A node that has [caught up](Node::wait_for) with the token knows
-    /// that the child has ended and that its names are free.
-    pub fn terminate_child(&self, child: ChildId) -> Operation<Result<CausalToken, ChildError>> {
-        self.node.operation(Command::Terminate { scope: self.scope, child }, TIMEOUT)
+    /// Returns a handle to the child `name`, and creates no child. A call fails with
+    /// [`NotFound`](crate::CallError::NotFound) while this node knows no such child.
+    pub fn get<P: Process>(&self, name: impl TryInto<Name, Error: Into<NameError>>) -> P::Handle {
+        let to = Name::new(name).map_or_else(To::invalid, |name| To::NamedChild(self.scope, name));
+        Handle::to(&self.node, to).into()
     }
 
-    /// Restarts the process of a child, wherever it runs, and resets its restart budget. Returns
-    /// the id of the new process. Default timeout: 10 s.
-    pub fn restart_child(&self, child: ChildId) -> Operation<Result<ProcessId, ChildError>> {
-        self.node.operation(Command::Restart { scope: self.scope, child }, TIMEOUT)
+    /// Returns a handle without methods to the child with this id. [`Node::handle`] adds its type.
+    pub fn child(&self, child: ChildId) -> Handle {
+        Handle::to(&self.node, To::Child(self.scope, child))
+    }
+
+    /// Returns the id, the kind and the process of the child `name`, if this node knows it.
+    pub fn lookup(&self, name: impl TryInto<Name, Error: Into<NameError>>) -> Option<ChildView> {
+        let (scope, child) = To::NamedChild(self.scope, Name::new(name).ok()?).child()?;
+        self.node.shared.view.child(scope, child)
     }
 
     /// Releases `child` from quarantine: the nodes that have given up the child try to run it
@@ -161,11 +101,11 @@ impl Supervisor {
     /// Returns a causal token, with which another node can [wait](Node::wait_for) until it sees the
     /// release.
     pub fn release(&self, child: ChildId) -> Operation<Result<CausalToken, ChildError>> {
-        self.node.operation(Command::Release { scope: self.scope, child }, TIMEOUT)
+        self.node.operation(Command::Release { scope: self.scope, child }, CHILD_TIMEOUT)
     }
 
     /// Returns the children in quarantine, which have failed on so many nodes that no node runs
-    /// them any more ([`ChildSpec::budget`]). A quarantined child remains in
+    /// them any more ([`StartChild::budget`]). A quarantined child remains in
     /// [`children`](Self::children) and keeps its name. Returns an empty list if the node has
     /// stopped.
     pub fn quarantined(&self) -> Operation<Vec<Quarantined>> {
@@ -190,7 +130,7 @@ impl Supervisor {
     /// [`NodeBuilder::rebalance`](crate::NodeBuilder::rebalance).
     pub fn plan_moves(&self) -> PlanMoves {
         let Self { node, scope } = self.clone();
-        PlanMoves::new(None, TIMEOUT, move |without, _| async move {
+        PlanMoves::new(None, CHILD_TIMEOUT, move |without, _| async move {
             let plan = node.inspect(move |machine| machine.moves(scope, without.as_ref()));
             plan.await.unwrap_or_default()
         })
@@ -205,7 +145,8 @@ impl Supervisor {
     /// Returns a causal token, with which another node can [wait](Node::wait_for) until it sees the
     /// pause.
     pub fn pause_moves(&self) -> Operation<Result<CausalToken, RequestError>> {
-        self.node.operation(Command::PauseMoves { scope: self.scope, is_paused: true }, TIMEOUT)
+        self.node
+            .operation(Command::PauseMoves { scope: self.scope, is_paused: true }, CHILD_TIMEOUT)
     }
 
     /// Resumes rebalancing after [`Supervisor::pause_moves`]. A concurrent pause by another node
@@ -214,13 +155,14 @@ impl Supervisor {
     /// Children start to move once the members have been unchanged for the time in
     /// [`Rebalance::Active`](crate::placement::Rebalance::Active).
     pub fn resume_moves(&self) -> Operation<Result<CausalToken, RequestError>> {
-        self.node.operation(Command::PauseMoves { scope: self.scope, is_paused: false }, TIMEOUT)
+        self.node
+            .operation(Command::PauseMoves { scope: self.scope, is_paused: false }, CHILD_TIMEOUT)
     }
 
     /// Explains why `child` runs on its current node, or why it does not run, as seen by this node.
     pub fn explain(&self, child: ChildId) -> Operation<Result<Explanation, ChildError>> {
         let Self { node, scope } = self.clone();
-        Operation::new((), TIMEOUT, move |(), timeout| async move {
+        Operation::new((), CHILD_TIMEOUT, move |(), timeout| async move {
             let deadline = node.shared.runtime.now() + timeout;
             node.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
             let explanation = node.inspect(move |machine| machine.explain(scope, child)).await;
@@ -241,25 +183,10 @@ impl Supervisor {
         self.node.query(move |machine| Some(machine.quorum_of(scope)))
     }
 
-    /// Returns a handle to `child`. Returns `None` if this node does not know the child, or does
-    /// not know any process of the child. To call the child, first set the type of its process with
-    /// [`Child::typed`].
-    pub fn child(&self, child: ChildId) -> Option<Child> {
-        let location = self.node.shared.view.child(self.scope, child)?.location;
-        Some(Child::new(Handle {
-            supervisor: self.clone(),
-            id: child,
-            process: location.process()?,
-            location,
-            replicated: None,
-            token: CausalToken::default(),
-        }))
-    }
-
     /// Returns all children, sorted by id. Takes time proportional to the number of children.
     pub fn children(&self) -> Vec<ChildView> {
         let tables = self.node.shared.view.read();
-        tables.scope(self.scope).children.values().map(|seen| seen.info.clone()).collect()
+        tables.scope(self.scope).children.values().cloned().collect()
     }
 
     /// Returns the nested children of `parent`, sorted by id. Takes time proportional to the number
@@ -275,31 +202,9 @@ impl Supervisor {
     }
 }
 
-/// An operation that starts a child. Its setting is an [idempotency key](StartChild::once).
-pub type StartChild<P = ()> = Operation<Result<Child<P>, StartChildError>, Option<Blob>>;
-
-impl<P> StartChild<P> {
-    /// Sets an idempotency key of 1 to 256 bytes, so that the start can be repeated safely, for
-    /// example after a lost reply. All starts of the same specification with the same key return
-    /// the same child, on any node. A start of another specification with the same key fails
-    /// ([`StartChildError::RequestReused`]). If two nodes concurrently start different
-    /// specifications with the same key, the earlier specification applies.
-    ///
-    /// Each supervisor has its own keys. The cluster remembers a key until ten minutes after the
-    /// child has ended, or for a shorter time if over a million children have ended. A start with
-    /// the key of an ended child returns how the child ended. A node that does not know yet that
-    /// the child has ended starts the child again, and stops it when the information arrives.
-    ///
-    /// [`Supervisor::ensure`] identifies the child by its name, and ignores the key.
-    pub fn once(mut self, key: impl Into<Blob>) -> Self {
-        self.settings = Some(key.into());
-        self
-    }
-}
-
 /// An operation that returns the moves of a rebalance. Its setting is an optional node to
 /// [exclude](PlanMoves::without).
-pub type PlanMoves = Operation<MovePlan, Option<NodeId>>;
+type PlanMoves = Operation<MovePlan, Option<NodeId>>;
 
 impl PlanMoves {
     /// Plans the moves as if `node` had left the cluster.

@@ -16,6 +16,9 @@ use crate::problem::{Problem, Seed, SeedFailure};
 /// How long a refusal counts. A peer that keeps dialling renews it within seconds.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a value that cannot be decoded counts as a problem.
+const UNDECODABLE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The maximum length of each list of refusals, and of the list of retired incarnations.
 const RECENT_MAX: usize = 32;
 
@@ -48,6 +51,8 @@ struct Observed {
     strangers: VecDeque<Refusal>,
     /// The latest incarnations that have ended, oldest first.
     retired: VecDeque<MemberId>,
+    /// When the last value could not be decoded, how many could not, and the last reason.
+    undecodable: Option<(Time, u64, String)>,
 }
 
 #[derive(Debug)]
@@ -174,6 +179,16 @@ impl Symptoms {
         }
     }
 
+    pub(crate) fn add_undecodable(&self, now: Time, reason: &str) {
+        let last = &mut lock(&self.observed).undecodable;
+        let recent = last.take().filter(|(at, ..)| now.since(*at) < UNDECODABLE_TIMEOUT);
+        let count = recent.map_or(1, |(_, count, _)| count + 1);
+        if count.is_power_of_two() {
+            tracing::warn!(count, "cannot decode {reason}");
+        }
+        *last = Some((now, count, reason.to_owned()));
+    }
+
     fn add_refusal(&self, at: Time, peer: Option<String>, problem: Problem) {
         let refusals = &mut lock(&self.observed).refusals;
         match refusals.iter_mut().find(|earlier| earlier.problem == problem) {
@@ -233,6 +248,11 @@ impl Symptoms {
         let observed = lock(&self.observed);
         let errors = observed.discoveries.values().cloned();
         problems.extend(errors.map(|error| Problem::DiscoveryFails { error }));
+        if let Some((at, count, reason)) = observed.undecodable.clone()
+            && now.since(at) < UNDECODABLE_TIMEOUT
+        {
+            problems.push(Problem::Undecodable { count, reason });
+        }
         let error = observed.credentials_error.clone();
         problems.extend(error.map(|error| Problem::InvalidCredentials { error }));
         problems.extend(observed.validity.as_ref().and_then(|of| expiry(of, wall)));

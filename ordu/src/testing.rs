@@ -1,12 +1,13 @@
 //! Test environment for unit tests: tokio's clock, and a transport that records its calls.
 
+use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
-use ordu_core::{Address, Config};
+use ordu_core::{Address, CallFailure, Config};
 use ordu_core::{
     Blob, ChildId, Holder, Incarnation, MemberId, NodeId, ProcessId, Scope, Start, StartReason,
     Time, WallTime,
@@ -15,12 +16,16 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::counters::Counters;
+use crate::encoding::encode_onto;
 use crate::engine::Engine;
 use crate::events::Broadcast;
+use crate::kind::Kind;
 use crate::lifecycle::Lifecycle;
 use crate::links::Links;
 use crate::locks::lock;
+use crate::message::Message;
 use crate::node::instance::Instance;
+use crate::node::instance::delivery::LocalAnswer;
 use crate::node::mail::Mail;
 use crate::node::processes::Processes;
 use crate::node::{Node, Shared};
@@ -227,6 +232,8 @@ fn test_node_on(
             conflicts: Mutex::default(),
             lifecycle: Lifecycle::default(),
             messages_max,
+            always_encodes: false,
+            publications: Mutex::default(),
             dropped: AtomicU64::new(0),
             registries,
             groups: Scopes::default(),
@@ -243,6 +250,7 @@ pub(crate) fn start() -> Start {
         number: 1,
         scope: Scope::named("default"),
         child: ChildId::from_bytes([3; 16]),
+        life: ordu_core::Life::default(),
         parent: None,
         kind: "puppet".into(),
         args: Blob::default(),
@@ -255,13 +263,31 @@ pub(crate) fn start() -> Start {
     }
 }
 
-/// Returns a process that is starting on a stopped node. The process accepts messages for all
-/// kinds, and its mailbox holds `messages_max` messages.
+/// Returns a kind with the method `m`.
+pub(crate) fn kind() -> Arc<Kind> {
+    Kind::new("puppet", vec!["m"], ())
+}
+
+/// Returns an encoded message.
+pub(crate) fn message(kind: &str, method: &str, arguments: &impl serde::Serialize) -> Message {
+    let mut bytes = ordu_core::wire::encode(&(kind, method));
+    encode_onto(arguments, &mut bytes).unwrap();
+    Message::Encoded(Blob::from(bytes).into())
+}
+
+/// Returns the number that a local call has received.
+pub(crate) fn number_in(answer: LocalAnswer) -> Result<u64, CallFailure> {
+    let reply: Box<dyn Any> = answer.map_err(|failed| failed.0)?;
+    Ok(*reply.downcast().unwrap())
+}
+
+/// Returns a process of [`kind`] that is starting on a stopped node. Its mailbox holds
+/// `messages_max` messages.
 pub(crate) fn instance(
     runtime: &Arc<dyn Runtime>,
     messages_max: usize,
     start: Start,
 ) -> Arc<Instance> {
     let node = test_node_on(Arc::clone(runtime), TestTransport::new().0, messages_max).node;
-    Instance::new(node, process(start.number), Arc::default(), Some(start))
+    Instance::new(node, process(start.number), kind(), Some(start))
 }

@@ -48,8 +48,8 @@ impl Timeouts {
     /// Waits for `future`, but at most until `at` and a few milliseconds more. Returns `None` if
     /// the future does not complete in time. Calls with different values of `part` rarely wait for
     /// the same lock.
-    pub(crate) fn limit<F>(self: &Arc<Self>, part: u64, at: Time, future: F) -> Limited<F> {
-        Limited { timeouts: Arc::clone(self), part, at, key: None, future }
+    pub(crate) fn limit<F>(&self, part: u64, at: Time, future: F) -> Limited<'_, F> {
+        Limited { timeouts: self, part, at, key: None, future }
     }
 
     fn part(&self, part: u64) -> &Mutex<Deadlines<Waker>> {
@@ -104,8 +104,8 @@ impl Timeouts {
 }
 
 /// A future with a timeout, from [`Timeouts::limit`].
-pub(crate) struct Limited<F> {
-    timeouts: Arc<Timeouts>,
+pub(crate) struct Limited<'a, F> {
+    timeouts: &'a Timeouts,
     part: u64,
     at: Time,
     /// The key of the timeout, once the future had to wait.
@@ -113,7 +113,7 @@ pub(crate) struct Limited<F> {
     future: F,
 }
 
-impl<F: Future + Unpin> Future for Limited<F> {
+impl<F: Future + Unpin> Future for Limited<'_, F> {
     type Output = Option<F::Output>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -138,7 +138,7 @@ impl<F: Future + Unpin> Future for Limited<F> {
     }
 }
 
-impl<F> Drop for Limited<F> {
+impl<F> Drop for Limited<'_, F> {
     fn drop(&mut self) {
         if let Some(key) = self.key {
             let waker = lock(self.timeouts.part(self.part)).remove(key);

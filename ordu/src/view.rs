@@ -1,11 +1,10 @@
 //! The node's local view of the cluster, which all threads can read.
 
-mod location;
 mod scope;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, RwLock, RwLockReadGuard};
+use std::sync::{LazyLock, RwLock, RwLockReadGuard};
 
 use ordu_core::{
     Blob, ChildId, ChildView, DeletionReason, Holder, MemberId, MemberView, Name, NodeId,
@@ -17,7 +16,6 @@ use crate::events::Broadcast;
 use crate::locks::{read, write};
 use crate::view::scope::{ScopeView, set};
 
-pub(crate) use crate::view::location::Location;
 pub(crate) use crate::view::scope::RegistryPart;
 
 /// The names, children and members that users can read. Only the node's effects write to the view.
@@ -73,13 +71,6 @@ impl Tables {
     }
 }
 
-/// A child, with the location that its handles share.
-#[derive(Clone, Debug)]
-pub(crate) struct SeenChild {
-    pub(crate) info: ChildView,
-    pub(crate) location: Arc<Location>,
-}
-
 /// A change of a name, as sent to subscribers.
 #[derive(Clone, Debug)]
 pub(crate) struct NameChange {
@@ -95,9 +86,15 @@ pub(crate) struct NameChange {
 
 /// A name in a registry. A lookup needs no allocation, because it borrows the name.
 #[derive(Eq, Hash, PartialEq)]
-struct NameKey<N> {
+pub(crate) struct NameKey<N> {
     scope: Scope,
     name: N,
+}
+
+impl<N> NameKey<N> {
+    pub(crate) fn new(scope: Scope, name: N) -> Self {
+        Self { scope, name }
+    }
 }
 
 impl Equivalent<NameKey<Name>> for NameKey<&[u8]> {
@@ -106,7 +103,7 @@ impl Equivalent<NameKey<Name>> for NameKey<&[u8]> {
     }
 }
 
-/// The holder of a name, in 16 bytes unless it has a value, a child or a lease.
+/// The holder of a name, in 16 bytes unless it has a value.
 enum StoredHolder {
     Plain(ProcessId),
     Any(Box<Holder>),
@@ -171,8 +168,8 @@ impl View {
                 let change = || NameChange { version, scope, name, before, after, loss };
                 self.name_changes.send(change);
             }
-            ViewChange::Child { scope, child, view, merged_into } => {
-                tables.change(scope, |scope| scope.set_child(child, view, merged_into));
+            ViewChange::Child { scope, child, view, .. } => {
+                tables.change(scope, |scope| set(&mut scope.children, child, view));
             }
             ViewChange::Group { scope, group, process, metadata } => {
                 tables.change(scope, |scope| scope.set_membership(group, process, metadata));
@@ -207,8 +204,12 @@ impl View {
         tables.scope(scope).part(part).take(limit).map(entry).collect()
     }
 
-    pub(crate) fn child(&self, scope: Scope, child: ChildId) -> Option<SeenChild> {
+    pub(crate) fn child(&self, scope: Scope, child: ChildId) -> Option<ChildView> {
         self.read().scope(scope).children.get(&child).cloned()
+    }
+
+    pub(crate) fn process(&self, (scope, child): (Scope, ChildId)) -> Option<ProcessId> {
+        self.read().scope(scope).children.get(&child)?.process.clone()
     }
 
     /// Returns the processes in `group`, by the incarnation that runs them.
@@ -241,6 +242,7 @@ impl View {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::AtomicBool;
 
     use super::*;
@@ -280,9 +282,7 @@ mod tests {
 
     #[test]
     fn holders_are_the_same_after_storing() {
-        let mut of_child = holder(1, "");
-        of_child.child = Some(ChildId::from_bytes([7; 16]));
-        for holder in [holder(1, ""), holder(1, "v"), of_child] {
+        for holder in [holder(1, ""), holder(1, "v")] {
             assert_eq!(StoredHolder::from(holder.clone()).holder(), holder);
         }
         assert_eq!(size_of::<StoredHolder>(), 16);
@@ -307,19 +307,17 @@ mod tests {
     }
 
     #[test]
-    fn stopped_child_keeps_its_last_process() {
+    fn stopped_child_stays_until_it_ends() {
         let view = View::new();
         let (scope, child) = (Scope::named("shop"), ChildId::from_bytes([7; 16]));
-        let merged_into = None;
         let at = |process| Some(ChildView::new(child, "cart".into(), process));
         let set = |view: &View, seen| {
-            view.apply(ViewChange::Child { scope, child, view: seen, merged_into });
+            view.apply(ViewChange::Child { scope, child, view: seen });
         };
         set(&view, at(Some(process(1))));
         set(&view, at(None));
 
-        let seen = view.child(scope, child).unwrap();
-        assert_eq!((seen.info.process, seen.location.process()), (None, Some(process(1))));
+        assert_eq!(view.child(scope, child), at(None));
         assert_eq!(view.read().scope(scope).children.len(), 1);
         assert_eq!(view.read().scope(Scope::named("other")).children.len(), 0);
 
@@ -388,9 +386,9 @@ mod tests {
             threads.spawn(|| {
                 for number in 0..NAMES {
                     set(&view, scope, &text(number), Some(number as u64));
-                    let (child, merged_into) = (child(number), None);
+                    let child = child(number);
                     let shown = Some(ChildView::new(child, "cart".into(), None));
-                    view.apply(ViewChange::Child { scope, child, view: shown, merged_into });
+                    view.apply(ViewChange::Child { scope, child, view: shown });
                 }
             });
             for number in 0..NAMES {

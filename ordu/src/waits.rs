@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ordu_core::{BootstrapProgress, CausalToken, Command, ExitReason, WaitError};
+use ordu_core::{CausalToken, Command, ExitReason, WaitError};
 
 use crate::lifecycle::Phase;
 use crate::node::Node;
@@ -21,19 +21,19 @@ impl Node {
     /// [`NodeBuilder::may_create_cluster`](crate::NodeBuilder::may_create_cluster)).
     ///
     /// A node that has met a member creates no cluster. It waits for the state however long the
-    /// copy takes, even if all members seem down ([`ReadyError::Bootstrapping`]).
+    /// copy takes, even if all members seem down ([`WaitError::Bootstrapping`]).
     ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
     /// of a peer.
-    pub fn wait_ready(&self) -> Operation<Result<(), ReadyError>> {
+    pub fn wait_ready(&self) -> Operation<Result<(), WaitError>> {
         let node = self.clone();
         Operation::new((), Duration::from_secs(60), |(), timeout| async move {
             match node.joined_by(node.shared.runtime.now() + timeout).await {
                 Phase::Ready { .. } => Ok(()),
-                Phase::Stopped(reason) => Err(ReadyError::Stopped { reason }),
+                Phase::Stopped(reason) => Err(WaitError::Stopped { reason }),
                 Phase::Joining => Err(match node.shared.lifecycle.progress() {
-                    Some(progress) => ReadyError::Bootstrapping { timeout, progress },
-                    None => ReadyError::TimedOut { timeout },
+                    Some(progress) => WaitError::Bootstrapping { timeout, progress },
+                    None => WaitError::NotJoined { timeout },
                 }),
             }
         })
@@ -51,17 +51,17 @@ impl Node {
     ///
     /// Every write operation returns a token, for example
     /// [`Registry::register`](crate::Registry::register) and
-    /// [`Supervisor::terminate_child`](crate::Supervisor::terminate_child).
-    /// [`Child::causal_token`](crate::Child::causal_token) returns the token of a start. A token
+    /// [`Handle::terminate`](crate::Handle::terminate).
+    /// [`Handle::causal_token`](crate::Handle::causal_token) returns the token of a start. A token
     /// can be sent to another node and used there.
     pub fn wait_for(&self, token: &CausalToken) -> Operation<Result<(), WaitError>> {
         self.operation(Command::CatchUp { token: token.clone() }, TIMEOUT)
     }
 
     /// Waits until this node sees more than half of the members up and ready. Default timeout: 5 s.
-    /// If there is a [list of members](Self::member_list), the majority is counted among the listed
-    /// nodes, and clients never count as up. Without a list, the majority is counted among all
-    /// workers and keepers that the cluster remembers.
+    /// If there is a [list of members](crate::admin::Admin::member_list), the majority is counted
+    /// among the listed nodes, and clients never count as up. Without a list, the majority is
+    /// counted among all workers and keepers that the cluster remembers.
     ///
     /// The majority can be lost again at any moment. Without a list of members, a node that has not
     /// connected to a peer yet is a majority by itself.
@@ -69,59 +69,9 @@ impl Node {
         self.operation(Command::AwaitMajority, TIMEOUT)
     }
 
-    /// Waits until the node has stopped, and returns the reason; `None` if it was aborted. By
-    /// default, there is no timeout.
-    pub fn wait_stopped(&self) -> Operation<Result<Option<ExitReason>, StopError>> {
-        let node = self.clone();
-        Operation::new((), Duration::MAX, |(), timeout| async move {
-            if timeout == Duration::MAX {
-                return Ok(node.stopped().await);
-            }
-            let deadline = node.shared.runtime.now() + timeout;
-            let reason = node.until(deadline, node.stopped()).await;
-            reason.ok_or(StopError::TimedOut { timeout })
-        })
+    /// Waits until the node has stopped, and returns the reason; `None` if it was aborted. There is
+    /// no timeout.
+    pub async fn wait_stopped(&self) -> Option<ExitReason> {
+        self.stopped().await
     }
-}
-
-/// The reason why a node is not ready.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ReadyError {
-    /// No seed has answered yet. The node continues to dial its seeds.
-    #[error("the node did not join within {timeout:?}; check its seeds and the network")]
-    TimedOut {
-        /// How long the caller waited.
-        timeout: Duration,
-    },
-    /// The node has joined, and continues to copy the state of the cluster.
-    #[error("the node is not ready after {timeout:?}: {progress}")]
-    Bootstrapping {
-        /// How long the caller waited.
-        timeout: Duration,
-        /// How much has arrived.
-        progress: BootstrapProgress,
-    },
-    /// The node has stopped, and will never be ready.
-    #[error("the node has stopped: {}", reason_text(reason.as_ref()))]
-    Stopped {
-        /// Why the node has stopped; `None` if it was aborted.
-        reason: Option<ExitReason>,
-    },
-}
-
-fn reason_text(reason: Option<&ExitReason>) -> String {
-    reason.map_or_else(|| String::from("it was aborted"), ToString::to_string)
-}
-
-/// Why the wait for a node to stop failed.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum StopError {
-    /// The node still runs.
-    #[error("the node still runs after {timeout:?}")]
-    TimedOut {
-        /// How long the caller waited.
-        timeout: Duration,
-    },
 }

@@ -10,9 +10,9 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ordu::{ChildSpec, Context, Process, StartError, State};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{N1, N2, N3, Network, World, named};
+use serde::{Deserialize, Serialize};
 
 const CHILDREN: usize = 6;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,7 +62,7 @@ fn step_driven(seed: u64) -> u64 {
     let mut world = World::builder(seed, 3).network(Network::lossy()).joined();
     for number in 0..CHILDREN {
         let started = world.start_child(N1, named("counter", &format!("counter/{number}")));
-        started.expect("the name is free");
+        started.expect("the child starts");
     }
     world.partition(&[N1, N2], &[N3]);
     world.run_for(Duration::from_secs(10));
@@ -80,12 +80,12 @@ fn step_driven(seed: u64) -> u64 {
 
 /// Runs the same scenario with real nodes.
 async fn under_madsim(log: Log, medium: Medium) {
-    let mut cluster = Cluster::boot(&log, medium, 3, |_, builder| builder.kind::<Counter>());
+    let mut cluster = Cluster::boot(&log, medium, 3, |_, builder| builder.kind::<Counter>(()));
     cluster.wait_converged(TIMEOUT).await;
     for number in 0..CHILDREN {
-        let spec = ChildSpec::new::<Counter>(&0).named(format!("counter/{number}"));
-        let started = cluster.node(N1).supervisor("default").start_child(spec).await;
-        started.expect("the name is free");
+        let name = format!("counter/{number}");
+        let started = cluster.node(N1).supervisor("default").ensure::<Counter>(name, ()).await;
+        started.expect("the child starts");
     }
     cluster.partition(&[N1, N2], &[N3]);
     cluster.pass(Duration::from_secs(10)).await;
@@ -105,32 +105,28 @@ async fn under_madsim(log: Log, medium: Medium) {
 /// Increments each counter from each node, and logs the replies.
 async fn count(cluster: &Cluster) {
     for host in cluster.up() {
-        let names = cluster.node(host).registry("default");
+        let supervisor = cluster.node(host).supervisor("default");
         for number in 0..CHILDREN {
-            let total = names.call::<Counter>(format!("counter/{number}"), &1).await;
+            let total = supervisor.get::<Counter>(format!("counter/{number}")).add(1).await;
             cluster.note(format_args!("{host} counter/{number}: {total:?}"));
         }
     }
 }
 
-struct Counter(u64);
+#[derive(Default, Serialize, Deserialize)]
+struct Counter {
+    total: u64,
+}
 
-impl Process for Counter {
-    const KIND: &'static str = "counter";
-    type Args = u64;
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(first))
+#[ordu::process(kind = "counter")]
+impl Counter {
+    fn add(&mut self, more: u64) -> u64 {
+        self.total += more;
+        self.total
     }
 
-    async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
-        self.0 += more;
-        self.0
-    }
-
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.0, |total, other| *total += other)
+    #[ordu(merge)]
+    fn merge(&mut self, other: Self) {
+        self.total += other.total;
     }
 }

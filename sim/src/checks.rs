@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::messages::ReadView;
 use ordu_core::placement::Rebalance;
 use ordu_core::{
-    ChildId, ChildView, Config, Holder, MemberStatus, MemberView, Node, NodeId, ProcessId,
+    ChildId, ChildView, Config, Holder, MemberStatus, MemberView, Node, NodeId, ProcessId, Target,
 };
 
 use crate::World;
@@ -25,6 +25,21 @@ impl World {
     /// Returns the holder of the name `text`, as readers on `host` see it.
     pub fn lookup(&self, host: Host, text: &str) -> Option<&Holder> {
         self.view(host).names.get(&(scope(), name(text)))
+    }
+
+    /// Returns the child with the name `text` if `host` shows one, and else the registered name.
+    pub fn target(&self, host: Host, text: &str) -> Target {
+        let child = ChildId::of_name(&name(text));
+        if self.view(host).children.contains_key(&(scope(), child)) {
+            Target::Child(scope(), child)
+        } else {
+            Target::Name(scope(), name(text))
+        }
+    }
+
+    /// Returns the process of [`World::target`], as readers on `host` see it.
+    pub fn find(&self, host: Host, text: &str) -> Option<ProcessId> {
+        self.view(host).process(&self.target(host, text))
     }
 
     /// Returns the children, as readers on `host` see them.
@@ -67,11 +82,7 @@ impl World {
 
     /// Returns the machines that run a child started with the name `text`, once for each process.
     pub fn running_name(&self, text: &str) -> Vec<Host> {
-        let name = name(text);
-        let named = |run: &&Run| {
-            run.child.is_some_and(|child| self.oracle.children.name_of(child) == Some(&name))
-        };
-        self.processes.running().filter(named).map(|run| run.host).collect()
+        self.running_child(ChildId::of_name(&name(text)))
     }
 
     /// Returns a process that runs `child` now and was not told to stop.

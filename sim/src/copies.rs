@@ -7,14 +7,13 @@ use std::time::Duration;
 use ordu_core::CallFailure;
 use ordu_core::messages::RouterInput;
 use ordu_core::{
-    Blob, CallId, ChildId, Command, CopyError, Event as NodeEvent, Input, Start, StoredValue, Time,
-    hash64,
+    Blob, CallId, ChildId, Command, CopyError, Event as NodeEvent, Input, Life, Start, StoredValue,
+    Time, hash64,
 };
 
 use crate::World;
 use crate::event::Event;
 use crate::host::Host;
-use crate::requests::scope;
 use crate::verdict::Class;
 
 /// How long a store takes to make a change durable. A node that ends earlier loses the change.
@@ -38,6 +37,7 @@ pub(crate) struct CopyOracle {
 #[derive(Clone, Copy, Debug)]
 struct Save {
     child: ChildId,
+    life: Life,
     /// The position of the state in [`CopyOracle::states`].
     position: usize,
     at: Time,
@@ -66,7 +66,9 @@ impl World {
         let Some(state) = self.processes.state(host, number) else {
             return self.release(host, reply, true);
         };
-        let save = Save { child, position: self.copies.record_state(child, &state), at: self.now };
+        let life = self.processes.life_of(host, number).expect("the process runs a child");
+        let save =
+            Save { child, life, position: self.copies.record_state(child, &state), at: self.now };
         self.copies.pending.insert(self.requests.next_id(), (save, reply));
         self.request(host, Command::SaveCopy { number, state: Some(state) });
     }
@@ -107,7 +109,7 @@ impl World {
     ///
     /// The promise does not apply if all holders may have ended, or if the node does not see a node
     /// that runs. Without a lease, it also does not apply after a split. It does not apply to a
-    /// child that has ended, which a node can start before it learns of the end.
+    /// state of a life that has ended, or that the node does not know.
     pub(crate) fn check_recovered_state(&mut self, host: Host, start: &Start) {
         let Some(&(save, members)) = self.copies.confirmed.get(&start.child) else { return };
         let later = &self.copies.states[&start.child][save.position..];
@@ -118,9 +120,13 @@ impl World {
         let visible: Vec<_> = self.node(host).into_iter().flat_map(|node| node.visible()).collect();
         let sees_all =
             self.nodes().filter_map(|(.., node)| node.member_id()).all(|id| visible.contains(&id));
-        let has_ended = self.nodes().any(|(.., node)| node.has_ended(start.scope, start.child));
+        let has_ended =
+            self.nodes().any(|(.., node)| node.has_ended(start.scope, start.child, save.life));
+        let lives = self.node(host).map(|node| node.lives(start.scope, start.child));
+        let is_known = lives.into_iter().flatten().any(|(life, _)| life == save.life);
         if deaths <= members
             && sees_all
+            && is_known
             && !has_ended
             && (start.lease.is_some() || !self.copies.has_split)
         {
@@ -137,10 +143,7 @@ impl World {
     /// split, two processes can have started from the same state.
     pub(crate) fn check_merged_total(&self, host: Host, number: u64) {
         let Some(child) = self.processes.child_of(host, number) else { return };
-        let spec = self.node(host).and_then(|node| node.spec(scope(), child));
-        let is_checked = self.sessions.tampering.has_faults()
-            && !self.copies.has_split
-            && spec.is_some_and(|spec| spec.name.is_none());
+        let is_checked = self.sessions.tampering.has_faults() && !self.copies.has_split;
         if is_checked && self.processes.has_excess(host, number) {
             self.violate(Class::Safety, "S50", format!("{host} applies a state of {child} twice"));
         }

@@ -118,7 +118,10 @@ impl DiagramWriter {
     }
 
     fn is_child(&self, child: ChildId) -> bool {
+        let is_named =
+            |text: &String| Name::new(text).is_ok_and(|name| ChildId::of_name(&name) == child);
         matches!(&self.subject, Subject::Child(start) if child.to_string().starts_with(start))
+            || matches!(&self.subject, Subject::Name(text) if is_named(text))
     }
 
     fn is_claim_of_subject(&self, claim_key: &ClaimKey) -> bool {
@@ -132,10 +135,8 @@ impl DiagramWriter {
         match input {
             Input::Request { request_id, command, .. } => {
                 let about = match command {
-                    Command::Start { spec, .. }
-                    | Command::StartOnce { spec, .. }
-                    | Command::Ensure { spec, .. } => {
-                        spec.name.as_ref().is_some_and(|(_, name)| self.is_name(name))
+                    Command::Start { spec, .. } => {
+                        spec.name.as_ref().is_some_and(|name| self.is_child(ChildId::of_name(name)))
                     }
                     Command::Terminate { child, .. }
                     | Command::Restart { child, .. }

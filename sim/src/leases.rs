@@ -170,11 +170,6 @@ impl ProcessLeases {
         }
     }
 
-    /// Forgets the token of an ended child. A later start with the same key creates a new child.
-    pub(crate) fn forget(&mut self, child: (Scope, ChildId)) {
-        self.tokens.forget(&child);
-    }
-
     /// Records that all processes on `host` have stopped.
     pub(crate) fn end_all(&mut self, host: Host) {
         self.held.retain(|&(other, _), _| other != host);

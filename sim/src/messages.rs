@@ -83,9 +83,9 @@ impl World {
 
     /// Adds `more` to the counter with the name `text`, from `host`, and returns the sum.
     pub fn count(&mut self, host: Host, text: &str, more: u64) -> Result<u64, CallError> {
-        let to = Target::Name(scope(), name(text));
+        let to = self.target(host, text);
         let sum = self.call(host, to, &more.to_string())?;
-        number_in(&sum).ok_or(CallError::MalformedReply)
+        number_in(&sum).ok_or_else(|| CallError::MalformedReply { reason: "a sum".into() })
     }
 
     /// Sends a message from `host` to `to`, without waiting for a reply.

@@ -17,7 +17,7 @@ use crate::run::silent_panics;
 
 /// A model of a user's process: how it handles messages, and how two states merge.
 ///
-/// The trait has the shape of `ordu::Process` without async, so the logic of a real process can
+/// The trait resembles `ordu::Process` without async, so the logic of a real process can
 /// serve both if it has its own type. The result of a method may depend only on its arguments, the
 /// state and the messages: no clocks, no threads, no random numbers, no iteration over hash maps.
 ///
@@ -99,13 +99,11 @@ pub trait Model: Sized + Send + 'static {
 }
 
 impl World {
-    /// Returns the running models of all children that were started with the name `text`, in the
-    /// order of their machines. Models that panicked are not included.
+    /// Returns the running models of the child with the name `text`, in the order of their
+    /// machines. Models that panicked are not included.
     pub fn models<M: Model>(&self, text: &str) -> Vec<(Host, &M)> {
-        let name = crate::requests::name(text);
-        let runs = self.processes.running().filter(|run| {
-            run.child.is_some_and(|child| self.oracle.children.name_of(child) == Some(&name))
-        });
+        let child = ordu_core::ChildId::of_name(&crate::requests::name(text));
+        let runs = self.processes.running_child(child);
         let mut models: Vec<(Host, &M)> = runs
             .filter_map(|run| {
                 let model = self.processes.model(run.host, run.number)?;
@@ -185,7 +183,9 @@ impl UserModel {
     pub(crate) fn handle(&mut self, message: &Blob) -> Result<Result<Blob, CallFailure>, Panicked> {
         let reply = self.with(|instance| instance.handle(message))?;
         let reply = reply.flatten().filter(|reply| reply.len() <= PAYLOAD_BYTES_MAX);
-        Ok(reply.map(Blob::from).ok_or(CallFailure::Malformed))
+        Ok(reply
+            .map(Blob::from)
+            .ok_or_else(|| CallFailure::Malformed { reason: "the model refuses it".into() }))
     }
 
     /// Merges the state of a loser. Returns the panic that ended the model, if any.

@@ -1,7 +1,7 @@
 //! Carries out the outputs of nodes.
 
 use ordu_core::messages::RouterInput;
-use ordu_core::{Event, Output, Reply, Start, ViewChange};
+use ordu_core::{Command, Event, Output, ProcessId, Reply, Start};
 
 use crate::World;
 use crate::host::Host;
@@ -24,7 +24,7 @@ impl World {
                 if reason.rejects_messages() {
                     self.route(host, RouterInput::Stopping { number });
                 }
-                self.oracle.handle_stop((host, number), child, &reason, self.processes.runs());
+                self.oracle.handle_stop((host, number), child, &reason);
                 let plans = self.processes.stop(host, number, reason, grace, self.now);
                 self.plan_all(host, plans);
             }
@@ -43,11 +43,8 @@ impl World {
             Output::Persist { number, record } => self.store(host, number, record),
             Output::Reply { request_id, reply } => self.handle_node_reply(host, request_id, reply),
             Output::View(change) => {
-                if let ViewChange::Child { scope, child, view: None, .. } = &change {
-                    self.processes.leases.forget((*scope, *child));
-                }
                 let up = self.up();
-                self.oracle.handle_view(self.now, host, &change, (&self.processes, &up));
+                self.oracle.handle_view(self.now, host, &change, &up);
                 self.route(host, RouterInput::View(change));
             }
             Output::Event(event) => {
@@ -56,9 +53,6 @@ impl World {
                 }
                 if let Event::Joined { member_id } = &event {
                     self.route(host, RouterInput::Joined(member_id.clone()));
-                }
-                if let Event::ChildReplaced { child, by } = event {
-                    self.oracle.children.handle_replaced(host, child, by);
                 }
                 self.observe_for_copies(&event);
                 self.events.push((self.now, host, event));
@@ -95,9 +89,20 @@ impl World {
         match self.requests.handle_reply(host, request_id, reply, is_answer) {
             Ok(answered) => {
                 let up = self.up();
-                self.oracle.handle_answer(self.now, host, &answered, (&self.processes, &up));
+                let runs = matches!(&answered.command, Command::Register { process, .. }
+                    if self.runs_in_current_incarnation(process));
+                self.oracle.handle_answer(self.now, host, &answered, (runs, &up));
             }
             Err(wrong) => self.violate(Class::Safety, "S26", format!("{host}: {wrong}")),
         }
+    }
+
+    /// A restarted node gives the same numbers to other processes.
+    fn runs_in_current_incarnation(&self, process: &ProcessId) -> bool {
+        let own = |host| Some(self.members(host).get(process.node())?.incarnation);
+        self.processes.is_running(process)
+            && Host::of(process.node())
+                .and_then(own)
+                .is_none_or(|current| current == process.member_id.incarnation())
     }
 }

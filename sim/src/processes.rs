@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use ordu_core::CallFailure;
 use ordu_core::{
-    Blob, CallId, ChildId, ProcessEvent, ProcessId, Random, Start, StartReason, StopReason, Time,
+    Blob, CallId, ChildId, Life, ProcessEvent, ProcessId, Random, Start, StartReason, StopReason,
+    Time,
 };
 
 use crate::behaviour::{Behaviour, Replies, Starting};
@@ -402,6 +403,11 @@ impl Processes {
     /// Returns the child of a live process, if it has one.
     pub(crate) fn child_of(&self, host: Host, number: u64) -> Option<ChildId> {
         Some(self.live.get(&(host, number))?.start.as_ref()?.child)
+    }
+
+    /// Returns the life that a live process runs, if it has a child.
+    pub(crate) fn life_of(&self, host: Host, number: u64) -> Option<Life> {
+        Some(self.live.get(&(host, number))?.start.as_ref()?.life)
     }
 
     /// Returns whether a process runs and was not told to stop.

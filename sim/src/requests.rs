@@ -161,10 +161,7 @@ impl<Q: Clone + fmt::Debug, R: Clone + fmt::Debug> Requests<Q, R> {
 /// Returns whether `reply` has the type that `command` requires.
 pub(crate) fn is_answer(command: &Command, reply: &Reply) -> bool {
     match (command, reply) {
-        (
-            Command::Start { .. } | Command::StartOnce { .. } | Command::Ensure { .. },
-            Reply::Start(_),
-        )
+        (Command::Start { .. }, Reply::Start(_))
         | (Command::Restart { .. }, Reply::Restart(_))
         | (Command::Release { .. }, Reply::Release(_))
         | (Command::ChangeVoters { .. }, Reply::ChangeVoters(_))
@@ -245,34 +242,13 @@ impl World {
         reply.unwrap_or_else(|| self.fail(format!("request {} has no answer", request_id.0)))
     }
 
-    /// Starts a child through `host`.
+    /// Starts a child through `host`, or returns the one that has its name.
     pub fn start_child(
         &mut self,
         host: Host,
         spec: ChildSpec,
     ) -> Result<StartedChild, StartChildError> {
         answer!(self, host, Command::Start { scope: scope(), spec } => Start)
-    }
-
-    /// Starts a named child through `host`, or returns the one that already has the name.
-    pub fn ensure_child(
-        &mut self,
-        host: Host,
-        spec: ChildSpec,
-    ) -> Result<StartedChild, StartChildError> {
-        answer!(self, host, Command::Ensure { scope: scope(), spec } => Start)
-    }
-
-    /// Starts a child through `host`, at most once for each `key`. Waits if the start is in
-    /// progress.
-    pub fn start_once(
-        &mut self,
-        host: Host,
-        key: &str,
-        spec: ChildSpec,
-    ) -> Result<StartedChild, StartChildError> {
-        let command = Command::StartOnce { scope: scope(), key: Blob::from(key), spec };
-        answer!(self, host, command => Start)
     }
 
     /// Restarts a child through `host`.
@@ -467,7 +443,13 @@ impl World {
         let (group, process, metadata) = (name(text), process.clone(), Blob::from(metadata));
         let Reply::Write(result) = self.request_and_wait(
             host,
-            Command::JoinGroup { scope: scope(), group, process, metadata },
+            Command::JoinGroup {
+                scope: scope(),
+                group,
+                process,
+                metadata,
+                replicas: Replicas::One,
+            },
         ) else {
             self.unexpected_reply()
         };
@@ -546,7 +528,7 @@ pub fn spec(kind: &str) -> ChildSpec {
 
 /// Returns a permanent child of `kind` with the name `text`.
 pub fn named(kind: &str, text: &str) -> ChildSpec {
-    ChildSpec { name: Some((scope(), name(text))), ..spec(kind) }
+    ChildSpec { name: Some(name(text)), ..spec(kind) }
 }
 
 /// Returns the command that registers `process` under the name `text`.

@@ -35,9 +35,4 @@ impl<K: Ord> Tokens<K> {
             Some(_) | None => Ok(()),
         }
     }
-
-    /// Forgets the last token of `key`, which now names something else.
-    pub(crate) fn forget(&mut self, key: &K) {
-        self.last.remove(key);
-    }
 }

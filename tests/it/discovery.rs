@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu::{Discovery, DnsSeeds, Node, NodeBuilder, Role, Secret, SeedFile};
+use ordu::config::{Discovery, DnsSeeds, Role, SeedFile};
+use ordu::{Node, NodeBuilder, Secret};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{sleep, timeout};
 

@@ -3,10 +3,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use ordu::{
-    ChildSpec, Context, Event, MemberStatus, Node, NodeBuilder, Process, Rule, Secret, StartError,
-    SupervisorConfig,
-};
+use ordu::config::Rule;
+use ordu::inspect::MemberStatus;
+use ordu::{Event, Node, NodeBuilder, Secret, SupervisorConfig};
 use tokio::net::TcpStream;
 use tokio::select;
 use tokio::time::{sleep, timeout};
@@ -17,17 +16,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Adds up the numbers that it receives.
 struct Sum(u64);
 
-impl Process for Sum {
-    const KIND: &'static str = "sum";
-    type Args = u64;
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(first))
+#[ordu::process(kind = "sum", stateless)]
+impl Sum {
+    fn new(first: u64) -> Self {
+        Self(first)
     }
 
-    async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
+    fn add(&mut self, more: u64) -> u64 {
         self.0 += more;
         self.0
     }
@@ -40,7 +35,7 @@ fn secret(first: u8) -> Secret {
 fn describe(cluster: &str, node: &str, secret: Secret) -> NodeBuilder {
     Node::builder(node)
         .cluster(cluster)
-        .kind::<Sum>()
+        .kind::<Sum>(())
         .secret(secret)
         .listen((Ipv4Addr::LOCALHOST, 0))
 }
@@ -125,7 +120,7 @@ async fn node_with_different_lease_settings_cannot_join() {
 
 #[tokio::test]
 async fn public_address_requires_secret() {
-    let open = Node::builder("a").kind::<Sum>().listen((Ipv4Addr::UNSPECIFIED, 0));
+    let open = Node::builder("a").kind::<Sum>(()).listen((Ipv4Addr::UNSPECIFIED, 0));
     let error = open.start().await.unwrap_err();
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(&error);
@@ -140,8 +135,7 @@ async fn public_address_requires_secret() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_connections_are_closed_without_effect() {
     let node = first_node().await;
-    let name = ChildSpec::new::<Sum>(&1).named("sum");
-    node.supervisor("default").start_child(name).await.unwrap();
+    node.supervisor("default").ensure::<Sum>("sum", 1).await.unwrap();
 
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 4_096], &[0; 64], b"\x00\x01x"] {
         let mut stranger = TcpStream::connect(node.local_addr().as_str()).await.unwrap();
@@ -153,7 +147,7 @@ async fn invalid_connections_are_closed_without_effect() {
         assert!(answer.is_empty(), "unexpected reply to {garbage:?}");
     }
 
-    let sum = node.registry("default").call::<Sum>("sum", &1).await.unwrap();
+    let sum = node.supervisor("default").get::<Sum>("sum").add(1).await.unwrap();
     assert_eq!(sum, 2);
     assert_eq!(node.members().len(), 1);
 }
@@ -165,8 +159,7 @@ async fn children_of_aborted_node_restart_elsewhere() {
     let b = describe("shop", "b", secret(1)).seeds([a.local_addr()]).start().await.unwrap();
     b.wait_ready().timeout(TIMEOUT).await.unwrap();
     for number in 0..20 {
-        let child = ChildSpec::new::<Sum>(&number).named(format!("sum/{number}"));
-        a.supervisor("default").start_child(child).await.unwrap();
+        a.supervisor("default").ensure::<Sum>(format!("sum/{number}"), number).await.unwrap();
     }
     a.wait_converged().await.unwrap();
 
@@ -175,7 +168,7 @@ async fn children_of_aborted_node_restart_elsewhere() {
         let name = format!("sum/{number}");
         let answered = async {
             loop {
-                let call = a.registry("default").call::<Sum>(name.as_str(), &0);
+                let call = a.supervisor("default").get::<Sum>(name.as_str()).add(0);
                 match call.timeout(Duration::from_secs(1)).await {
                     Ok(sum) => break sum,
                     Err(_) => sleep(Duration::from_millis(20)).await,
@@ -197,6 +190,6 @@ async fn node_that_has_left_closes_its_port() {
     let address = node.local_addr().to_string();
     node.wait_ready().timeout(TIMEOUT).await.unwrap();
     node.leave().await.unwrap();
-    node.wait_stopped().await.unwrap();
+    timeout(TIMEOUT, node.wait_stopped()).await.unwrap();
     assert!(TcpStream::connect(address).await.is_err());
 }

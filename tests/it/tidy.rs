@@ -14,17 +14,19 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("transport-tcp", &["ordu-core"]),
     ("transport-mem", &["ordu-core"]),
-    ("ordu", &["ordu-core", "ordu-transport-tcp"]),
+    ("macros", &[]),
+    ("ordu", &["ordu-core", "ordu-macros", "ordu-transport-tcp"]),
     ("console", &["ordu", "ordu-core"]),
     ("sim", &["ordu", "ordu-console", "ordu-core", "ordu-transport-mem", "ordu-transport-tcp"]),
 ];
 
-/// The files that may read clocks and spawn tasks directly: the runtime, the time limit of a soak
+/// The files that may read clocks and spawn tasks directly: the runtimes, the time limit of a soak
 /// (`--minutes`), and the slices of a seek in `play`. Simulation results do not depend on the speed
 /// of the machine.
 const RUNTIME_FILES: &[&str] = &[
     "transport-tcp/src/runtime.rs",
     "transport-tcp/src/clock.rs",
+    "ordu/src/test.rs",
     "sim/src/soak.rs",
     "sim/src/bin/ordu-sim/console/game.rs",
 ];

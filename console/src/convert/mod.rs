@@ -42,7 +42,6 @@ pub(crate) fn page(entries: &[(Name, Holder)], limit: usize) -> Names {
         name: name_text(name),
         node: holder.process.node().to_string(),
         process: holder.process.to_string(),
-        child: holder.child.map(|child| child.to_string()),
         value_bytes: holder.value.len(),
     };
     let (shown, rest) = entries.split_at(limit.min(entries.len()));
@@ -74,11 +73,11 @@ pub fn plan(
     for &scope in &covered {
         let (own, supervisor) = (machine.moves(scope, without), scopes.name(scope));
         for planned in own.moves {
-            let name = machine.spec(scope, planned.child).and_then(|spec| spec.name.as_ref());
+            let name = machine.spec(scope, planned.child).and_then(|spec| spec.name);
             moving.insert((scope, planned.child));
             plan.moves.push(PlannedMove {
                 child: planned.child.to_string(),
-                name: name.map(|(_, name)| name_text(name)),
+                name: name.as_ref().map(name_text),
                 supervisor: supervisor.clone(),
                 from: planned.from.to_string(),
                 to: planned.to.to_string(),

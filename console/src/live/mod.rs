@@ -7,7 +7,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ordu::{ChildId, DrainError, Events, ExitReason, Node, NodeId, RequestError, Supervisor};
+use ordu::admin::DrainError;
+use ordu::inspect::Events;
+use ordu::{ChildId, ExitReason, Node, NodeId, RequestError, Supervisor};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -101,9 +103,9 @@ impl Live {
     /// Adds the mailbox and the state of the child's process to `detail`, or returns why not.
     async fn inspect(&self, child: ChildId, detail: &mut ChildDetail) -> Result<(), String> {
         let handle = self.node.supervisor(&detail.child.supervisor).child(child);
-        let handle = handle.filter(|_| detail.process.is_some());
-        let process = handle.ok_or("the child is not running")?.process();
-        let inspection = self.node.inspect_process(&process).timeout(INSPECT_TIMEOUT).await;
+        let process = handle.process_id().filter(|_| detail.process.is_some());
+        let process = process.ok_or("the child is not running")?;
+        let inspection = self.node.admin().inspect_process(&process).timeout(INSPECT_TIMEOUT).await;
         let inspection = inspection.map_err(|error| error.to_string())?;
         let oldest_ms = (0 < inspection.mailbox_len).then(|| millis(inspection.mailbox_age));
         detail.mailbox = Some(Mailbox { length: inspection.mailbox_len, oldest_ms });
@@ -128,11 +130,11 @@ impl Live {
             }
             Action::Drain { node } => self.drain(&node_id(&node)?).await?,
             Action::Cordon { node } => {
-                self.node.cordon(&node_id(&node)?).await?;
+                self.node.admin().cordon(&node_id(&node)?).await?;
                 format!("cordoned {node}")
             }
             Action::Uncordon { node } => {
-                self.node.uncordon(&node_id(&node)?).await?;
+                self.node.admin().uncordon(&node_id(&node)?).await?;
                 format!("removed the cordon of {node}")
             }
             Action::PauseMoves { supervisor } => {
@@ -150,7 +152,7 @@ impl Live {
 
     async fn restart(&self, id: &str) -> Result<String, ApiError> {
         let (supervisor, child, name) = self.find(id).await?;
-        let mut error = match supervisor.restart_child(child).await {
+        let mut error = match supervisor.child(child).restart().await {
             Ok(process) => return Ok(format!("restarted {name} on {}", process.node())),
             Err(error) => ApiError::from(error),
         };
@@ -164,7 +166,7 @@ impl Live {
     }
 
     async fn drain(&self, node: &NodeId) -> Result<String, ApiError> {
-        match self.node.drain(node).timeout(DRAIN_TIMEOUT).await {
+        match self.node.admin().drain(node).timeout(DRAIN_TIMEOUT).await {
             Ok(()) => Ok(format!("drained {node}")),
             Err(DrainError::TimedOut { remaining }) => {
                 Ok(format!("began to drain {node}; children left: {remaining}"))
@@ -176,7 +178,7 @@ impl Live {
 
     #[cfg(feature = "flight")]
     async fn dump(&self) -> Result<Outcome, ApiError> {
-        let path = self.node.dump_flight().await;
+        let path = self.node.admin().dump_flight().await;
         let path = path.map_err(|error| ApiError::new(ErrorCode::Refused, error))?;
         let text = format!("wrote {} on {}", path.display(), self.node.id());
         Ok(Outcome { path: Some(path.display().to_string()), ..Outcome::new(text) })
@@ -193,7 +195,7 @@ impl Source for Live {
     /// Links, health and cordons change without notice, so the version also rises each second.
     fn version(&self) -> u64 {
         let seconds = self.began.elapsed().as_secs();
-        self.node.view_version() + self.changes.load(Ordering::Relaxed) + seconds
+        self.node.admin().view_version() + self.changes.load(Ordering::Relaxed) + seconds
     }
 
     async fn snapshot(&self) -> Result<Snapshot, ApiError> {
@@ -247,10 +249,11 @@ impl Source for Live {
 
     async fn health(&self) -> Result<Health, ApiError> {
         let health = self.node.health().await;
-        let problem = |problem: &ordu::Problem, is_stranger: bool| {
+        let problem = |problem: &ordu::inspect::Problem, is_stranger: bool| {
             let tolerated =
                 ["joining", "clocks-apart", "copies-missing", "discovery-fails", "members-down"];
-            let is_early = matches!(problem, ordu::Problem::CertificateExpires { hours_left: 1.. });
+            let is_early =
+                matches!(problem, ordu::inspect::Problem::CertificateExpires { hours_left: 1.. });
             let is_warning = is_stranger || is_early || tolerated.contains(&problem.code());
             Problem {
                 code: problem.code().to_owned(),
@@ -265,12 +268,12 @@ impl Source for Live {
 
     async fn liveness(&self) -> Result<(), ApiError> {
         probe(async {
-            if self.node.with_machine(|_| ()).await.is_some() {
+            if self.node.admin().with_machine(|_| ()).await.is_some() {
                 return Ok(());
             }
             // A restart would undo these two stops.
             let reason = self.node.wait_stopped().await;
-            if matches!(reason, Ok(Some(ExitReason::Left | ExitReason::Evicted))) {
+            if matches!(reason, Some(ExitReason::Left | ExitReason::Evicted)) {
                 return Ok(());
             }
             Err(ApiError::new(ErrorCode::Unavailable, "the node has failed; restart it"))
@@ -281,7 +284,8 @@ impl Source for Live {
     async fn readiness(&self) -> Result<(), ApiError> {
         probe(async {
             let read = |core: &ordu_core::Node| (core.is_ready(), core.bootstrap_progress());
-            let (is_ready, progress) = self.node.with_machine(read).await.unwrap_or_default();
+            let (is_ready, progress) =
+                self.node.admin().with_machine(read).await.unwrap_or_default();
             if let Some(progress) = progress {
                 // The probe needs no token, so its answer names no nodes.
                 let (received, total) = (progress.received(), progress.total());
@@ -301,7 +305,8 @@ impl Source for Live {
 
 /// Fails if `check` does not end in time. Probes are open to all clients, so a check must be cheap.
 async fn probe(check: impl Future<Output = Result<(), ApiError>>) -> Result<(), ApiError> {
-    let unresponsive = |_| ApiError::new(ErrorCode::Unavailable, ordu::Problem::Unresponsive);
+    let unresponsive =
+        |_| ApiError::new(ErrorCode::Unavailable, ordu::inspect::Problem::Unresponsive);
     timeout(PROBE_TIMEOUT, check).await.map_err(unresponsive)?
 }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use ordu::{Event, Missed, Node, RequestError, Scope};
+use ordu::inspect::Missed;
+use ordu::{Event, Node, RequestError};
+use ordu_core::Scope;
 
 use crate::convert::text::millis;
 use crate::convert::{ChildTable, Facts, ScopeNames, SeenChildren, seen_children};
@@ -46,7 +48,7 @@ impl Recording {
 
     /// Brings the timeline up to date. Reads the children only if the view has changed.
     pub(super) async fn refresh(&mut self, node: &Node) -> Result<(), ApiError> {
-        let version = node.view_version();
+        let version = node.admin().view_version();
         if self.last == Some((version, node.is_ready())) {
             self.record_pending();
             return Ok(());
@@ -102,14 +104,17 @@ pub(super) async fn read<T: Send + 'static>(
     node: &Node,
     read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    match tokio::time::timeout(READ_TIMEOUT, node.with_machine(read)).await {
+    match tokio::time::timeout(READ_TIMEOUT, node.admin().with_machine(read)).await {
         Ok(result) => Ok(result.ok_or(RequestError::NotReady)?),
-        Err(_) => Err(ApiError::new(ErrorCode::TimedOut, ordu::Problem::Unresponsive)),
+        Err(_) => Err(ApiError::new(ErrorCode::TimedOut, ordu::inspect::Problem::Unresponsive)),
     }
 }
 
 pub(super) fn scope_names(node: &Node) -> ScopeNames {
-    ScopeNames::new(node.supervisors().into_iter().map(|(name, _)| name), node.registries())
+    ScopeNames::new(
+        node.admin().supervisors().into_iter().map(|(name, _)| name),
+        node.admin().registries(),
+    )
 }
 
 fn now_ms() -> u64 {

@@ -182,8 +182,6 @@ pub struct NameEntry {
     pub node: String,
     /// The id of the holder.
     pub process: String,
-    /// The id of the child, if the name is in its specification.
-    pub child: Option<String>,
     /// The length of the value that is stored with the name.
     pub value_bytes: usize,
 }

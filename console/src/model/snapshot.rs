@@ -67,7 +67,8 @@ pub struct Health {
 /// One finding of a [`Health`] report.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Problem {
-    /// The kind of problem, for programs: one of the [codes](ordu::Problem::code) of a node.
+    /// The kind of problem, for programs: one of the [codes](ordu::inspect::Problem::code) of a
+    /// node.
     pub code: String,
     /// How urgent the problem is.
     pub severity: Severity,

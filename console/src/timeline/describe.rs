@@ -109,9 +109,6 @@ fn of_processes(event: &Event, label: &dyn Fn(ChildId) -> String) -> Option<Occu
             Occurrence::new(Info, format!("process {loser} was merged into {winner}"))
                 .grouped(format!("processes were merged into processes on {}", winner.node()))
         }
-        Event::ChildReplaced { child: id, by } => {
-            child(Info, id, &format!("lost its name, and continues as {by}"))
-        }
         Event::StateMoved { child: id, to, bytes, duration, .. } => {
             let what = format!("handed over {bytes} bytes of state to {to} in {duration:.1?}");
             child(Info, id, &what).grouped(format!("children handed over their states to {to}"))

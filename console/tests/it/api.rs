@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ordu::{ChildSpec, NodeId};
+use ordu::NodeId;
 use ordu_console::Console;
 use ordu_console::convert::{self, ScopeNames};
 use ordu_console::model::{
@@ -11,8 +11,8 @@ use ordu_console::model::{
 use serde_json::json;
 
 use crate::cluster::{
-    Blocker, Counter, IS_UNBLOCKED, PATIENCE, builder, converge, pair, quarantine, serve, start,
-    started, wait_until,
+    Blocker, Counter, IS_UNBLOCKED, PATIENCE, builder, converge, pair, quarantine,
+    register_children, serve, start, started, wait_until,
 };
 use crate::http::{Http, JSON};
 
@@ -27,8 +27,9 @@ async fn detail(http: &Http, id: &str) -> ChildDetail {
 #[tokio::test]
 async fn snapshot_shows_the_whole_cluster() {
     let (a, b, http) = pair(builder("a")).await;
+    register_children(&a).await;
     // Only `b` knows the name of this supervisor.
-    b.supervisor("jobs").start_child(ChildSpec::new::<Counter>(&0)).await.unwrap();
+    b.supervisor("jobs").start::<Counter>(0).await.unwrap();
     converge(&a).await;
     wait_until("both links", async || snapshot(&http).await.links.len() == 2).await;
 
@@ -61,7 +62,8 @@ async fn snapshot_shows_the_whole_cluster() {
     assert!(plan("supervisor=default").await.paused.is_empty());
 
     // The other sources read the same children and names from a state machine.
-    let converted = a.with_machine(|machine| {
+    let admin = a.admin();
+    let converted = admin.with_machine(|machine| {
         let scopes = ScopeNames::new(["default"], ["default"]);
         let (registry, prefix) = ("default".to_owned(), "cart/1".to_owned());
         let query = NameQuery { registry, prefix, after: b"cart/10".to_vec(), limit: 3 };
@@ -87,8 +89,8 @@ async fn history_of_a_child_covers_other_nodes() {
     let (a, b, http) = pair(builder("a")).await;
     let seen = snapshot(&http).await;
     let child = seen.children.iter().find(|child| child.node.as_deref() == Some("b")).unwrap();
-    let total = a.registry("default").call::<Counter>(child.name.as_ref().unwrap(), &100).await;
-    let total = Some(json!({"total": total.unwrap()}));
+    let counter = a.supervisor("default").get::<Counter>(child.name.as_deref().unwrap());
+    let total = Some(json!({"total": counter.add(100).await.unwrap()}));
     wait_until("the state", async || detail(&http, &child.id).await.state == total).await;
     let plan: Plan = http.get("api/plan?without=b").await.json();
     assert_eq!(plan.moves.len(), seen.members[1].children);
@@ -151,7 +153,7 @@ async fn quarantine_is_explained_and_released() {
 async fn stranded_child_is_named() {
     let node = started(builder("a")).await;
     let child = quarantine(&node).await;
-    node.cordon(node.id()).await.unwrap();
+    node.admin().cordon(node.id()).await.unwrap();
     node.supervisor("default").release(child).await.unwrap();
     let problem = node.health().await.problems[0].to_string();
     assert!(problem.contains(r#"such as fragile of kind "counter""#), "{problem}");
@@ -231,10 +233,11 @@ async fn node_is_not_ready_while_it_joins_or_leaves() {
 
     let (a, _b, http) = pair(builder("a")).await;
     assert_eq!(probes(&http).await, (200, 200, true));
-    let spec = ChildSpec::new::<Blocker>(&()).named("blocker").grace(PATIENCE);
-    let id = start(&a, spec.needs_node(NodeId::new("a").unwrap())).await.to_string();
+    let blocker = a.supervisor("default").ensure::<Blocker>("blocker", ()).grace(PATIENCE);
+    let blocker = start(blocker.needs_node(NodeId::new("a").unwrap())).await;
+    let id = blocker.child_id().unwrap().to_string();
     for _ in 0..3 {
-        a.registry("default").send::<Blocker>("blocker", &()).await.unwrap();
+        blocker.block().deliver().await.unwrap();
     }
     let length = async || detail(&http, &id).await.mailbox.map(|mailbox| mailbox.length);
     wait_until("two waiting messages", async || length().await == Some(2)).await;

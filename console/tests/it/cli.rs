@@ -5,12 +5,13 @@ use std::net::TcpStream;
 use std::process::{Command, Output};
 use std::{env, fs};
 
-use ordu::{ChildSpec, FlightRecorder};
+use ordu::config::FlightRecorder;
 use ordu_console::Console;
 use serde_json::Value;
 
 use crate::cluster::{
-    Counter, builder, converge, pair, quarantine, serve, start, started, wait_until,
+    Counter, builder, converge, pair, quarantine, register_children, serve, start, started,
+    wait_until,
 };
 
 const TOKEN: &str = "correct-horse-battery";
@@ -52,6 +53,7 @@ async fn commands_show_and_change_the_cluster() {
     let members = cli.text("members").await;
     assert!(members.starts_with("NODE  STATUS") && members.contains("zone=b\n"), "{members}");
     assert_eq!(cli.text("children cart/1").await.lines().count(), 1 + 11);
+    register_children(&a).await;
     assert_eq!(cli.text("names cart/1").await.lines().count(), 1 + 11);
     assert!(cli.text("top").await.contains("20 of 20 run"));
     let on_b = cli.json("children --node b --state running --supervisor default").await;
@@ -74,7 +76,7 @@ async fn commands_show_and_change_the_cluster() {
     converge(&b).await;
     assert_eq!(cli.json("children --node a").await.as_array().unwrap().len(), 20);
     cli.text("uncordon b").await;
-    assert_eq!(a.cordons().await, []);
+    assert_eq!(a.admin().cordons().await, []);
 
     let dump = cli.json("dump").await;
     assert!(fs::exists(dump["path"].as_str().unwrap()).unwrap());
@@ -94,7 +96,7 @@ async fn exit_status_tells_what_went_wrong() {
     wait_until("the warning", warns).await;
 
     quarantine(&node).await;
-    start(&node, ChildSpec::new::<Counter>(&0)).await;
+    start(node.supervisor("default").start::<Counter>(0)).await;
     for (words, status, reason) in [
         ("health", 1, "not healthy"),
         ("restart fragile", 1, "fragile is in quarantine"),

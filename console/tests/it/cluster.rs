@@ -4,9 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ordu::placement::Rebalance;
-use ordu::{
-    Budget, ChildId, ChildSpec, Context, Node, NodeBuilder, Process, Restart, StartError, State,
-};
+use ordu::{Budget, ChildId, Context, Node, NodeBuilder, Restart, StartChild};
 use ordu_console::Console;
 use tokio::time::{Instant, sleep};
 
@@ -15,29 +13,23 @@ use crate::http::Http;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A counter that shows its total. It panics if it receives 0.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct Counter(u64);
 
-impl Process for Counter {
-    const KIND: &'static str = "counter";
-    type Args = u64;
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start(total: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(total))
+#[ordu::process(kind = "counter")]
+impl Counter {
+    fn new(total: u64) -> Self {
+        Self(total)
     }
 
-    async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
+    pub(crate) fn add(&mut self, more: u64) -> u64 {
         assert_ne!(more, 0, "\x1b[31mon demand");
         self.0 += more;
         self.0
     }
 
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.0, |total, other| *total += other)
-    }
-
-    fn inspect(&self) -> Option<String> {
+    #[ordu(inspect)]
+    fn show(&self) -> Option<String> {
         Some(format!("{{\"total\": {}}}", self.0))
     }
 }
@@ -46,19 +38,12 @@ impl Process for Counter {
 pub(crate) static IS_UNBLOCKED: AtomicBool = AtomicBool::new(false);
 
 /// A process that stays in its handler, and so delays the leave of its node.
+#[derive(Default)]
 pub(crate) struct Blocker;
 
-impl Process for Blocker {
-    const KIND: &'static str = "blocker";
-    type Args = ();
-    type Message = ();
-    type Reply = ();
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, (): (), context: &mut Context<Self>) {
+#[ordu::process(kind = "blocker", stateless)]
+impl Blocker {
+    pub(crate) async fn block(&self, context: &mut Context<Self>) {
         while !IS_UNBLOCKED.load(Ordering::Relaxed) {
             context.sleep(Duration::from_millis(5)).await;
         }
@@ -66,7 +51,7 @@ impl Process for Blocker {
 }
 
 pub(crate) fn builder(id: &str) -> NodeBuilder {
-    let builder = Node::builder(id).cluster("shop").kind::<Counter>().kind::<Blocker>();
+    let builder = Node::builder(id).cluster("shop").kind::<Counter>(()).kind::<Blocker>(());
     builder.label("zone", id).rebalance(Rebalance::Passive)
 }
 
@@ -85,8 +70,8 @@ pub(crate) async fn pair(a: NodeBuilder) -> (Node, Node, Http) {
     // From the first snapshot on, new children count as started.
     http.get("api/overview").await;
     for number in 0..20 {
-        let spec = ChildSpec::new::<Counter>(&number).named(format!("cart/{number}"));
-        start(&a, spec.placement_key(number.to_string())).await;
+        let cart = a.supervisor("default").ensure::<Counter>(format!("cart/{number}"), number);
+        start(cart.placement_key(number.to_string())).await;
     }
     converge(&a).await;
     (a, b, http)
@@ -96,22 +81,32 @@ pub(crate) async fn serve(console: Console) -> Http {
     Http::new(console.serve("127.0.0.1:0").await.expect("the port is free").url())
 }
 
-pub(crate) async fn start<P: 'static>(node: &Node, spec: ChildSpec<P>) -> ChildId {
-    let child = node.supervisor("default").start_child(spec).timeout(PATIENCE).await;
-    child.expect("the child starts").id()
+/// Registers the name of each child for its process.
+pub(crate) async fn register_children(node: &Node) {
+    for child in node.supervisor("default").children() {
+        let (name, process) = child.name.zip(child.process).expect("a named child runs");
+        let register = node.registry("default").register(name, process);
+        register.timeout(PATIENCE).await.expect("the name is free");
+    }
+    converge(node).await;
+}
+
+pub(crate) async fn start<H: Send + 'static>(child: StartChild<H>) -> H {
+    child.timeout(PATIENCE).await.expect("the child starts")
 }
 
 /// Starts the child `fragile` on `node`, and makes it fail into quarantine.
 pub(crate) async fn quarantine(node: &Node) -> ChildId {
     let budget = Budget { failures: 0, within: PATIENCE, nodes: 1 };
-    let spec = ChildSpec::new::<Counter>(&0).named("fragile").needs_node(node.id().clone());
-    let child = start(node, spec.restart(Restart::Permanent).budget(budget)).await;
+    let child = node.supervisor("default").ensure::<Counter>("fragile", 0);
+    let child = child.needs_node(node.id().clone()).restart(Restart::Permanent).budget(budget);
+    let child = start(child).await;
+    child.add(0).deliver().await.expect("the child runs");
     wait_until("the quarantine", async || {
-        let _ = node.registry("default").send::<Counter>("fragile", &0).await;
         !node.supervisor("default").quarantined().await.is_empty()
     })
     .await;
-    child
+    child.child_id().expect("the handle is for a child")
 }
 
 pub(crate) async fn converge(node: &Node) {

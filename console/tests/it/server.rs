@@ -28,7 +28,7 @@ async fn probes_fail_while_the_state_machine_hangs() {
     let ((enter, entered), (_release, released)) = (oneshot::channel(), mpsc::channel::<()>());
     let hang = move |_: &ordu_core::Node| enter.send(()).is_ok() && released.recv().is_ok();
     let (hanging, runtime) = (node.clone(), Handle::current());
-    thread::spawn(move || runtime.block_on(hanging.with_machine(hang).into_future()));
+    thread::spawn(move || runtime.block_on(hanging.admin().with_machine(hang).into_future()));
     entered.await.unwrap();
 
     pause();

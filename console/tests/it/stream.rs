@@ -10,11 +10,11 @@ use axum::body::{Body, BodyDataStream};
 use axum::extract::Request;
 use axum::response::Response;
 use futures_util::StreamExt;
-use ordu::{ChildId, ChildSpec, ChildView, Incarnation, MemberId, MemberStatus, MemberView};
-use ordu::{NodeId, ProcessId, Scope};
+use ordu::inspect::{ChildView, Incarnation, MemberId, MemberStatus, MemberView};
+use ordu::{ChildId, NodeId, ProcessId};
 use ordu_console::model::{ApiError, ChildDetail, NameQuery, Names, Plan, Snapshot, Update};
 use ordu_console::{Console, Source, Timeline};
-use ordu_core::{Output, ViewChange};
+use ordu_core::{Output, Scope, ViewChange};
 use tokio::io::AsyncBufReadExt;
 use tokio::time::{sleep, timeout};
 use tower_service::Service;
@@ -36,9 +36,9 @@ async fn updates_lead_to_the_same_cluster_as_a_snapshot() {
     let mut seen: Snapshot = serde_json::from_str(&next().await.unwrap()).unwrap();
 
     let old = a.supervisor("default").children();
-    a.supervisor("default").terminate_child(old[7].id).await.unwrap();
-    a.supervisor("default").terminate_child(old[19].id).await.unwrap();
-    start(&a, ChildSpec::new::<Counter>(&0).named("new")).await;
+    a.supervisor("default").child(old[7].id).terminate().await.unwrap();
+    a.supervisor("default").child(old[19].id).terminate().await.unwrap();
+    start(a.supervisor("default").ensure::<Counter>("new", 0)).await;
     let wanted: Snapshot = http.get("api/snapshot").await.json();
     assert_eq!(wanted.children.len(), 19);
     let mut is_idle = false;
@@ -143,7 +143,7 @@ fn timeline_of_outputs_is_grouped_and_bounded() {
         let member_id = MemberId::new(NodeId::new(node).unwrap(), Incarnation::NONE);
         let view = ChildView::new(id(number), "cart".into(), Some(ProcessId { member_id, number }));
         let (scope, child) = (Scope::named("default"), id(number));
-        Output::View(ViewChange::Child { scope, child, view: Some(view), merged_into: None })
+        Output::View(ViewChange::Child { scope, child, view: Some(view) })
     };
     let mut timeline = Timeline::new();
     (0..3).for_each(|number| timeline.record(number, &runs(number, "a")));

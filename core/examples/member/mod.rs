@@ -121,9 +121,9 @@ impl Member {
             DriverOutput::Node(Output::Disconnect { peer }) => self.disconnect(&peer),
             DriverOutput::Node(Output::Event(Event::Ready { .. })) => {
                 let (scope, name) = (Scope::named("default"), Name::new(self.id.as_str()));
-                let name = Some((scope, name.expect("an id of a node is a valid name")));
+                let name = Some(name.expect("an id of a node is a valid name"));
                 let spec = ChildSpec { name, ..ChildSpec::new("greeter", "") };
-                let (timeout, command) = (Duration::from_secs(10), Command::Ensure { scope, spec });
+                let (timeout, command) = (Duration::from_secs(10), Command::Start { scope, spec });
                 let request_id = self.now.as_micros();
                 self.driver.handle(self.now, Input::Request { request_id, timeout, command });
             }
@@ -150,11 +150,11 @@ impl Member {
         }
     }
 
-    /// Calls each process that has a name, on any node.
+    /// Calls each child that has a name, on any node.
     fn call_all(&mut self) {
-        let names: Vec<_> = self.driver.router().view().names.keys().cloned().collect();
-        for (scope, name) in names {
-            let (tag, to, payload) = (name.clone(), Target::Name(scope, name), Blob::default());
+        for ((scope, child), view) in self.driver.router().view().children.clone() {
+            let (Some(tag), Some(_)) = (view.name, view.process) else { continue };
+            let (to, payload) = (Target::Child(scope, child), Blob::default());
             // The call times out before the next round reuses its tag.
             let info = CallInfo { remaining: ROUND / 2, ..CallInfo::default() };
             self.driver.route(self.now, RouterInput::Call { tag, to, info, payload });

@@ -36,11 +36,9 @@ pub struct Config {
     /// The kinds of processes that the node can run. A kind is the name under which nodes register
     /// the code of a process. Maximum: 1,024 kinds.
     pub kinds: Vec<String>,
-    /// Code upgrades, as pairs of an old and a new process kind. The node runs children of the old
-    /// kind with the code of the new kind. [`kinds`](Self::kinds) must contain both kinds. An
-    /// upgraded child keeps its old specification. The program that drives the node must therefore
-    /// convert the child's arguments, states and messages between the two kinds.
-    pub replaced_kinds: Vec<(String, String)>,
+    /// The version of the code of each kind, by which rollouts place children. A kind that is not
+    /// listed has version 1.
+    pub versions: Vec<(String, u32)>,
     /// Whether the node has a durable store ([`Output::Store`](crate::Output::Store)). The store
     /// keeps this node's copies of child states. It also keeps cluster-wide data, such as child
     /// specifications and metadata. Default: `false`.
@@ -220,7 +218,7 @@ impl Config {
             seeds: Vec::new(),
             may_create_cluster: true,
             kinds: Vec::new(),
-            replaced_kinds: Vec::new(),
+            versions: Vec::new(),
             has_store: false,
             role: Role::default(),
             labels: Labels::new(),
@@ -277,7 +275,7 @@ impl Config {
             ("delta_bytes_max", self.delta_bytes_max, DELTA_BYTES_MAX),
             ("journal_bytes_max", self.journal_bytes_max, JOURNAL_BYTES_MAX),
             ("all_journals_bytes_max", self.all_journals_bytes_max, usize::MAX),
-            ("kinds", self.kinds.len().max(self.replaced_kinds.len()).max(1), KINDS_MAX),
+            ("kinds", self.kinds.len().max(self.versions.len()).max(1), KINDS_MAX),
             ("strategies", self.strategies.names().count().max(1), STRATEGIES_MAX),
             ("metadata keys", metadata_keys.unwrap_or(1), METADATA_ENTRIES_MAX),
             ("metadata value", metadata_bytes.unwrap_or(1), VALUE_BYTES_MAX),

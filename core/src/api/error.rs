@@ -3,13 +3,14 @@
 mod child;
 mod node;
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Blob, Name, NameError, NameHolder, NodeId, ProcessId};
+use crate::types::{Blob, Name, NameError, NodeId, ProcessId};
 use crate::wire::message::CallFailure;
 
 pub use crate::api::error::{child::*, node::*};
@@ -48,6 +49,12 @@ pub enum RequestError {
         /// The limit in bytes.
         max: usize,
     },
+    /// `Serialize` has failed for a value of the request. The request has no effect.
+    #[error("cannot encode {reason}")]
+    Unencodable {
+        /// The type and its error.
+        reason: String,
+    },
     /// The name or key is invalid. Choose another name.
     #[error(transparent)]
     BadName(#[from] NameError),
@@ -85,14 +92,13 @@ impl RequestError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// Another process holds the name, or the name is reserved for a child that is not running.
-    /// Retry when the name is free.
-    #[error("name {name} is taken by {holder}")]
+    /// Another process holds the name. Retry when the name is free.
+    #[error("name {name} is taken by process {holder}")]
     NameTaken {
         /// The requested name.
         name: Name,
-        /// The process or child that has the name.
-        holder: NameHolder,
+        /// The process that has the name.
+        holder: ProcessId,
     },
     /// The process has stopped, so it cannot hold the name or join the group.
     #[error("process {process} has stopped")]
@@ -115,13 +121,6 @@ pub enum WriteError {
         /// The current value.
         value: Blob,
     },
-    /// The name is set in the specification of a child, so the name cannot be unregistered.
-    /// Terminate the child instead.
-    #[error("name {name} belongs to a child; terminate the child instead")]
-    NameOfChild {
-        /// The name.
-        name: Name,
-    },
     /// The registry has too many metadata entries. A deleted entry still counts towards the limit
     /// for a few minutes. Delete some metadata and wait a few minutes, or combine several entries
     /// in one value.
@@ -139,11 +138,9 @@ pub enum WriteError {
         /// The node.
         node: NodeId,
     },
-    /// The request would upgrade the children of `kind`, but no member is configured to replace
-    /// `kind` with a newer kind. First start a member that lists the replacement in
-    /// `Config::replaced_kinds`.
-    #[error("no member has code that replaces the kind {kind}; start such a member first")]
-    NotReplaced {
+    /// The request would upgrade the children of `kind`, but all members have its first version.
+    #[error("no member has a higher version of the kind {kind}; start such a member first")]
+    NoNewVersion {
         /// The kind.
         kind: Name,
     },
@@ -222,8 +219,14 @@ pub enum CallError {
     },
     /// The caller cannot decode the reply, because the process replies with another type. The
     /// message was handled.
-    #[error("cannot decode the reply: the process replies with another type")]
-    MalformedReply,
+    #[error("cannot decode {reason}")]
+    MalformedReply {
+        /// The kind, the child, the type and the field.
+        reason: String,
+    },
+    /// The child does not run, and its handle could not start it again. Nothing was delivered.
+    #[error(transparent)]
+    NotStarted(Box<StartChildError>),
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -237,16 +240,20 @@ impl CallError {
     /// do so.
     pub fn is_safe_to_retry(&self) -> bool {
         match self {
-            Self::NotFound | Self::Unreachable { .. } | Self::WouldDeadlock { .. } => true,
-            Self::TimedOut { .. } | Self::MalformedReply => false,
+            Self::NotFound
+            | Self::NotStarted(_)
+            | Self::Unreachable { .. }
+            | Self::WouldDeadlock { .. } => true,
+            Self::TimedOut { .. } | Self::MalformedReply { .. } => false,
             Self::Request(error) => *error != RequestError::Interrupted,
             Self::Failed { failure, .. } => match failure {
                 CallFailure::NoProcess
                 | CallFailure::Overloaded
-                | CallFailure::Malformed
+                | CallFailure::Malformed { .. }
+                | CallFailure::UnknownMethod { .. }
                 | CallFailure::OtherKind { .. } => true,
                 CallFailure::Ended
-                | CallFailure::NoReply
+                | CallFailure::UnencodableReply { .. }
                 | CallFailure::ReplyTooLarge { .. }
                 | CallFailure::NotCopied => false,
             },

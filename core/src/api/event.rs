@@ -59,15 +59,6 @@ pub enum Event {
         /// Local id of the process that lost the conflict.
         loser: u64,
     },
-    /// Another node has ended a child because its name was taken, and did not know that the child
-    /// ran on this node. A new child continues from the state of that process. It then wins the
-    /// name, or is merged into the holder of the name.
-    ChildReplaced {
-        /// The child that has ended.
-        child: ChildId,
-        /// The new child, which has the same specification.
-        by: ChildId,
-    },
     /// A child has moved. Its old process ran on this node, and its new process has received the
     /// state of the old process.
     StateMoved {
@@ -235,8 +226,8 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateLoss {
-    /// The state exceeds the size limit. The limit is 512 KiB if the process has lost its name to
-    /// an unrelated process or child, and 16 MiB otherwise.
+    /// The state exceeds the size limit. The limit is 512 KiB if an unsupervised process has lost
+    /// its name, and 16 MiB otherwise.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The size of the process's final state, in bytes.
@@ -261,9 +252,9 @@ pub enum StateLoss {
     /// The child has already started again under a newer lease, without the discarded state.
     #[error("the child already runs under a later lease")]
     LaterLease,
-    /// The child runs from another [copy](crate::Copies) of its state, or from another
-    /// specification that was added at the same time.
-    #[error("the child runs from another copy of its state, or from another specification")]
+    /// The child runs from another [copy](crate::Copies) of its state, or as another kind that was
+    /// created under its name at the same time.
+    #[error("the child runs from another copy of its state, or as another kind")]
     Superseded,
     /// The node is leaving, and no other member can run the child.
     #[error("no other member can run the child")]

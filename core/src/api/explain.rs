@@ -48,7 +48,7 @@ pub struct Quarantined {
     pub child: ChildId,
     /// The child's kind.
     pub kind: String,
-    /// The name in the child's specification. The name stays reserved for the child.
+    /// The name in the child's specification.
     pub name: Option<Name>,
     /// The nodes on which the child exceeded its restart budget, sorted by node id.
     pub given_up: Vec<GivenUp>,
@@ -143,8 +143,6 @@ pub enum Delay {
     /// Failovers are paused, for example because more than half of the members went silent at once.
     /// The child may still run on a member that this node cannot reach.
     MaybePartitioned,
-    /// Another process holds the child's name.
-    NameTaken,
     /// The placement strategy of the child chose no member.
     NoMemberChosen,
     /// This node sees too few members to run the child ([`Mode`](crate::Mode)).

@@ -111,30 +111,20 @@ pub enum Input {
 /// A request of a user. The reply reflects only what this node knows.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// Start a child, and keep it running on some member of the cluster.
+    /// Start a child, and keep it running on some member of the cluster. The node replies when the
+    /// child runs.
+    ///
+    /// The command is idempotent for a child with a [name](ChildSpec::name). If the child exists,
+    /// the reply returns it, and only the kind of `spec` matters. If the child has ended, the
+    /// command creates it again, with the same id and nothing else of its earlier
+    /// [life](crate::Life).
+    ///
+    /// Several nodes can create a named child at the same time. It is still one child. The conflict
+    /// rule chooses the specification for its later processes.
     Start {
         /// The supervisor.
         scope: Scope,
         /// The specification.
-        spec: ChildSpec,
-    },
-    /// Start a child, or find the existing child with the same name. In both cases, wait until the
-    /// child is running. If several nodes concurrently start children with the same name, only one
-    /// of the children runs.
-    Ensure {
-        /// The supervisor.
-        scope: Scope,
-        /// The specification of the child. It must give the child a name.
-        spec: ChildSpec,
-    },
-    /// Start a child idempotently: all requests with the same key get the same child, on any node.
-    /// The key is remembered for at least ten minutes after the child has ended.
-    StartOnce {
-        /// The supervisor.
-        scope: Scope,
-        /// The idempotency key, 1 to 256 bytes.
-        key: Blob,
-        /// The specification, which must be the same in all requests with the same `key`.
         spec: ChildSpec,
     },
     /// Replace the process of a child, and reset the child's restart budget. If the child is
@@ -164,7 +154,8 @@ pub enum Command {
         /// `true` pauses the rebalancing, and `false` resumes it.
         is_paused: bool,
     },
-    /// End a child, and never start it again.
+    /// End a child. Only another [`Start`](Self::Start) of its name creates it again. That includes
+    /// a start on another node that has not reached this node yet.
     Terminate {
         /// The supervisor.
         scope: Scope,
@@ -222,6 +213,8 @@ pub enum Command {
         process: ProcessId,
         /// Bytes to store with the process's entry in the group.
         metadata: Blob,
+        /// The members that must store the entry before the reply.
+        replicas: Replicas,
     },
     /// End the membership of a process in a group.
     LeaveGroup {
@@ -291,7 +284,7 @@ pub enum Command {
         cordon: Option<Cordon>,
     },
     /// Upgrade `percent` percent of the children of `kind` to [newer
-    /// code](crate::Config::replaced_kinds). The other children run the old code. A child may use
+    /// code](crate::Config::versions). The other children run the old code. A child may use
     /// the other version if no member with the intended version can run it.
     SetRollout {
         /// The process kind to upgrade.
@@ -319,6 +312,8 @@ pub enum Replicas {
     /// [counted](crate::Role::counts). A member that is down is counted until the cluster
     /// [forgets](crate::Config::forget_after) it.
     All,
+    /// All members that this node sees up must store the change, including clients.
+    Up,
 }
 
 impl Replicas {

@@ -17,7 +17,7 @@ use crate::api::store::StoredValue;
 use crate::crdt::CausalToken;
 use crate::spec::{Rank, VoterRecord, VoterSet, Weight};
 use crate::types::{
-    Address, Blob, ChildId, Incarnation, Labels, Name, NodeId, ProcessId, Role, Scope, Time,
+    Address, Blob, ChildId, Incarnation, Labels, Life, Name, NodeId, ProcessId, Role, Scope, Time,
 };
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{ClaimKey, Envelope};
@@ -124,8 +124,7 @@ pub enum StopReason {
     Leaving,
     /// The child restarts, because a user requested it or its specification was replaced.
     Restarting,
-    /// Rebalancing moves the child and its state to another node. Rarely, the state moves to a
-    /// [new child](crate::Event::ChildReplaced) on this node.
+    /// Rebalancing moves the child and its state to another node.
     Moving,
     /// A child of this process has failed too often and is no longer restarted. The failure
     /// [escalates](crate::ChildSpec::escalates), so this process fails too.
@@ -164,9 +163,7 @@ pub struct NameConflict {
 /// The answer to a request.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Answers [`Command::Start`](crate::Command::Start),
-    /// [`Command::StartOnce`](crate::Command::StartOnce) and
-    /// [`Command::Ensure`](crate::Command::Ensure).
+    /// Answers [`Command::Start`](crate::Command::Start).
     Start(Result<StartedChild, StartChildError>),
     /// Answers [`Command::Restart`](crate::Command::Restart) with the child's new process.
     Restart(Result<ProcessId, ChildError>),
@@ -232,12 +229,14 @@ pub struct Published {
 pub struct StartedChild {
     /// Id of the child, which never changes.
     pub child: ChildId,
+    /// The life of the child that `process` runs.
+    pub life: Life,
     /// The process that runs the child.
     pub process: ProcessId,
     /// Whether another live member also had a copy of the child's specification at the time of the
     /// reply. Without a second copy, the child can be lost if this node fails.
     pub replicated: bool,
-    /// Whether the child existed before the request.
+    /// Whether another request has created the child. `false` if this request has created it.
     pub found: bool,
     /// A token for `Command::CatchUp`. With it, another node can wait until it has learned that the
     /// child runs.
@@ -286,9 +285,6 @@ pub enum ViewChange {
         child: ChildId,
         /// The new state of the child; `None` if it has ended.
         view: Option<ChildView>,
-        /// The child that won a name conflict against this child and received this child's state.
-        /// `None` if this child has not lost a name conflict.
-        merged_into: Option<ChildId>,
     },
     /// Metadata of a registry was added, changed or deleted.
     Meta {
@@ -375,16 +371,14 @@ pub enum MemberStatus {
 pub struct Holder {
     /// The process that holds the name.
     pub process: ProcessId,
-    /// The child id of the process, if the process holds the name through its child specification.
-    pub child: Option<ChildId>,
     /// The value that is stored with the name.
     pub value: Blob,
 }
 
 impl Holder {
-    /// Returns a holder with `child` set to `None`.
+    /// Creates a holder.
     pub fn new(process: ProcessId, value: Blob) -> Self {
-        Self { process, child: None, value }
+        Self { process, value }
     }
 }
 

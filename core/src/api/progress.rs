@@ -3,13 +3,13 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::types::NodeId;
 
 /// How much of the cluster's state a node has received, from
 /// [`Node::bootstrap_progress`](crate::Node::bootstrap_progress). The text says what to do.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct BootstrapProgress {
     received: u64,
     total: u64,

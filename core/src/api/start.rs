@@ -6,7 +6,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::spec::{Copies, FencingToken};
-use crate::types::{Blob, ChildId, Scope, Time};
+use crate::types::{Blob, ChildId, Life, Scope, Time};
 
 /// A process to start.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -17,6 +17,8 @@ pub struct Start {
     pub scope: Scope,
     /// The child that the process runs.
     pub child: ChildId,
+    /// The life of the child that the process runs.
+    pub life: Life,
     /// The parent of the child, if it has one.
     pub parent: Option<ChildId>,
     /// The name under which the process's code is registered.
@@ -69,7 +71,6 @@ pub enum StartReason {
     /// The process was stopped because it lost a conflict with another process for the same child
     /// or name. The conflict has since ended, for example because the winning process has stopped.
     /// The losing process now starts again from its final state. A process also resumes if it was
-    /// stopped for a move, but its state is too large. A child that
-    /// [replaces](crate::Event::ChildReplaced) another one starts with this reason, too.
+    /// stopped for a move, but its state is too large.
     Resumed,
 }

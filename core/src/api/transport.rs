@@ -36,6 +36,12 @@ pub trait Runtime: Send + Sync + 'static {
     /// simulation.
     fn fill_random(&self, bytes: &mut [u8]);
 
+    /// Returns whether this runtime belongs to a test. Default: `false`. With `true`, the node
+    /// encodes the arguments and replies of local calls too.
+    fn is_simulated(&self) -> bool {
+        false
+    }
+
     /// Returns whether the caller runs on the same machine as this runtime. Default: `true`. Only a
     /// simulation of several machines returns `false`.
     ///

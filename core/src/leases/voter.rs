@@ -12,8 +12,8 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{ChildKey, Map, MemberId, Set, Time, millis};
 use crate::wire::message::{LeaseReply, LeaseRequest, UngrantedClaim};
 
-/// How long a voter remembers the highest ballot for a child that is no longer claimed. For a child
-/// that this node knows, the voter instead remembers the ballot until the child ends.
+/// How long a voter remembers the highest ballot for a child that is no longer claimed. The next
+/// life of an ended child then gets a higher token. The voter never forgets an active child.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// The promises that this node has made as a voter. A promise reserves the lease on a key (a child)
@@ -235,15 +235,15 @@ impl Voter {
     /// Forgets stopped incarnations and ended children once this voter's promises for them have
     /// expired. The node calls this once per heartbeat interval.
     ///
-    /// `has_ended` returns whether a child has ended. It returns `None` for an unknown child. The
-    /// voter forgets such a child once it has been unclaimed for `UNCLAIMED_KEY_RETENTION`.
-    pub(crate) fn clean_up(&mut self, now: Time, has_ended: impl Fn(&ChildKey) -> Option<bool>) {
+    /// The voter forgets a child that is not active once it has been unclaimed for
+    /// `UNCLAIMED_KEY_RETENTION`.
+    pub(crate) fn clean_up(&mut self, now: Time, is_active: impl Fn(&ChildKey) -> bool) {
         self.incarnations.retain(|_, own| now < own.until || !own.has_stopped);
         self.idle.retain(|key, since| {
             let holder = self.key_states[key].holder.as_ref();
             let is_promised = holder.is_some_and(|holder| self.incarnations.contains_key(holder));
-            let is_old = || UNCLAIMED_KEY_RETENTION <= now.since(*since);
-            let stays = is_promised || !has_ended(key).unwrap_or_else(is_old);
+            let stays =
+                is_promised || now.since(*since) < UNCLAIMED_KEY_RETENTION || is_active(key);
             if !stays {
                 self.key_states.remove(key);
             }

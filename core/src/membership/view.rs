@@ -234,11 +234,6 @@ impl Membership {
         !self.incarnations.values().any(IncarnationRecord::is_silent)
     }
 
-    /// Returns the time at which a member last appeared, went down or returned.
-    pub(crate) fn changed_at(&self) -> Time {
-        self.incarnations.values().map(|record| record.since).max().unwrap_or(Time::ZERO)
-    }
-
     /// Returns whether this node may take over the children of down members at `now`.
     ///
     /// This node delays takeovers after its own process was paused, and after a new incarnation

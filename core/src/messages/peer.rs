@@ -397,6 +397,11 @@ impl<T> Peer<T> {
                 if let CallFailure::OtherKind { kind, expected } = &mut failure {
                     shorten(kind);
                     shorten(expected);
+                } else if let CallFailure::Malformed { reason: text }
+                | CallFailure::UnencodableReply { reason: text }
+                | CallFailure::UnknownMethod { method: text } = &mut failure
+                {
+                    shorten(text);
                 }
                 (Err(failure), Default::default())
             }

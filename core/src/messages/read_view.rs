@@ -41,7 +41,7 @@ impl ReadView {
                 }
                 set(&mut self.names, (scope, name), holder);
             }
-            ViewChange::Child { scope, child, view, merged_into: _ } => {
+            ViewChange::Child { scope, child, view } => {
                 set(&mut self.children, (scope, child), view);
             }
             ViewChange::Group { scope, group, process, metadata } => {
@@ -155,7 +155,7 @@ mod tests {
         view.handle(ViewChange::Name { scope, name, holder, loss: None });
         let seen = |process| {
             let view = Some(ChildView::new(child, "cart".into(), process));
-            ViewChange::Child { scope, child, view, merged_into: None }
+            ViewChange::Child { scope, child, view }
         };
         view.handle(seen(Some(process("a", 1))));
         assert!(targets.iter().all(|target| view.process(target) == Some(process("a", 1))));

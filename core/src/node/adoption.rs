@@ -21,6 +21,7 @@ use crate::crdt::{Dot, Version, Write};
 use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::limits::entry_bytes;
+use crate::supervisor::{Child, End};
 use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
 use crate::wire::entry::{Entry as _, Key, SharedKey};
 
@@ -264,12 +265,17 @@ impl Node {
             return self.replication.writers().any(has_it);
         }
         let Some(key) = Key::decode(key) else { return true };
-        if let Key::Spec(scope, child) = key {
-            let child = self.supervisor.child(&(scope, child));
-            child.is_none_or(|child| child.end.is_some() || child.spec_journals.iter().any(is_up))
-        } else if let Key::Ended(scope, child) = key {
-            let child = self.supervisor.child(&(scope, child));
-            child.is_none_or(|child| child.end_journals.iter().any(is_up))
+        if let Key::Spec(scope, child, life) = key {
+            self.supervisor.child(&(scope, child)).is_none_or(|Child { lives, .. }| {
+                !lives.is_active(life)
+                    || lives.active().any(|of| of.life() == life && is_up(of.journal()))
+            })
+        } else if let Key::Ended(scope, child, life) = key {
+            let is_kept = |end: &End| end.covers(life) && end.journals().iter().any(is_up);
+            value.is_none()
+                || self.supervisor.child(&(scope, child)).is_none_or(|Child { lives, .. }| {
+                    lives.end_of(life).is_none() || lives.ends().iter().any(is_kept)
+                })
         } else if let Key::SharedEntry(SharedKey::GivenUp(..), _) = key
             && value.and_then(|value| Write::decode(value)).is_some_and(|of| of.value.is_some())
         {

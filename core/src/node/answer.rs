@@ -1,6 +1,7 @@
 //! Answers user requests.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{
@@ -10,11 +11,10 @@ use crate::api::{
 use crate::crdt::{CausalToken, Version};
 use crate::node::Node;
 use crate::node::requests::{Pending, Wait};
-use crate::spec::{ChildSpec, Outcome};
-use crate::supervisor::Child;
-use crate::types::{ChildId, ChildKey, MemberId, ProcessId, Scope};
+use crate::spec::Outcome;
+use crate::supervisor::{Child, Creation};
+use crate::types::{ChildKey, Life, MemberId};
 use crate::wire::entry::Key;
-use crate::wire::message::ClaimKey;
 
 type StartResult = Result<StartedChild, StartChildError>;
 
@@ -112,45 +112,30 @@ impl Node {
     }
 
     /// Returns the reply to a request, or `None` if the request must keep waiting.
-    ///
-    /// Some requests look up a child by name, and then wait for that child. If that child does not
-    /// get or keep the name, this method schedules a new lookup.
     fn completed(&mut self, request_id: u64) -> Option<Reply> {
         match self.requests.open.wait(request_id)? {
-            Wait::Start { key, entry, retry_spec } => {
+            Wait::Start { key, life, kind, entry } => {
                 let has_spread = self.has_spread(entry.as_ref());
-                let reply = self.start_reply(*key, has_spread);
-                let has_lost = |spec| self.has_lost(*key, spec, reply.as_ref());
-                if retry_spec.as_deref().is_some_and(has_lost) {
-                    self.requests.lookup_retries.insert(request_id);
-                    return None;
-                }
+                let reply = self.creation_reply(*key, *life, kind, has_spread);
                 if reply.is_none() && has_spread && entry.is_some() {
                     // Two members now store the child's specification, so stop checking for
                     // acknowledgements of it.
-                    let (key, retry_spec) = (*key, retry_spec.clone());
-                    let wait = Wait::Start { key, entry: None, retry_spec };
+                    let wait =
+                        Wait::Start { key: *key, life: *life, kind: kind.clone(), entry: None };
                     self.requests.open.wait_for(request_id, wait);
                 }
                 reply.map(Reply::Start)
             }
-            Wait::Found { key, spec } => {
-                let found = self.found_reply(*key, &spec.kind);
-                if found.is_none() && self.child_named(key.0, spec) != Some(key.1) {
-                    self.requests.lookup_retries.insert(request_id);
-                }
-                found.map(Reply::Start)
-            }
+            Wait::Found { key, spec } => self.start_reply(*key, &spec.kind, None).map(Reply::Start),
             Wait::Restarted { key, at, after } => {
                 self.restart_reply(*key, at.as_ref(), *after).map(Reply::Restart)
             }
             Wait::Terminate { key, entry } => {
                 let is_over = self.is_permanently_ended(*key, entry.as_ref());
                 is_over.then(|| {
-                    // The causal token in the reply covers the write that freed the child's name. A
-                    // node that has caught up with the token therefore sees the name as free.
+                    // A node that has caught up with the token sees that the child has ended.
                     let journals = self.view.visible.iter();
-                    Reply::Terminate(Ok(self.token_of(*key, Key::Ended, journals)))
+                    Reply::Terminate(Ok(self.token_of(*key, self.end_keys(*key), journals)))
                 })
             }
             Wait::Written { journal, version, replicas } => {
@@ -183,24 +168,6 @@ impl Node {
         }
     }
 
-    /// Returns whether the name in `spec` is unavailable to the child `key`. That is the case if
-    /// the child has lost a name conflict, or if another child of the same supervisor runs under
-    /// that name. `reply` is the reply to the start request for `key`, or `None` if that request is
-    /// still waiting.
-    ///
-    /// If the name is taken, the supervisor ends the child, but may first wait as long as the
-    /// failure timeout. This method checks the name's holder directly, so that the request need not
-    /// wait that long.
-    fn has_lost(&self, key: ChildKey, spec: &ChildSpec, reply: Option<&StartResult>) -> bool {
-        if let Some(result) = reply {
-            return result.as_ref().is_err_and(is_name_conflict);
-        }
-        let Some((registry, name)) = &spec.name else { return false };
-        let holder = self.view.claims.best(&ClaimKey::Name(*registry, name.clone()));
-        let holder = holder.filter(|holder| holder.running).and_then(|holder| holder.child);
-        holder.is_some_and(|holder| holder.0 == key.0 && holder != key)
-    }
-
     /// Returns the reply to a write request, or `None` if the write is incomplete. The write is
     /// complete once this node and enough members hold `journal` up to `version`. `replicas` sets
     /// the number of members.
@@ -216,17 +183,19 @@ impl Node {
         is_done.then(|| Reply::Write(Ok(CausalToken::of(journal.clone(), version))))
     }
 
-    /// Ends the child of the start request `request_id` if the child's first start has failed.
+    /// Ends the life that the request `request_id` has created, if its first start has failed.
     ///
     /// Only the node that received the start request may end the child for this reason. During a
     /// network partition, the start can succeed on that node's side and fail on the other. Ending
     /// the child from the failing side would also stop the successful run.
     fn end_child_that_failed_to_start(&mut self, request_id: u64) {
-        let Some(&Wait::Start { key, .. }) = self.requests.open.wait(request_id) else { return };
-        let failure = self.supervisor.child(&key).and_then(Child::start_failure);
+        let Some(&Wait::Start { key, life, .. }) = self.requests.open.wait(request_id) else {
+            return;
+        };
+        let failure = self.supervisor.child(&key).and_then(|child| child.start_failure(life));
         if let Some(reason) = failure.map(String::from) {
             self.with_supervisor(|supervisor, context| {
-                supervisor.end(context, key, Outcome::StartFailed { reason });
+                supervisor.end_life(context, key, life, Outcome::StartFailed { reason });
             });
         }
     }
@@ -241,13 +210,19 @@ impl Node {
         up.all(|member_id| self.me.as_ref() == Some(member_id))
     }
 
-    /// Returns the reply to a start request, or `None` if the request must wait. A start is
-    /// complete when the child runs and at least two members store the child's specification. If no
-    /// other member is up, one copy of the specification is sufficient.
-    fn start_reply(&self, key: ChildKey, has_spread: bool) -> Option<StartResult> {
-        let child = self.supervisor.child(&key)?;
-        if let Some(end) = &child.end {
-            let outcome = end.outcome.clone();
+    /// Returns the reply to the request that has created `life`, or `None` if the request must
+    /// wait. A start is complete when the child runs and at least two members store the child's
+    /// specification. If no other member is up, one copy of the specification is sufficient.
+    fn creation_reply(
+        &self,
+        key: ChildKey,
+        life: Life,
+        kind: &str,
+        has_spread: bool,
+    ) -> Option<StartResult> {
+        let mut reply = self.start_reply(key, kind, Some(life));
+        if let Some(end) = self.supervisor.child(&key)?.lives.end_of(life) {
+            let outcome = end.entry().outcome.clone();
             let error = if let Outcome::StartFailed { reason } = outcome {
                 StartChildError::Failed { reason }
             } else if outcome == Outcome::Ignored {
@@ -255,16 +230,15 @@ impl Node {
             } else {
                 StartChildError::Ended { outcome }
             };
-            return Some(Err(error));
+            return reply.or(Some(Err(error)));
         }
-        let Some(process) = child.process(&self.config.rule) else {
-            return self.permanent_start_error(key, child).map(Err);
-        };
-        let replicated = has_spread || !self.is_own(&process);
-        (replicated || self.is_only_member()).then(|| {
-            let token = self.start_token(key, &process);
-            Ok(StartedChild { child: key.1, process, replicated, found: false, token })
-        })
+        if let Some(Ok(started @ StartedChild { found: false, .. })) = &mut reply {
+            started.replicated |= has_spread;
+            if !started.replicated && !self.is_only_member() {
+                return None;
+            }
+        }
+        reply
     }
 
     /// Returns an error if `child` has failed too often to restart, or if no member supports the
@@ -272,45 +246,53 @@ impl Node {
     fn permanent_start_error(&self, key: ChildKey, child: &Child) -> Option<StartChildError> {
         let candidates = &self.view.candidates;
         if child.is_in_quarantine(key.1, candidates) {
-            let given_up = child.given_up.clone();
+            let given_up = child.given_up().cloned().collect();
             return Some(StartChildError::Quarantined { child: key.1, given_up });
         }
         let has_code = |kind| candidates.has_code_for(kind);
-        let has_code = child.spec.as_ref().is_none_or(|entry| has_code(&entry.spec.kind));
+        let has_code = child.settings().is_none_or(|spec| has_code(&spec.kind));
         let is_unknown =
             candidates.cluster_health().is_informed && !child.is_claimed() && !has_code;
         is_unknown.then(|| self.not_started_error(key))
     }
 
-    /// Returns the reply to a start request when the requested name already belongs to the child
-    /// `key`. Returns `None` if the request must still wait for the child to run. The request fails
-    /// if no node can start the child, or if the child's kind differs from the `expected` kind.
-    fn found_reply(&self, key: ChildKey, expected: &str) -> Option<StartResult> {
+    /// Returns the reply to a start request, or `None` until the child runs. `own` is the life that
+    /// the request has created, if any. The request fails if no node can start the child, or if the
+    /// child's kind differs from the `expected` kind.
+    fn start_reply(&self, key: ChildKey, expected: &str, own: Option<Life>) -> Option<StartResult> {
         let child = self.supervisor.child(&key)?;
-        let kind = child.spec.as_ref().map(|entry| &entry.spec.kind);
-        if let Some(kind) = kind.filter(|kind| {
-            child.end.is_none() && !self.view.candidates.are_versions(kind, expected)
-        }) {
-            let (kind, expected) = (kind.clone(), expected.into());
+        let is_expected = |of: &Creation| of.settings().kind == expected;
+        let current = child.lives.current()?;
+        if !is_expected(current) {
+            let (kind, expected) = (current.settings().kind.clone(), expected.into());
             return Some(Err(StartChildError::OtherKind { child: key.1, kind, expected }));
         }
-        let Some(process) = child.process(&self.config.rule) else {
+        let Some((process, life)) = child.run(&self.config.rule) else {
             return self.permanent_start_error(key, child).map(Err);
         };
+        if !child.lives.get(life).is_some_and(is_expected) {
+            return None;
+        }
+        let spec = |life| Key::Spec(key.0, key.1, life);
+        let holders = || child.lives.active().filter(|of| of.life() == life).map(Creation::journal);
         let is_on_two = |journal: &MemberId| {
-            let version = self.version_of(journal, &Key::Spec(key.0, key.1));
+            let version = self.version_of(journal, &spec(life));
             version.is_some_and(|version| self.is_held_by(Replicas::Two, journal, version))
         };
-        let replicated = !self.is_own(&process) || child.spec_journals.iter().any(is_on_two);
-        let token = self.start_token(key, &process);
-        Some(Ok(StartedChild { child: key.1, process, replicated, found: true, token }))
+        let replicated = !self.is_own(&process) || holders().any(is_on_two);
+        let holder = holders().find(|journal| self.view.visible.contains(journal));
+        let found = own != Some(life);
+        let journals = self.me.iter().chain(holder.filter(|_| found)).chain([&process.member_id]);
+        let specs = own.filter(|_| found).into_iter().chain([life]).map(spec);
+        let token = self.token_of(key, specs, journals);
+        Some(Ok(StartedChild { child: key.1, life, process, replicated, found, token }))
     }
 
     /// Returns whether the end of the child `key` survives the failure of one node. It does if two
-    /// members store the record of that end, and no node is running or starting the child. If no
-    /// other member is up, one copy of the record is sufficient.
+    /// members store the record of that end, and no node is running or starting an ended life. If
+    /// no other member is up, one copy of the record is sufficient.
     fn is_permanently_ended(&self, key: ChildKey, entry: Option<&(MemberId, Version)>) -> bool {
-        let is_idle = self.supervisor.child(&key).is_none_or(|child| !child.is_claimed());
+        let is_idle = self.supervisor.child(&key).is_none_or(|child| !child.is_stopping());
         let has_spread = self.has_spread(entry);
         is_idle && (has_spread || self.is_only_member())
     }
@@ -324,23 +306,21 @@ impl Node {
         self.replication.journal(member_id)?.version(&key.encode())
     }
 
-    /// Returns a token for the journal writes that started the child `key`. `process` is the
-    /// child's process.
-    fn start_token(&self, key: ChildKey, process: &ProcessId) -> CausalToken {
-        let other = Some(&process.member_id).filter(|_| !self.is_own(process));
-        self.token_of(key, Key::Spec, self.me.iter().chain(other))
+    /// Iterates over the journal keys of the ends of the child `key`.
+    pub(super) fn end_keys(&self, key: ChildKey) -> impl Iterator<Item = Key> {
+        let ends = self.supervisor.child(&key).into_iter().flat_map(|child| child.lives.ends());
+        ends.map(move |end| Key::Ended(key.0, key.1, end.life()))
     }
 
     /// Returns a causal token for the latest writes about the child `key` in `journals`. The token
-    /// covers two of the child's entries in each journal: `Key::Claim` and `other`, such as
-    /// `Key::Spec`.
+    /// covers the claim on the child, and the entries `others`.
     fn token_of<'a>(
         &self,
         key: ChildKey,
-        other: fn(Scope, ChildId) -> Key,
+        others: impl Iterator<Item = Key>,
         journals: impl Iterator<Item = &'a MemberId>,
     ) -> CausalToken {
-        let keys = [Key::Claim(key.0, key.1).encode(), other(key.0, key.1).encode()];
+        let keys: Vec<_> = others.chain([Key::Claim(key.0, key.1)]).map(|of| of.encode()).collect();
         let mut token = CausalToken::default();
         for member_id in journals {
             let Some(journal) = self.replication.journal(member_id) else { continue };
@@ -392,6 +372,7 @@ impl Node {
             Replicas::Two => Replicas::TWO,
             Replicas::Majority => members() / 2 + 1,
             Replicas::All => members(),
+            Replicas::Up => self.view.visible.len(),
         }
     }
 
@@ -402,6 +383,9 @@ impl Node {
             return true;
         }
         let holds = |by: &&MemberId| self.holds(by, journal, version);
+        if replicas == Replicas::Up {
+            return self.view.visible.iter().all(|by| holds(&by));
+        }
         let holders = self.membership.counting().filter(holds).count();
         // `holders` omits nodes with the client role. For `Replicas::Two`, add the client's own
         // copy if `journal` belongs to a client. One more copy is enough for the write to survive
@@ -427,9 +411,4 @@ impl Node {
     fn holds(&self, member: &MemberId, journal: &MemberId, version: Version) -> bool {
         member == journal || version <= self.replication.acked(journal, member)
     }
-}
-
-/// Returns whether `error` means that the child has lost its name to another process or child.
-fn is_name_conflict(error: &StartChildError) -> bool {
-    matches!(error, StartChildError::Ended { outcome } if outcome.is_name_conflict())
 }

@@ -2,25 +2,27 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use crate::claims::ClaimIndex;
 use crate::crdt::{SharedEntry, Write};
 use crate::leases::Voter;
 use crate::node::Node;
-use crate::node::changes::{claims, is_oversized_spec};
+use crate::node::changes::{claim, is_oversized_spec};
 use crate::types::{Blob, Map, Set, TableSecret};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry, HandoverEntry, Key, SharedKey,
     SpecEntry,
 };
+use crate::wire::message::ClaimKey;
 
 impl Node {
     /// Checks that this node's indexes and other derived state match the journals from which they
     /// were built. Intended for tests, because the check reads the whole state. The check can fail
     /// without a bug while the node has queued work
     /// ([`TimerKind::Backlog`](crate::TimerKind::Backlog)). It also fails while the node ignores
-    /// entries of a faulty member, for example claims beyond
-    /// [`CLAIMANTS_MAX`](crate::limits::CLAIMANTS_MAX).
+    /// entries of a faulty member, for example specifications beyond
+    /// [`LIVES_MAX`](crate::limits::LIVES_MAX).
     ///
     /// # Errors
     ///
@@ -46,12 +48,22 @@ impl Node {
     /// Checks `view.claims` against the journals of the members that are up.
     fn audit_claim_index(&self) -> Result<(), String> {
         let mut claim_index = ClaimIndex::new(TableSecret::NONE);
+        let mut children: Map<ClaimKey, Vec<_>> = Map::new();
         for member_id in &self.view.visible {
             for (key, value) in self.decoded(member_id) {
-                for (claim_key, claimant) in claims(member_id, &key, value) {
-                    let (after, loss) = (Some(claimant), DeletionReason::Ended);
-                    claim_index.replace(&self.config, &claim_key, None, after, loss);
+                match claim(member_id, &key, value) {
+                    Some((name @ ClaimKey::Name(..), claimant)) => {
+                        let (after, loss) = (Some(claimant), DeletionReason::Ended);
+                        claim_index.replace(&self.config, &name, None, after, loss);
+                    }
+                    Some((child, claimant)) => children.get_or_default(child).push(claimant),
+                    None => (),
                 }
+            }
+        }
+        if let Some(me) = &self.me {
+            for (child, claimants) in children {
+                claim_index.set_child(&self.config, me, &child, claimants);
             }
         }
         let Some(claim_key) = claim_index.difference(&self.view.claims) else { return Ok(()) };
@@ -121,25 +133,24 @@ impl Node {
         let mut known = Set::new();
         for (&(scope, id), child) in self.supervisor.children.iter() {
             let none = (false, Blob::default());
-            let specs = child.spec_journals.iter();
-            known.extend(specs.map(|of| (Key::Spec(scope, id), of, none.clone())));
-            let ends = child.end_journals.iter();
-            known.extend(ends.map(|of| (Key::Ended(scope, id), of, none.clone())));
+            for of in child.lives.creations() {
+                known.insert((Key::Spec(scope, id, of.life()), of.journal(), none.clone()));
+            }
+            for end in child.lives.ends() {
+                let key = Key::Ended(scope, id, end.life());
+                known.extend(end.journals().iter().map(|of| (key.clone(), of, none.clone())));
+            }
             for by in &child.claims {
                 let state = (by.visible, by.entry.encode());
                 known.insert((Key::Claim(scope, id), &by.member_id, state));
             }
-            for by in &child.assigned {
+            for by in child.assigned.iter() {
                 let state = (by.visible, by.entry.encode());
                 known.insert((Key::Assigned(scope, id), &by.member_id, state));
             }
-            for by in &child.handovers {
+            for by in child.handovers.iter() {
                 let state = (by.visible, by.entry.encode());
                 known.insert((Key::Handover(scope, id, by.number), &by.member_id, state));
-            }
-            let is_known = child.spec.is_some() || child.spec_journals.is_empty();
-            if !is_known || (child.end.is_none() && !child.end_journals.is_empty()) {
-                return Err(format!("an entry of child {id} was not applied"));
             }
         }
         let difference = expected.first_difference(&known);
@@ -156,7 +167,7 @@ impl Node {
             if let Key::Group(.., number) | Key::Handover(.., number) = key {
                 listed.insert((key, Some(number)));
             } else if let Key::Claim(..) | Key::Name(..) = key {
-                let claimant = claims(me, &key, value).into_iter().next();
+                let claimant = claim(me, &key, value);
                 listed.insert((key, claimant.map(|(_, claimant)| claimant.rank.process.number)));
             }
         }
@@ -254,7 +265,7 @@ mod tests {
     fn audit_finds_claim_without_journal_entry() {
         let mut node = node();
         let claim_key = node.view.claims.claim_keys().next().unwrap().clone();
-        let mut claimant = node.view.claims.best(&claim_key).unwrap();
+        let mut claimant = node.view.claims.claimants(&claim_key)[0].clone();
         claimant.rank.process.number += 1;
         let (after, loss) = (Some(claimant), DeletionReason::Ended);
         let _ = node.view.claims.replace(&node.config, &claim_key, None, after, loss);
@@ -290,10 +301,10 @@ mod tests {
         let mut node = node();
         let me = node.me.clone().unwrap();
         let key = (Scope::named("default"), crate::types::ChildId::from_bytes([1; 16]));
-        let spec = crate::spec::ChildSpec::new("ok", Blob::default()).into();
-        let entry = SpecEntry { stamp: node.clock.stamp(), spec, is_repeatable: false };
+        let spec = crate::spec::ChildSpec::new("ok", Blob::default());
+        let entry = SpecEntry { spec, parent_life: None }.encode();
         node.with_supervisor(|supervisor, context| {
-            supervisor.handle_spec(context, &me, key, Some(entry));
+            supervisor.handle_spec(context, &me, (key, Default::default()), Some(&entry));
         });
         assert!(node.audit().unwrap_err().contains("of child"));
     }

@@ -8,7 +8,7 @@ use crate::crdt::{Change, Version, Written};
 use crate::node::Node;
 use crate::supervisor::Child;
 use crate::types::limits::SPEC_BYTES_MAX;
-use crate::types::{Blob, ChildKey, MemberId, ProcessId};
+use crate::types::{Blob, ChildKey, Life, MemberId, Name, ProcessId, Scope};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, Entry, HandoverEntry, Key, MemberEntry, NameEntry,
     SharedKey,
@@ -16,7 +16,7 @@ use crate::wire::entry::{
 use crate::wire::message::ClaimKey;
 
 /// The maximum size of an encoded `SpecEntry`: a specification plus its header.
-const SPEC_ENTRY_BYTES_MAX: usize = SPEC_BYTES_MAX + 16;
+const SPEC_ENTRY_BYTES_MAX: usize = SPEC_BYTES_MAX + 32;
 
 impl Node {
     pub(super) fn handle_change(&mut self, member_id: &MemberId, change: &Change) {
@@ -49,18 +49,31 @@ impl Node {
                     self.membership.handle_member(member_id, entry);
                 }
             }
-            Key::Spec(scope, child) => {
+            Key::Spec(scope, child, life) | Key::Ended(scope, child, life)
+                if after.is_some() && self.has_too_many_lives(member_id, (scope, child), life) =>
+            {
+                self.refuse(member_id, "it has too many lives of one child");
+            }
+            Key::Spec(scope, child, life) => {
                 if after.is_some_and(is_oversized_spec) {
                     self.refuse(member_id, "it wrote a specification that is too large to run");
                 }
                 let after = after.filter(|entry| !is_oversized_spec(entry));
                 self.with_supervisor(|supervisor, context| {
-                    supervisor.handle_spec(context, member_id, (scope, child), decode(after));
+                    supervisor.handle_spec(context, member_id, ((scope, child), life), after);
                 });
                 self.check_child_requests((scope, child));
             }
-            Key::Ended(scope, child) => {
-                self.update_child((scope, child), |child| child.set_end(member_id, decode(after)));
+            Key::Ended(scope, child, life) => {
+                self.with_supervisor(|supervisor, context| {
+                    supervisor.handle_end(
+                        context,
+                        member_id,
+                        ((scope, child), life),
+                        decode(after),
+                    );
+                });
+                self.check_child_requests((scope, child));
             }
             Key::SharedEntry(shared_key, dot) => {
                 if self.me.as_ref() != Some(member_id) {
@@ -85,6 +98,11 @@ impl Node {
         }
     }
 
+    fn has_too_many_lives(&self, writer: &MemberId, key: ChildKey, life: Life) -> bool {
+        self.me.as_ref() != Some(writer)
+            && self.supervisor.child(&key).is_some_and(|child| child.lives.is_full_for(life))
+    }
+
     /// Applies a change to a journal entry that is valid only while its writer is up, such as a
     /// registered name. `before` is the old value of the entry, and `after` is the new value. If
     /// only the writer's status (up or down) has changed, `before` equals `after`. Applying the
@@ -101,26 +119,19 @@ impl Node {
         let is_visible = self.view.visible.contains(member_id);
         let shown = after.filter(|_| is_visible);
         match key {
-            Key::Name(..) => {
-                let claims = |value: &Blob| claims(member_id, &key, value);
-                let (before, shown) = (before.map(claims), shown.map(claims));
-                self.update_claims(member_id, before, shown, reason);
+            Key::Name(scope, name) => {
+                let claimant = |value| Some(name_claimant(member_id, decode(value)?));
+                let before = claimant(before).map(|claimant| claimant.rank.process);
+                self.update_name(
+                    member_id,
+                    (scope, name),
+                    before.as_ref(),
+                    claimant(shown),
+                    reason,
+                );
             }
             Key::Claim(scope, child) => {
-                let key = (scope, child);
-                let claims = |entry: &ClaimEntry| claims_of_child(member_id, key, entry);
-                let entry: Option<ClaimEntry> = decode(after);
-                // Reuse the supervisor's decoded copy of the old entry (`before`). The copy can be
-                // missing if this node has just joined.
-                let known = self.supervisor.child(&key).and_then(|known| known.claim_of(member_id));
-                let before = before.and_then(|bytes| {
-                    known.map(claims).or_else(|| ClaimEntry::decode(bytes).as_ref().map(claims))
-                });
-                let shown = entry.as_ref().filter(|_| is_visible).map(claims);
-                self.update_claims(member_id, before, shown, reason);
-                self.update_child(key, |child| {
-                    child.set_claim(member_id, entry, is_visible, reason);
-                });
+                self.update_claim(member_id, (scope, child), decode(after), reason);
             }
             Key::Assigned(scope, child) => {
                 let entry: Option<AssignedEntry> = decode(after);
@@ -290,74 +301,64 @@ impl Node {
         entries.filter_map(|(key, _, value)| Some((Key::decode(key)?, value)))
     }
 
-    /// Updates the claim index after the claims in a journal entry of `member_id` have changed.
-    /// `before` contains the old claims, and `after` contains the new claims. If a process loses a
-    /// name, users see `loss` as the reason.
-    fn update_claims(
-        &mut self,
-        member_id: &MemberId,
-        before: Option<Vec<(ClaimKey, Claimant)>>,
-        after: Option<Vec<(ClaimKey, Claimant)>>,
-        loss: DeletionReason,
-    ) {
-        let mut made = after.unwrap_or_default();
-        for (claim_key, claimant) in before.unwrap_or_default() {
-            let place = made.iter().position(|(other, _)| *other == claim_key);
-            let after = place.map(|place| made.remove(place).1);
-            self.update_claim(member_id, claim_key, Some(&claimant.rank.process), after, loss);
-        }
-        for (claim_key, claimant) in made {
-            self.update_claim(member_id, claim_key, None, Some(claimant), loss);
-        }
-    }
-
-    /// Replaces a claim of `member_id` on `claim_key`. `before` identifies the process that made
-    /// the old claim, and `after` is the new claim.
+    /// Replaces the claim of `member_id` on the child `key`. `reason` tells why a claim was
+    /// deleted.
     fn update_claim(
         &mut self,
         member_id: &MemberId,
-        claim_key: ClaimKey,
+        key: ChildKey,
+        entry: Option<ClaimEntry>,
+        reason: DeletionReason,
+    ) {
+        let Some(me) = &self.me else { return };
+        let is_visible = self.view.visible.contains(member_id);
+        if let Some(entry) = entry.as_ref().filter(|_| is_visible && me != member_id) {
+            self.clock.handle_stamp(entry.rank_inputs.stamp);
+        }
+        let claimants = self.supervisor.children.change(key, |child| {
+            child.set_claim(member_id, entry, is_visible, reason);
+            child.visible_claims().map(|of| child_claimant(&of.member_id, &of.entry)).collect()
+        });
+        let claim_key = ClaimKey::Child(key.0, key.1);
+        self.view.claims.set_child(&self.config, me, &claim_key, claimants);
+        self.check_conflict(&claim_key);
+        self.with_supervisor(|supervisor, context| supervisor.reconcile(context, key));
+        self.check_child_requests(key);
+    }
+
+    /// Replaces the claim of `member_id` on a name. `before` is the process that made the old
+    /// claim, and `after` is the new claim. If a process loses the name, users see `loss` as the
+    /// reason.
+    fn update_name(
+        &mut self,
+        member_id: &MemberId,
+        (scope, name): (Scope, Name),
         before: Option<&ProcessId>,
         after: Option<Claimant>,
         loss: DeletionReason,
     ) {
-        if self.me.as_ref() != Some(member_id) {
-            if self.view.claims.is_full_for(&claim_key, member_id, before) {
-                if after.is_some() {
-                    self.refuse(member_id, "it has too many claims on one name");
-                }
-                return;
-            }
-            if let Some(claimant) = &after {
-                self.clock.handle_stamp(claimant.rank.stamp);
-            }
+        let claim_key = ClaimKey::Name(scope, name.clone());
+        if self.me.as_ref() != Some(member_id)
+            && let Some(claimant) = &after
+        {
+            self.clock.handle_stamp(claimant.rank.stamp);
         }
-        let child = after.as_ref().and_then(|claimant| claimant.child);
         let change = self.view.claims.replace(&self.config, &claim_key, before, after, loss);
-        if let (ClaimKey::Name(scope, name), Some((holder, loss))) = (&claim_key, change) {
-            let (scope, name) = (*scope, name.clone());
-            let change = ViewChange::Name { scope, name, holder, loss };
-            self.outputs.push_back(Output::View(change));
+        if let Some((holder, loss)) = change {
+            self.outputs.push_back(Output::View(ViewChange::Name { scope, name, holder, loss }));
         }
+        self.check_conflict(&claim_key);
+    }
+
+    fn check_conflict(&mut self, claim_key: &ClaimKey) {
         if !self.view.claims.contested.is_empty() || self.conflicts.has_losers() {
-            self.with_conflicts(|conflicts, own| conflicts.handle_claims_changed(own, &claim_key));
-        }
-        if let ClaimKey::Name(scope, name) = claim_key {
-            let name = (scope, name);
-            for other in self.supervisor.handle_name(&name) {
-                if child != Some(other) {
-                    // The child `other` needs this name, but a different child may now hold it.
-                    // Requests that wait for `other` may then have to look up the name again.
-                    self.check_child_requests(other);
-                }
-            }
+            self.with_conflicts(|conflicts, own| conflicts.handle_claims_changed(own, claim_key));
         }
     }
 }
 
-/// Returns whether a child's specification is so large that no node may start the child. To start a
-/// child, a node copies parts of the specification into a `ClaimEntry`. That entry must fit into a
-/// network frame.
+/// Returns whether a child's specification is so large that no node may start the child. No correct
+/// node accepts such a specification.
 pub(super) fn is_oversized_spec(entry: &Blob) -> bool {
     SPEC_ENTRY_BYTES_MAX < entry.len()
 }
@@ -366,40 +367,24 @@ pub(super) fn decode<E: Entry>(entry: Option<&Blob>) -> Option<E> {
     entry.and_then(|bytes| E::decode(bytes))
 }
 
-/// Returns the claims in one entry of `member_id`'s journal. Each claim is a child or name, paired
-/// with the process that claims it.
-pub(super) fn claims(member_id: &MemberId, key: &Key, value: &Blob) -> Vec<(ClaimKey, Claimant)> {
+/// Returns the claim in one entry of `member_id`'s journal: a child or name, with the process that
+/// claims it.
+pub(super) fn claim(member_id: &MemberId, key: &Key, value: &Blob) -> Option<(ClaimKey, Claimant)> {
     if let Key::Name(scope, name) = key {
-        let claimant = NameEntry::decode(value).map(|entry| name_claimant(member_id, entry));
-        let claim = claimant.map(|claimant| (ClaimKey::Name(*scope, name.clone()), claimant));
-        return claim.into_iter().collect();
+        let claimant = name_claimant(member_id, NameEntry::decode(value)?);
+        return Some((ClaimKey::Name(*scope, name.clone()), claimant));
     }
-    let Key::Claim(scope, child) = *key else { return Vec::new() };
-    let entry = ClaimEntry::decode(value);
-    entry.map_or_else(Vec::new, |entry| claims_of_child(member_id, (scope, child), &entry))
+    let Key::Claim(scope, child) = *key else { return None };
+    Some((ClaimKey::Child(scope, child), child_claimant(member_id, &ClaimEntry::decode(value)?)))
 }
 
-/// Converts `entry` into a claim on the child and, if the child has a name, a claim on that name.
-fn claims_of_child(
-    member_id: &MemberId,
-    (scope, child): ChildKey,
-    entry: &ClaimEntry,
-) -> Vec<(ClaimKey, Claimant)> {
-    let claimant = |value| Claimant {
-        rank: entry.rank_inputs.rank(member_id),
-        child: Some((scope, child)),
-        running: entry.running,
-        has_run: entry.has_run(),
-        value,
-    };
-    let on_child = (ClaimKey::Child(scope, child), claimant(Blob::default()));
-    let name = entry.name.clone().map(|(scope, name)| ClaimKey::Name(scope, name));
-    let on_name = name.map(|claim_key| (claim_key, claimant(entry.value.clone())));
-    core::iter::once(on_child).chain(on_name).collect()
+fn child_claimant(member_id: &MemberId, entry: &ClaimEntry) -> Claimant {
+    let rank = entry.rank_inputs.rank(member_id);
+    Claimant { rank, running: entry.running, value: Blob::default() }
 }
 
 /// Returns the `Claimant` for the process in `entry`.
 fn name_claimant(member_id: &MemberId, entry: NameEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
-    Claimant { rank, child: None, running: true, has_run: true, value: entry.value }
+    Claimant { rank, running: true, value: entry.value }
 }

@@ -17,7 +17,7 @@ use crate::spec::PlacementStrategy as _;
 use crate::supervisor::{Child, describe_candidates};
 use crate::types::{ChildId, ChildKey, MemberId, NodeId, ProcessId, Scope};
 use crate::wire::entry::{Entry, GivenUpEntry, Key, Presence, SharedKey};
-use crate::wire::message::{ClaimKey, Operation};
+use crate::wire::message::Operation;
 
 impl Node {
     /// Restarts the child `key`, or asks the node that runs the child to restart it.
@@ -52,8 +52,7 @@ impl Node {
         at: Option<&MemberId>,
         after: Option<Version>,
     ) -> Option<Result<ProcessId, ChildError>> {
-        let child = self.supervisor.child(&key).filter(|child| child.end.is_none());
-        let Some(child) = child else {
+        let Some(child) = self.active_child(key) else {
             return Some(Err(ChildError::Unknown { child: key.1 }));
         };
         let process = child.process(&self.config.rule)?;
@@ -88,11 +87,15 @@ impl Node {
     /// The node first records that it no longer restarts the child, and then releases the child to
     /// other nodes. In the opposite order, the child could be assigned to this node again.
     pub(super) fn give_up(&mut self, number: u64, failures: u32, mut reason: String) {
-        let Some(key) = self.supervisor.child_of(number) else { return };
+        let Some((key, life)) =
+            self.supervisor.child_of(number).zip(self.supervisor.life_of(number))
+        else {
+            return;
+        };
         let me = self.me.as_ref().expect("only a node that has joined runs children");
         let (node, incarnation) = (me.node().clone(), me.incarnation());
         shorten(&mut reason);
-        let entry = GivenUpEntry { incarnation, failures, reason: reason.clone() };
+        let entry = GivenUpEntry { life, incarnation, failures, reason: reason.clone() };
         self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), Some(entry.encode()));
         while let Some(effect) = self.view.shared_entries.effects.pop_front() {
             self.carry_out(effect);
@@ -102,7 +105,7 @@ impl Node {
 
         let Some(child) = self.supervisor.child(&key) else { return };
         let quarantined = child.is_in_quarantine(key.1, &self.view.candidates);
-        let (child, given_up_by) = (key.1, child.given_up.len());
+        let (child, given_up_by) = (key.1, child.given_up().count());
         let event = Event::ChildGivenUp { child, reason, given_up_by, quarantined };
         self.outputs.push_back(Output::Event(event));
     }
@@ -115,7 +118,7 @@ impl Node {
             self.view.visible.contains(&MemberId::new(node.clone(), entry.incarnation))
         });
         if entry.is_none() {
-            if !self.supervisor.child(&key).is_some_and(|child| child.is_given_up_by(&node)) {
+            if !self.supervisor.child(&key).is_some_and(|child| child.has_spent_budget_on(&node)) {
                 return;
             }
             self.supervisor.handle_release(self.now, &key);
@@ -157,7 +160,7 @@ impl Node {
     /// failures, ordered by id.
     pub fn given_up_by(&self, scope: Scope, child: ChildId) -> impl Iterator<Item = &NodeId> {
         let child = self.supervisor.child(&(scope, child));
-        child.into_iter().flat_map(|child| child.given_up.iter().map(|by| &by.node))
+        child.into_iter().flat_map(|child| child.given_up().map(|by| &by.node))
     }
 
     /// Returns why the child `key` has not started, as the error for a start request.
@@ -178,21 +181,14 @@ impl Node {
 
     /// Returns the child that `target` refers to, if the child runs or can start again. The result
     /// tells the caller whether to retry an undelivered message to `target`. Returns `None` if
-    /// `target` is a process id.
+    /// `target` is a process id or a registered name.
     pub fn expected_child(&self, target: &Target) -> Option<ChildId> {
         let is_expected = |key: &ChildKey| {
             let has_owner = |child: &Child| child.owner(key.1, &self.view.candidates).is_some();
             self.active_child(*key).is_some_and(|child| child.is_claimed() || has_owner(child))
         };
-        let key = match target {
-            Target::Process(_) => None,
-            Target::Child(scope, child) => Some((*scope, *child)).filter(is_expected),
-            Target::Name(scope, name) => {
-                let name = (*scope, name.clone());
-                self.supervisor.children.reservers(&name).copied().find(is_expected)
-            }
-        };
-        key.map(|(_, child)| child)
+        let Target::Child(scope, child) = *target else { return None };
+        is_expected(&(scope, child)).then_some(child)
     }
 
     /// Returns the children of the supervisor `scope` that no member can run, sorted by id. Omits
@@ -247,8 +243,8 @@ impl Node {
     }
 
     fn explanation(&self, key: ChildKey) -> Option<Explanation> {
-        let child = self.supervisor.child(&key).filter(|child| child.end.is_none())?;
-        let strategy = child.spec.as_ref()?.spec.placement.name().to_owned();
+        let child = self.supervisor.child(&key)?;
+        let strategy = child.settings()?.placement.name().to_owned();
         let owner = child.owner(key.1, &self.view.candidates).cloned();
         let claims = child.claims.iter().map(|claim| ClaimView {
             rank: claim.rank(),
@@ -261,13 +257,13 @@ impl Node {
         Some(Explanation {
             strategy,
             preferred_node,
-            history: child.history.clone(),
+            history: child.history.to_vec(),
             placement_key: child.placement_key(key.1),
             claims: claims.collect(),
             delay: owner.as_ref().and_then(|_| self.delay(key, child)),
             owner,
             candidates: self.candidates(key, child),
-            given_up: child.given_up.clone(),
+            given_up: child.given_up().cloned().collect(),
             quarantined: child.is_in_quarantine(key.1, &self.view.candidates),
         })
     }
@@ -288,7 +284,7 @@ impl Node {
     /// Returns why the start of `child` is delayed. Assumes that some node can run the child.
     fn delay(&self, key: ChildKey, child: &Child) -> Option<Delay> {
         if child.is_claimed() {
-            let runs = child.running(&self.config.rule).is_some();
+            let runs = child.process(&self.config.rule).is_some();
             return child.open_handovers().next().filter(|_| !runs).map(|_| Delay::AwaitsState);
         }
         if self.quorums.missing(key.0).is_some() {
@@ -301,11 +297,6 @@ impl Node {
         if child.is_lost() && !cluster_health.may_take_over {
             return Some(Delay::MaybePartitioned);
         }
-        if self.supervisor.declined.contains(&key) {
-            return Some(Delay::NoMemberChosen);
-        }
-        let (scope, name) = child.spec.as_ref()?.spec.name.as_ref()?;
-        let best = self.view.claims.best(&ClaimKey::Name(*scope, name.clone()))?;
-        (best.child != Some(key)).then_some(Delay::NameTaken)
+        self.supervisor.declined.contains(&key).then_some(Delay::NoMemberChosen)
     }
 }

@@ -9,7 +9,7 @@ use crate::node::Node;
 use crate::node::requests::Wait;
 use crate::spec::Outcome;
 use crate::types::limits::VALUE_BYTES_MAX;
-use crate::types::{Blob, ChildKey, MemberId, Name, NameHolder, ProcessId, Scope};
+use crate::types::{Blob, ChildKey, MemberId, Name, ProcessId, Scope};
 use crate::wire::entry::{Key, Presence, RankInputs, SharedKey};
 use crate::wire::message::{ClaimKey, Forward, Forwarded, Message, Operation, Refusal};
 
@@ -68,11 +68,7 @@ impl Node {
     /// for.
     fn begin_request(&mut self, request_id: u64, command: Command) -> Result<Reply, Wait> {
         match command {
-            Command::Start { scope, spec } => begun(self.start(scope, &spec), Reply::Start),
-            Command::Ensure { scope, spec } => begun(self.find_or_start(scope, spec), Reply::Start),
-            Command::StartOnce { scope, key, spec } => {
-                begun(self.start_once(scope, &key, &spec), Reply::Start)
-            }
+            Command::Start { scope, spec } => begun(self.start(scope, spec), Reply::Start),
             Command::Restart { scope, child } => {
                 begun(self.restart(request_id, (scope, child)), Reply::Restart)
             }
@@ -108,8 +104,9 @@ impl Node {
                 let held = (scope, name);
                 begun(self.update(request_id, held, process, expected, value), Reply::Write)
             }
-            Command::JoinGroup { scope, group, process, metadata } => {
-                let joined = self.join_group(request_id, (scope, group), process, metadata);
+            Command::JoinGroup { scope, group, process, metadata, replicas } => {
+                let joined =
+                    self.join_group(request_id, (scope, group), process, metadata, replicas);
                 begun(joined, Reply::Write)
             }
             Command::LeaveGroup { scope, group, process } => {
@@ -157,9 +154,7 @@ impl Node {
         // The processes of a leaving node can hold names and join groups until they stop.
         let runs_processes = is_ready && self.own.presence != Presence::Left;
         let (is_possible, refusal) = match command {
-            Command::Start { .. } | Command::StartOnce { .. } | Command::Ensure { .. } => {
-                (takes_on, Reply::Start(Err(NotReady.into())))
-            }
+            Command::Start { .. } => (takes_on, Reply::Start(Err(NotReady.into()))),
             Command::Restart { .. } => (takes_on, Reply::Restart(Err(NotReady.into()))),
             Command::Release { .. } => (takes_on, Reply::Release(Err(NotReady.into()))),
             Command::PauseMoves { .. } => (takes_on, Reply::PauseMoves(Err(NotReady))),
@@ -196,16 +191,15 @@ impl Node {
     }
 
     fn terminate(&mut self, key: ChildKey) -> Result<Wait, ChildError> {
-        let child = self.supervisor.child(&key);
-        let child = child.filter(|child| child.end.is_none() || child.is_claimed());
-        let child = child.ok_or(ChildError::Unknown { child: key.1 })?;
-        if child.end.is_none() {
-            self.with_supervisor(|supervisor, context| {
-                supervisor.end(context, key, Outcome::Terminated);
-            });
+        let child = self.supervisor.child(&key).ok_or(ChildError::Unknown { child: key.1 })?;
+        if child.settings().is_none() && !child.is_stopping() {
+            return Err(ChildError::Unknown { child: key.1 });
         }
+        self.with_supervisor(|supervisor, context| {
+            supervisor.end(context, key, &Outcome::Terminated);
+        });
         let (journal, _) = self.last_write();
-        let version = self.version_of(&journal, &Key::Ended(key.0, key.1));
+        let version = self.end_keys(key).filter_map(|end| self.version_of(&journal, &end)).max();
         Ok(Wait::Terminate { key, entry: version.map(|version| (journal, version)) })
     }
 
@@ -239,11 +233,8 @@ impl Node {
         process: ProcessId,
     ) -> Result<Wait, WriteError> {
         let claim = self.view.claims.claim(&ClaimKey::Name(scope, name.clone()), &process);
-        let Some(claim) = claim else {
+        if claim.is_none() {
             return Err(WriteError::NotHolder { name, process });
-        };
-        if claim.child.is_some() {
-            return Err(WriteError::NameOfChild { name });
         }
         let operation = Operation::Unregister { scope, name: name.clone(), number: process.number };
         self.change(request_id, name, process, Replicas::One, operation)
@@ -278,6 +269,7 @@ impl Node {
         (scope, name): (Scope, Name),
         process: ProcessId,
         metadata: Blob,
+        replicas: Replicas,
     ) -> Result<Wait, WriteError> {
         RequestError::check_size("metadata", metadata.len(), VALUE_BYTES_MAX)?;
         self.check_room(&process.member_id)?;
@@ -286,7 +278,7 @@ impl Node {
         }
         let number = process.number;
         let operation = Operation::JoinGroup { scope, group: name.clone(), number, metadata };
-        self.change(request_id, name, process, Replicas::One, operation)
+        self.change(request_id, name, process, replicas, operation)
     }
 
     fn leave_group(
@@ -354,10 +346,7 @@ impl Node {
                 if holder.value != expected {
                     return Err(Refusal::Changed { value: holder.value });
                 }
-                let is_done = match holder.child {
-                    Some(_) => self.supervisor.update_value(number, value),
-                    None => self.registry.update((scope, name), number, value),
-                };
+                let is_done = self.registry.update((scope, name), number, value);
                 assert!(is_done, "the visible holder holds the name");
                 Ok(())
             }
@@ -425,16 +414,9 @@ impl Node {
         self.check_requests([request_id]);
     }
 
-    /// Returns the process that holds `name`. If there is none, returns a child that reserves
-    /// `name` through its specification.
-    pub(super) fn occupant(&self, scope: Scope, name: &Name) -> Option<NameHolder> {
-        let claim_key = ClaimKey::Name(scope, name.clone());
-        let holder = self.view.claims.processes(&claim_key).next();
-        holder.map(|process| NameHolder::Process(process.clone())).or_else(|| {
-            let name = (scope, name.clone());
-            let reserver = self.supervisor.children.reservers(&name).next();
-            reserver.map(|key| NameHolder::Child(key.1))
-        })
+    /// Returns the process that holds `name`.
+    fn occupant(&self, scope: Scope, name: &Name) -> Option<ProcessId> {
+        self.view.claims.processes(&ClaimKey::Name(scope, name.clone())).next().cloned()
     }
 
     pub(super) fn is_own(&self, process: &ProcessId) -> bool {

@@ -177,7 +177,7 @@ impl Node {
             unconfirmed += usize::from(!is_confirmed);
         }
         rows.sort_unstable();
-        let (candidates, claims) = (&self.view.candidates, &self.view.claims);
+        let candidates = &self.view.candidates;
         let has_misplaced =
             self.supervisor.has_misplaced(candidates, &self.config, &self.view.shared_entries);
         let pending = self.view.claims.contested.len()
@@ -188,7 +188,7 @@ impl Node {
             + self.view.outdated.len()
             + usize::from(!self.view.backlog.is_empty())
             + unconfirmed;
-        let supervised = self.supervisor.pending(&self.config, candidates, claims, &self.quorums);
+        let supervised = self.supervisor.pending(&self.config, candidates, &self.quorums);
         let pending = supervised.saturating_add(pending as u64);
         Some(ProbeState { view: hash64(&codec::encode(&rows)), pending, peers })
     }

@@ -51,7 +51,6 @@ impl Node {
             self.check_leave();
             self.carry_out_effects();
         }
-        self.retry_lookups();
     }
 
     pub(super) fn carry_out_effects(&mut self) {
@@ -149,7 +148,7 @@ impl Node {
         match effect {
             Effect::Put { key, value } => {
                 let own = self.me.as_ref().and_then(|me| self.replication.value(me, &key));
-                // A child ends only once, so keep the first entry that records its end.
+                // A life ends only once, so keep the first entry that records its end.
                 let is_second_end = own.is_some() && Key::is_end_key(&key);
                 if own != Some(&value) && !is_second_end {
                     self.replication.put(key, value);
@@ -193,12 +192,12 @@ impl Node {
             Effect::Frozen { number, state } => {
                 self.with_conflicts(|conflicts, own| conflicts.handle_frozen(own, number, state));
             }
-            Effect::Release { number, outcome } => {
+            Effect::Release { number } => {
                 if self.registry.is_unsupervised(number) {
                     self.handle_ended(number);
                 } else {
                     self.with_supervisor(|supervisor, context| {
-                        supervisor.release(context, number, outcome);
+                        supervisor.release(context, number);
                     });
                 }
             }
@@ -211,9 +210,7 @@ impl Node {
                     self.with_supervisor(|supervisor, context| supervisor.resume(context, number));
                 }
             }
-            Effect::Inherit { key, state } => {
-                self.with_supervisor(|supervisor, context| supervisor.inherit(context, key, state));
-            }
+            Effect::Ended { key } => self.create_again(key),
             Effect::Merged { number } => self.supervisor.handle_merged(number),
             Effect::GiveUp { number, failures, reason } => {
                 self.give_up(number, failures, reason);

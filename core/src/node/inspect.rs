@@ -6,7 +6,7 @@ use crate::api::{ChildView, Holder, LinkView, MemberView};
 use crate::crdt::{Journal, Version};
 use crate::node::Node;
 use crate::spec::ChildSpec;
-use crate::types::{Blob, ChildId, Map, MemberId, Name, NodeId, ProcessId, Scope, Stamp};
+use crate::types::{Blob, ChildId, Life, Map, MemberId, Name, NodeId, ProcessId, Scope, Stamp};
 use crate::wire::entry::{Entry, Key, SharedKey};
 use crate::wire::message::ClaimKey;
 
@@ -161,21 +161,22 @@ impl Node {
         self.supervisor.held_copies()
     }
 
-    /// Returns whether a child is known to have ended.
-    pub fn has_ended(&self, scope: Scope, child: ChildId) -> bool {
-        self.supervisor.child(&(scope, child)).is_some_and(|known| known.end.is_some())
+    /// Returns whether a life of a child is known to have ended.
+    pub fn has_ended(&self, scope: Scope, child: ChildId, life: Life) -> bool {
+        self.supervisor.child(&(scope, child)).is_some_and(|of| of.lives.end_of(life).is_some())
     }
 
-    /// Returns the winner into which `child` was merged after a name conflict. If the winner was
-    /// later merged too, returns the final winner. Returns `None` if `child` was not merged, or if
-    /// this node has forgotten how `child` ended.
-    pub fn merged_into(&self, scope: Scope, child: ChildId) -> Option<ChildId> {
-        self.supervisor.children.merged_into((scope, child))
+    /// Returns the lives of a child that have not ended, each with its specification. A named child
+    /// has several if several nodes have created it at the same time.
+    pub fn lives(&self, scope: Scope, child: ChildId) -> Vec<(Life, ChildSpec)> {
+        let child = self.supervisor.child(&(scope, child));
+        let active = child.into_iter().flat_map(|child| child.lives.active());
+        active.map(|of| (of.life(), of.spec())).collect::<Map<_, _>>().into_iter().collect()
     }
 
     /// Returns the specification of a child that has not ended.
-    pub fn spec(&self, scope: Scope, child: ChildId) -> Option<&ChildSpec> {
-        self.supervisor.child(&(scope, child))?.active_spec()
+    pub fn spec(&self, scope: Scope, child: ChildId) -> Option<ChildSpec> {
+        Some(self.supervisor.child(&(scope, child))?.lives.current()?.spec())
     }
 
     /// Iterates over the members, this node included, in the order of their ids. Omits members that
@@ -193,7 +194,7 @@ impl Node {
         self.membership.links()
     }
 
-    /// Iterates over the names that processes on this node claim, including the names of children.
+    /// Iterates over the names that processes on this node claim.
     pub fn own_names(&self) -> impl Iterator<Item = (Scope, &Name, &ProcessId)> {
         self.claimed_names().flat_map(|(claim_key, scope, name)| {
             let processes = self.view.claims.processes(claim_key);

@@ -162,10 +162,11 @@ impl Node {
 
     /// Deletes lease state that is no longer needed. Runs at every heartbeat.
     pub(super) fn tidy_leases(&mut self) {
-        let has_ended =
-            |key: &ChildKey| self.supervisor.child(key).map(|child| child.end.is_some());
+        let is_active = |key: &ChildKey| {
+            self.supervisor.child(key).is_some_and(|child| !child.lives.have_ended())
+        };
         if let Some(voter) = &mut self.leasing.voter {
-            voter.clean_up(self.now, has_ended);
+            voter.clean_up(self.now, is_active);
         }
     }
 }

@@ -436,11 +436,7 @@ impl Node {
         let entry = MemberEntry {
             address: self.config.address.clone(),
             kinds: if runs_children { self.config.kinds.clone() } else { Vec::new() },
-            replaced_kinds: if runs_children {
-                self.config.replaced_kinds.clone()
-            } else {
-                Vec::new()
-            },
+            versions: if runs_children { self.config.versions.clone() } else { Vec::new() },
             presence,
             role: self.config.role,
             labels: self.config.labels.clone(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::Replicas;
 use crate::crdt::{CausalToken, Version};
 use crate::spec::ChildSpec;
-use crate::types::{ChildKey, Map, MemberId, Name, ProcessId, Set, Time};
+use crate::types::{ChildKey, Life, Map, MemberId, Name, ProcessId, Set, Time};
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Pending {
@@ -25,13 +25,10 @@ pub(crate) enum Wait {
     /// Waits until a child runs and two members hold its specification.
     ///
     /// `entry` identifies the journal entry that contains the specification. `entry` becomes `None`
-    /// once two members hold the specification. `retry_spec` is set for a request that finds or
-    /// starts a child by name. If another process gets the name instead of the new child, the
-    /// request starts over with `retry_spec`.
-    Start { key: ChildKey, entry: Option<(MemberId, Version)>, retry_spec: Option<Box<ChildSpec>> },
+    /// once two members hold the specification. The request has created `life`, with this `kind`.
+    Start { key: ChildKey, life: Life, kind: String, entry: Option<(MemberId, Version)> },
     /// The request has found an existing child by name, and waits until that child is running. If
-    /// the child ends or no longer holds the name, the request looks up the name again. If that
-    /// lookup finds no child, the request starts one from `spec`.
+    /// the child ends before that, the request creates it again from `spec`.
     Found { key: ChildKey, spec: Box<ChildSpec> },
     /// Waits until a restarted child runs in a new process.
     ///

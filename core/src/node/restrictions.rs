@@ -29,11 +29,11 @@ impl Node {
         kind: Name,
         percent: Option<u8>,
     ) -> Result<Wait, WriteError> {
-        let is_replaced = |kind| self.view.candidates.is_replaced(kind);
+        let has_new_version = |kind| Some(1) < self.view.candidates.newest_version(kind);
         match percent {
             Some(percent @ 101..) => Err(WriteError::BadPercentage { percent }),
-            Some(1..) if !str::from_utf8(kind.as_bytes()).is_ok_and(is_replaced) => {
-                Err(WriteError::NotReplaced { kind })
+            Some(1..) if !str::from_utf8(kind.as_bytes()).is_ok_and(has_new_version) => {
+                Err(WriteError::NoNewVersion { kind })
             }
             Some(_) | None => Ok(self.restrict(&SharedKey::Rollout(kind), percent)),
         }

@@ -10,7 +10,7 @@ use crate::node::changes::decode;
 use crate::node::requests::Wait;
 use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Blob, Name, NodeId, Scope, Stamp};
-use crate::wire::entry::{Entry, EvictionEntry, Presence, SharedKey};
+use crate::wire::entry::{Entry, EvictionEntry, GivenUpEntry, Presence, SharedKey};
 
 /// Decodes the member list. Returns `None` if the list is malformed or too long.
 fn decode_members(value: &Blob) -> Option<BTreeSet<NodeId>> {
@@ -107,7 +107,8 @@ impl Node {
             }
             SharedKey::GivenUp(scope, child, _) => {
                 let child = self.supervisor.child(&(*scope, *child));
-                child.is_some_and(|child| child.end.is_some() || child.spec.is_none())
+                let entry = GivenUpEntry::decode(value);
+                child.zip(entry).is_some_and(|(child, entry)| !child.lives.is_active(entry.life))
             }
             SharedKey::Meta(..)
             | SharedKey::Members

@@ -148,9 +148,6 @@ impl Retention {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct OpenRequests {
     pub(super) open: Requests,
-    /// The ids of the requests that must look up a child's name again. The child that they waited
-    /// for has ended or lost its name.
-    pub(super) lookup_retries: Set<u64>,
     pub(super) convergence: ConvergenceCheck,
     /// Detects duplicate operations that peers have forwarded.
     pub(super) forwards_seen: RecentRequests,

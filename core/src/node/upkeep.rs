@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::crdt::Version;
 use crate::node::Node;
-use crate::node::changes::claims;
+use crate::node::changes::claim;
 use crate::replication::shared_entries::JournalView;
+use crate::supervisor::{Creation, End};
 use crate::types::limits::ENDED_CHILDREN_MAX;
 use crate::types::{MemberId, Time};
 use crate::wire::entry::{DeletionReason, Key, Presence};
@@ -127,10 +128,10 @@ impl Node {
         let old = if is_all_shared { old } else { 0 };
         let seen = self.advance_watermark();
         if let Some(seen) = seen.filter(|_| is_all_shared) {
-            self.collect_child_ends(seen, old);
+            self.collect_child_ends(seen);
         }
         let is_stuck = self.retention.watermark.advanced_at + STUCK_AFTER <= self.now;
-        let has_too_many = 2 * ENDED_CHILDREN_MAX < self.supervisor.children.ended().len();
+        let has_too_many = ENDED_CHILDREN_MAX < self.supervisor.children.ended().len();
         if is_stuck && (has_too_many || self.is_full_of_ends()) {
             // Too many records of ended children have piled up. Deleting them needs an
             // acknowledgement from every member, and down members send none. So forget the down
@@ -167,8 +168,8 @@ impl Node {
             let (Some(key), Some(value)) = (Key::decode(&merged_loser.claim), value) else {
                 return false;
             };
-            let claims = claims(incarnation, &key, value);
-            claims.iter().any(|(_, claimant)| claimant.rank.process.number == number)
+            claim(incarnation, &key, value)
+                .is_some_and(|(_, claimant)| claimant.rank.process.number == number)
         });
     }
 
@@ -190,36 +191,30 @@ impl Node {
         heard.into_iter().all(|at| since < at)
     }
 
-    /// Deletes a child's `Ended` record from this node's journal if no other entry mentions the
-    /// child. Records up to version `seen` are safe to delete (see `Watermark`). A newer record
-    /// must stay. Without it, an outdated entry that is still in transit could start the child
-    /// again.
-    ///
-    /// If a child was started with an idempotency key, the record keeps a repeated request from
-    /// starting the child again. Such a record therefore stays while its version is above `old`.
-    /// With more than `ENDED_CHILDREN_MAX` ended children, the method ignores `old`.
-    fn collect_child_ends(&mut self, seen: Version, old: Version) {
-        let Some(me) = self.me.clone() else { return };
-        let ended = self.supervisor.children.ended();
-        let old = if ENDED_CHILDREN_MAX < ended.len() { seen } else { old };
-        let unused = ended.filter(|(_, child)| {
-            child.claims.is_empty()
-                && child.spec_journals.is_empty()
-                && child.end_journals.contains(&me)
-        });
-        // While an ended parent still has nested children, keep the record of its end. A member
-        // that learns of a nested child late needs this record to see that the parent has ended.
-        let unused =
-            unused.filter(|(key, _)| self.supervisor.children.nested(key).next().is_none());
-        let own = self.replication.journal(&me);
-        let keys = unused.filter_map(|(key, child)| {
-            let is_repeatable = child.end.as_ref().is_some_and(|end| end.is_repeatable);
-            let key = Key::Ended(key.0, key.1).encode();
-            let version = own?.version(&key)?;
-            (version <= if is_repeatable { old.min(seen) } else { seen }).then_some(key)
-        });
-        for key in keys.collect::<Vec<_>>() {
-            self.replication.delete(&key, DeletionReason::Ended.byte());
+    /// Deletes a child's `Ended` record from this node's journal if no other entry mentions a life
+    /// that it covers. Records up to version `seen` are safe to delete (see `Watermark`). A newer
+    /// record must stay. Without it, an outdated entry that is still in transit could start the
+    /// child again.
+    fn collect_child_ends(&mut self, seen: Version) {
+        let Some(me) = &self.me else { return };
+        let (children, mut unused) = (&self.supervisor.children, Vec::new());
+        for (key, child) in children.ended() {
+            let is_needed = |end: &End| {
+                let specified = child.lives.creations().iter().map(Creation::life);
+                let mut lives = specified.chain(child.claims.iter().map(|of| of.entry.life()));
+                // A member that learns of a nested child late needs the end of the parent.
+                lives.any(|life| end.covers(life))
+                    || children.nested_in(key, |life| end.covers(life)).next().is_some()
+            };
+            for end in child.lives.ends().iter().filter(|end| end.journals().contains(me)) {
+                let record = Key::Ended(key.0, key.1, end.life());
+                if self.version_of(me, &record).is_some_and(|at| at <= seen) && !is_needed(end) {
+                    unused.push(record);
+                }
+            }
+        }
+        for record in unused {
+            self.replication.delete(&record.encode(), DeletionReason::Ended.byte());
         }
     }
 

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::placement::moves::Cordon;
 use crate::placement::ring::Ring;
 use crate::spec::{ChildSpec, Exclusion, Placement, Weight};
-use crate::types::{Blob, Labels, Map, NodeId, Time, hash64};
-use crate::wire::entry::{MemberEntry, SpecEntry};
+use crate::types::{Blob, Labels, Life, Map, NodeId, Time, hash64};
+use crate::wire::entry::MemberEntry;
 
 /// The members that children may be placed on.
 ///
@@ -175,43 +175,23 @@ impl CandidateSet {
     pub(crate) fn has_wrong_version(
         &self,
         node: &NodeId,
-        entry: &SpecEntry,
+        (kind, life): (&str, Life),
         is_able: impl Fn(&NodeId) -> bool,
     ) -> bool {
-        let Some((kind, percent)) = self.rollout_for(&entry.spec.kind) else { return false };
+        let Some(&percent) = self.restrictions.rollouts.get(kind.as_bytes()) else { return false };
         // Each child hashes to a fixed number below 100. The child must run the new code if that
         // number is below `percent`. Raising `percent` therefore never moves a child back to the
         // old code.
-        let needs_new = hash64(&entry.stamp.as_u64().to_le_bytes()) % 100 < u64::from(percent);
-        let is_right = |member: &MemberEntry| member.replaces(kind) == needs_new;
+        let needs_new = hash64(&life.stamp().as_u64().to_le_bytes()) % 100 < u64::from(percent);
+        let newest = self.newest_version(kind);
+        let is_right = |member: &MemberEntry| (member.version_of(kind) == newest) == needs_new;
         let is_alternative =
             |(other, member): (&NodeId, &MemberEntry)| is_right(member) && is_able(other);
         !self.members.get(node).is_some_and(is_right) && self.members.iter().any(is_alternative)
     }
 
-    /// Returns the rollout (gradual upgrade) for the children of `kind`. The pair contains the old
-    /// kind and the percentage of children to upgrade. If a member has already replaced `kind` with
-    /// a newer kind, a rollout for that newer kind takes precedence.
-    fn rollout_for<'a>(&'a self, kind: &'a str) -> Option<(&'a str, u8)> {
-        let rollouts = &self.restrictions.rollouts;
-        if rollouts.is_empty() {
-            return None;
-        }
-        let codes = self.members.values().map(|member| member.code_of(kind));
-        let mut kinds = codes.filter(|code| *code != kind).chain([kind]);
-        kinds.find_map(|kind| Some((kind, *rollouts.get(kind.as_bytes())?)))
-    }
-
-    /// Returns whether any member has replaced the process kind `kind` with a newer implementation.
-    pub(crate) fn is_replaced(&self, kind: &str) -> bool {
-        self.members.values().any(|member| member.replaces(kind))
-    }
-
-    /// Returns whether `a` and `b` are versions of the same kind of child. This is true if they
-    /// are equal, or if a member's `Config::replaced_kinds` maps both to the same kind.
-    pub(crate) fn are_versions(&self, a: &str, b: &str) -> bool {
-        let has_both = |member: &MemberEntry| member.code_of(a) == member.code_of(b);
-        a == b || self.members.values().any(has_both)
+    pub(crate) fn newest_version(&self, kind: &str) -> Option<u32> {
+        self.members.values().filter_map(|member| member.version_of(kind)).max()
     }
 
     /// Iterates over the members that can run children, in hash ring order. The preferred member
@@ -255,11 +235,14 @@ mod tests {
     use alloc::string::String;
 
     use super::*;
-    use crate::api::GivenUp;
+    use crate::supervisor::{Creation, RecentSettings};
+    use crate::types::{Incarnation, MemberId};
+    use crate::wire::entry::{Entry as _, GivenUpEntry, SpecEntry};
+
     use crate::codec::{decode, encode};
     use crate::spec::Requirement;
     use crate::supervisor::Child;
-    use crate::types::{Address, ChildId, Role, Stamp};
+    use crate::types::{Address, ChildId, Role};
     use crate::wire::entry::Presence;
 
     const ALL: ClusterHealth = ClusterHealth {
@@ -285,7 +268,7 @@ mod tests {
             let entry = MemberEntry {
                 address: Address::new(node).unwrap(),
                 kinds: kinds.iter().map(|&kind| String::from(kind)).collect(),
-                replaced_kinds: Vec::new(),
+                versions: Vec::new(),
                 presence: Presence::Active,
                 role: Role::Worker,
                 labels,
@@ -346,9 +329,13 @@ mod tests {
 
     fn child(key: &[u8], spec: ChildSpec) -> Child {
         let spec = ChildSpec { placement_key: Some(Blob::from(key)), ..spec };
-        let (stamp, spec) = (Stamp::default(), spec.into());
-        let spec = Some(SpecEntry { stamp, spec, is_repeatable: false });
-        Child { spec, ..Child::default() }
+        let entry = SpecEntry { spec, parent_life: None }.encode();
+        let (life, journal) =
+            (Life::default(), MemberId::new(NodeId::new("a").unwrap(), Incarnation::NONE));
+        let creation = Creation::new(life, &journal, &entry, &mut RecentSettings::default());
+        let mut child = Child::default();
+        child.lives.set_creation(life, &journal, creation);
+        child
     }
 
     #[test]
@@ -392,7 +379,9 @@ mod tests {
             let owner = child.owner(id, &candidate_set);
             assert_eq!(owner.map(NodeId::as_str), Some("b"), "only b can run the child");
             let node = NodeId::new("b").unwrap();
-            child.given_up = Vec::from([GivenUp { node, failures: 1, reason: String::new() }]);
+            let (life, incarnation, reason) = Default::default();
+            child
+                .set_given_up(&node, Some(GivenUpEntry { life, incarnation, failures: 1, reason }));
             assert_eq!(child.owner(id, &candidate_set), None);
         }
     }

@@ -10,7 +10,7 @@ use alloc::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::effect::Effect;
-use crate::types::{Blob, Map, Name, NameHolder, Scope, Set};
+use crate::types::{Blob, Map, Name, ProcessId, Scope, Set};
 use crate::wire::entry::{DeletionReason, Key, NameEntry, RankInputs};
 use crate::wire::message::{ClaimKey, Refusal};
 
@@ -79,8 +79,8 @@ impl Registry {
 
     /// Registers a name for the process `number`.
     ///
-    /// `holder` is the process or child that already holds the name, if any. The method takes
-    /// O(log n) time for n names.
+    /// `holder` is the process that already holds the name, if any. The method takes O(log n) time
+    /// for n names.
     ///
     /// # Errors
     ///
@@ -88,7 +88,7 @@ impl Registry {
     /// or was told to stop.
     pub(crate) fn register(
         &mut self,
-        holder: Option<NameHolder>,
+        holder: Option<ProcessId>,
         (scope, name): (Scope, Name),
         number: u64,
         value: Blob,

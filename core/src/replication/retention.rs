@@ -10,8 +10,7 @@ use crate::crdt::Version;
 use crate::types::Time;
 
 /// How long a journal remembers the deletion of a shared entry, which is an entry that any member
-/// can write. The journal keeps the outcome of a child equally long, if the child was started with
-/// an idempotency key. A repeated start request with that key then learns how the child ended.
+/// can write.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// Minimum time between two samples of the journal's latest version.

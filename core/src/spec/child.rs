@@ -10,7 +10,7 @@ use crate::spec::copies::Copies;
 use crate::spec::requirement::Requirement;
 use crate::spec::rule::Precedence;
 use crate::spec::strategy::Placement;
-use crate::types::{Blob, ChildId, Name, Scope};
+use crate::types::{Blob, ChildId, Name};
 
 /// The specification of a child. Any node that has registered an implementation of the process kind
 /// `kind` can run the child.
@@ -24,13 +24,11 @@ pub struct ChildSpec {
     pub restart: Restart,
     /// How long the process may take to stop before it is stopped by force.
     pub grace: Duration,
-    /// The registry and the name under which the child is registered when it starts.
-    pub name: Option<(Scope, Name)>,
-    /// The initial value that the registry stores with the child's `name`.
-    pub value: Blob,
+    /// The name of the child in its supervisor, from which its [id](ChildId::of_name) follows. The
+    /// name is in no registry.
+    pub name: Option<Name>,
     /// The key that determines the child's position on the consistent-hash ring. The default is the
-    /// child's id. For a child started by [`Command::Ensure`](crate::Command::Ensure), the default
-    /// is its name.
+    /// child's id.
     pub placement_key: Option<Blob>,
     /// The requirements that a member must meet to run the child.
     pub needs: Vec<Requirement>,
@@ -43,8 +41,7 @@ pub struct ChildSpec {
     /// limit.
     pub budget: Option<Budget>,
     /// The parent of this child, which is another child of the same supervisor. If the parent ends
-    /// permanently, for example by losing a name conflict, this child ends too. Restarts and moves
-    /// of the parent do not end the child.
+    /// permanently, this child ends too. Restarts and moves of the parent do not end the child.
     pub parent: Option<ChildId>,
     /// Whether the parent fails when this child is quarantined (kept stopped after too many
     /// failures). Restarting the parent ends the quarantine.
@@ -67,7 +64,6 @@ impl ChildSpec {
             restart: Restart::default(),
             grace: Duration::from_secs(5),
             name: None,
-            value: Blob::default(),
             placement_key: None,
             needs: Vec::new(),
             placement: Placement::default(),
@@ -149,23 +145,12 @@ pub enum Outcome {
     },
     /// The start function declined to start a process.
     Ignored,
-    /// Another child won a conflict over this child's name, and received this child's state.
-    MergedInto {
-        /// The id of the child that won the conflict and keeps running.
-        winner: ChildId,
-    },
-    /// The child lost its name in a conflict with an unsupervised process.
-    NameLost,
+    /// Another node has created a child of another kind under the same name at the same time, and
+    /// the conflict rule has chosen that child.
+    Superseded,
     /// The parent of the child has ended.
     ParentEnded {
         /// The id of the parent.
         parent: ChildId,
     },
-}
-
-impl Outcome {
-    /// Returns whether the child has ended because another child or process holds its name.
-    pub(crate) fn is_name_conflict(&self) -> bool {
-        matches!(self, Self::MergedInto { .. } | Self::NameLost)
-    }
 }

@@ -193,7 +193,7 @@ pub enum VotersError {
 /// In two cases, the order of the tokens depends on accurate wall clocks:
 /// * A voter was restarted or replaced after it granted the earlier lease. The later token is still
 ///   higher if wall clocks differ by less than the duration of a lease.
-/// * The child has ended and was created again, so the voters have forgotten its earlier tokens.
+/// * The child is created again more than ten minutes after its end. Voters have then forgotten it.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct FencingToken(u64);
 

@@ -1,20 +1,25 @@
 //! The state of one child, collected from all journals that this node holds.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ChildMove, ChildView, GivenUp, StartReason};
 use crate::placement::candidates::CandidateSet;
 use crate::spec::{ChildSpec, Exclusion, Rank, Rule};
-use crate::supervisor::Context;
+use crate::supervisor::lives::{Creation, Lives};
 use crate::supervisor::loads::{ChildLocation, PlacementGroup};
 use crate::types::limits::STATE_BYTES_MAX;
-use crate::types::{Blob, ChildId, MemberId, NodeId, ProcessId, Scope, Set};
+use crate::types::{Blob, ChildId, Life, MemberId, NodeId, ProcessId, Scope, Set, ThinList};
 use crate::wire::entry::{
-    AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, HandoverEntry, HandoverId, RankInputs,
-    SpecEntry,
+    AssignedEntry, ClaimEntry, DeletionReason, HandoverEntry, HandoverId, RankInputs,
 };
+
+/// The maximum number of ties of one child. A child has several only if several parents have
+/// created it under one name at the same time.
+const PARENTS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct JournalEntry<E> {
@@ -40,7 +45,7 @@ impl ChildClaim {
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
         let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
-        DeletedClaim { node, epoch, takeovers, moves, released }
+        DeletedClaim { life: self.entry.life(), node, epoch, takeovers, moves, released }
     }
 }
 
@@ -64,6 +69,7 @@ impl Handover {
 /// The last deleted claim on a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DeletedClaim {
+    pub(crate) life: Life,
     pub(crate) node: NodeId,
     pub(crate) epoch: u64,
     pub(crate) takeovers: u32,
@@ -71,28 +77,34 @@ pub(crate) struct DeletedClaim {
     pub(crate) released: DeletionReason,
 }
 
-/// The state of a child, from all journals that this node holds.
+/// The tie of a nested child to one life of its parent.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ParentTie {
+    parent: ChildId,
+    life: Life,
+    /// How long the nested child may take to stop.
+    grace: Duration,
+}
+
+/// The state of a child, from all journals that this node holds. Each node has this record for each
+/// child of the cluster, so it must stay small.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Child {
-    /// The specification of the child. It is `None` until the specification arrives. It becomes
-    /// `None` again once the child has ended and its process has stopped.
-    pub(crate) spec: Option<SpecEntry>,
-    pub(crate) parent: Option<ChildId>,
-    pub(crate) spec_journals: Vec<MemberId>,
-    pub(crate) end: Option<EndedEntry>,
-    pub(crate) end_journals: Vec<MemberId>,
+    pub(crate) lives: Lives,
+    /// The ties of the active lives. Those of an ended life stay until its process has stopped.
+    parents: ThinList<ParentTie>,
     pub(crate) claims: Vec<ChildClaim>,
     /// The members that the child's placement strategy has chosen.
-    pub(crate) assigned: Vec<Assigned>,
-    pub(crate) handovers: Vec<Handover>,
-    pub(crate) deleted_claim: Option<DeletedClaim>,
+    pub(crate) assigned: ThinList<Assigned>,
+    pub(crate) handovers: ThinList<Handover>,
+    pub(crate) deleted_claim: Option<Box<DeletedClaim>>,
     /// The highest ballot of all claims on the child so far, or 0 if the child needs no lease. A
     /// ballot is a number that orders the lease requests for a child, as in Paxos.
     pub(crate) ballot: u64,
     /// The child's most recent moves between nodes, as seen by this node, oldest first.
-    pub(crate) history: Vec<ChildMove>,
-    /// The members that are up, and on which the child has exceeded its restart budget, by id.
-    pub(crate) given_up: Vec<GivenUp>,
+    pub(crate) history: ThinList<ChildMove>,
+    /// The members that are up, and on which a life has exceeded its restart budget, by id.
+    pub(super) spent_budgets: ThinList<(Life, GivenUp)>,
     /// The result of a lookup of the child. `None` means that a lookup does not find the child.
     /// `Some(None)` means that a lookup finds the child, but no process runs it.
     pub(crate) shown: Option<Option<ProcessId>>,
@@ -101,6 +113,42 @@ pub(crate) struct Child {
 impl Child {
     pub(crate) fn visible_claims(&self) -> impl Iterator<Item = &ChildClaim> + Clone {
         self.claims.iter().filter(|claim| claim.visible)
+    }
+
+    /// Iterates over the claims of active lives, on members that are up.
+    pub(super) fn active_claims(&self) -> impl Iterator<Item = &ChildClaim> + Clone {
+        self.visible_claims().filter(|claim| self.lives.is_active(claim.entry.life()))
+    }
+
+    /// Returns whether a member that is up still claims a life that has ended.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.visible_claims().any(|claim| self.lives.end_of(claim.entry.life()).is_some())
+    }
+
+    /// Returns whether a member offers the state of a life that this node does not know yet.
+    pub(super) fn has_unknown_state(&self) -> bool {
+        self.handovers.iter().any(|of| of.visible && !self.lives.is_known(of.entry.life))
+    }
+
+    /// Iterates over the members that are up and have given up an active life, by id.
+    pub(crate) fn given_up(&self) -> impl Iterator<Item = &GivenUp> {
+        let active = self.spent_budgets.iter().filter(|(life, _)| self.lives.is_active(*life));
+        active.map(|(_, given_up)| given_up)
+    }
+
+    /// Returns whether `node` has given up any life of the child, even an ended one.
+    pub(crate) fn has_spent_budget_on(&self, node: &NodeId) -> bool {
+        self.spent_budgets.iter().any(|(_, given_up)| given_up.node == *node)
+    }
+
+    /// Iterates over the parents, each with the life that the child belongs to.
+    pub(super) fn parents(&self) -> impl Iterator<Item = (ChildId, Life)> {
+        self.parents.iter().map(|tie| (tie.parent, tie.life))
+    }
+
+    /// Returns how long a parent waits for this child to stop.
+    pub(super) fn nested_grace(&self) -> Duration {
+        self.parents.iter().map(|tie| tie.grace).max().unwrap_or_default()
     }
 
     /// Returns the claim of `member_id` on the child, even if that member is down.
@@ -143,7 +191,8 @@ impl Child {
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
         let lists = claims.chain(handovers.map(|handover| &handover.entry.includes));
         let received: Set<HandoverId> = lists.flatten().copied().collect();
-        self.handovers.iter().filter(move |handover| !received.contains(&handover.id()))
+        let active = self.handovers.iter().filter(|of| self.lives.is_active(of.entry.life));
+        active.filter(move |handover| !received.contains(&handover.id()))
     }
 
     /// Returns whether the child lost its state in a move between nodes: no process has received
@@ -160,14 +209,16 @@ impl Child {
         self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
     }
 
-    /// Returns the specification of the child, or `None` if the child has ended.
-    pub(crate) fn active_spec(&self) -> Option<&ChildSpec> {
-        self.spec.as_ref().filter(|_| self.end.is_none()).map(|entry| &*entry.spec)
+    /// Returns the specification of the child without its name and arguments, or `None` if no life
+    /// is active.
+    pub(crate) fn settings(&self) -> Option<&ChildSpec> {
+        self.lives.current().map(Creation::settings)
     }
 
     /// Returns the highest run number (`epoch`) of all known claims on the child, or 0.
     pub(crate) fn epoch(&self) -> u64 {
-        let claims = self.claims.iter().map(|claim| claim.entry.epoch);
+        let claims = self.claims.iter().filter(|of| self.lives.end_of(of.entry.life()).is_none());
+        let claims = claims.map(|claim| claim.entry.epoch);
         claims.chain(self.deleted_claim.as_ref().map(|deleted| deleted.epoch)).max().unwrap_or(0)
     }
 
@@ -195,7 +246,7 @@ impl Child {
     /// chosen. The child counts toward that node's load.
     pub(crate) fn location(&self, scope: Scope) -> Option<ChildLocation> {
         let claimed = self.visible_claims().next().map(|claim| claim.member_id.node());
-        let chosen = || self.latest_choice(|_| self.active_spec().is_some());
+        let chosen = || self.latest_choice(|_| self.settings().is_some());
         let node = claimed.or_else(chosen)?.clone();
         Some(ChildLocation { node, group: self.group(scope) })
     }
@@ -203,35 +254,20 @@ impl Child {
     /// Returns the child's supervisor and its `ChildSpec::placement_key`. Returns `None` if the
     /// child has no placement key, or uses the default placement by hash ring.
     pub(crate) fn group(&self, scope: Scope) -> Option<PlacementGroup> {
-        let spec = &self.spec.as_ref().filter(|entry| !entry.spec.placement.is_ring())?.spec;
+        let spec = self.settings().filter(|spec| !spec.placement.is_ring())?;
         Some((scope, spec.placement_key.clone()?))
     }
 
-    /// Returns whether the child may still be running on an unreachable member. Call this only if
-    /// no member that is up claims the child.
-    ///
-    /// A member that seems down may still run a child that it claims. During a network partition, a
-    /// member may also have made a claim that this node has not received. This node suspects a
-    /// missing claim if an earlier claim on the child was deleted, or if only down members store
-    /// the child's specification.
-    pub(crate) fn may_run_unseen(&self, context: &Context<'_>) -> bool {
-        let is_of_others = || {
-            self.deleted_claim.is_some()
-                || self.spec_journals.iter().all(|by| !context.visible.contains(by))
-        };
-        !self.claims.is_empty()
-            || !context.candidate_set.cluster_health().is_complete && is_of_others()
-    }
-
     /// Returns the latest claim on this child from a member that is down. If there is no such
-    /// claim, returns the last deleted claim.
+    /// claim, returns the last deleted claim. Only active lives count.
     pub(super) fn last_claim(&self) -> Option<DeletedClaim> {
-        let hidden = self.claims.iter().filter(|claim| !claim.visible);
+        let hidden =
+            self.claims.iter().filter(|of| !of.visible && self.lives.is_active(of.entry.life()));
         let hidden =
             hidden.max_by_key(|claim| (claim.entry.rank_inputs.takeovers, claim.entry.epoch));
-        hidden
-            .map(|claim| claim.deleted(DeletionReason::NodeLost))
-            .or_else(|| self.deleted_claim.clone())
+        hidden.map(|claim| claim.deleted(DeletionReason::NodeLost)).or_else(|| {
+            self.deleted_claim.as_deref().filter(|of| self.lives.is_active(of.life)).cloned()
+        })
     }
 
     /// Returns the reason for the child's next start, the number of failovers, and the number of
@@ -247,14 +283,14 @@ impl Child {
         }
     }
 
-    /// Returns why the child's last start failed. Returns `None` once the child has run or has
+    /// Returns why the last start of `life` failed. Returns `None` once that life has run or has
     /// ended.
-    pub(crate) fn start_failure(&self) -> Option<&str> {
-        let mut visible = self.visible_claims();
-        if self.end.is_some() || visible.clone().any(|claim| claim.entry.running) {
+    pub(crate) fn start_failure(&self, life: Life) -> Option<&str> {
+        let mut claims = self.active_claims().filter(|claim| claim.entry.life() == life);
+        if claims.clone().any(|claim| claim.entry.running) {
             return None;
         }
-        visible.find_map(|claim| claim.entry.failure.as_deref())
+        claims.find_map(|claim| claim.entry.failure.as_deref())
     }
 
     /// Returns whether the child's most recent process was lost to a node failure or an expired
@@ -266,7 +302,7 @@ impl Child {
     /// Returns the winning claim on this child, ignoring members that are not up. A claim with a
     /// running process beats a claim without one, and `rule` breaks ties.
     fn best_claim(&self, rule: &Rule) -> Option<&ChildClaim> {
-        self.visible_claims().min_by(|a, b| {
+        self.active_claims().min_by(|a, b| {
             b.entry.running.cmp(&a.entry.running).then_with(|| rule.compare(&a.rank(), &b.rank()))
         })
     }
@@ -293,18 +329,19 @@ impl Child {
         node: &NodeId,
         candidate_set: &CandidateSet,
     ) -> Option<Exclusion> {
-        let Some(entry) = &self.spec else { return Some(Exclusion::Kind) };
-        let exclusion = candidate_set.exclusion(node, &entry.spec);
+        let Some(current) = self.lives.current() else { return Some(Exclusion::Kind) };
+        let spec = current.settings();
+        let exclusion = candidate_set.exclusion(node, spec);
         let is_able = |other: &NodeId| {
             let runs = || self.visible_claims().any(|claim| claim.member_id.node() == other);
-            let exclusion = candidate_set.exclusion(other, &entry.spec);
+            let exclusion = candidate_set.exclusion(other, spec);
             !self.is_given_up_by(other) && exclusion.is_none_or(|of| of.allows_runs() && runs())
         };
         if exclusion.as_ref().is_some_and(|exclusion| !exclusion.is_temporary()) {
             exclusion
         } else if self.is_given_up_by(node) {
             Some(Exclusion::GaveUp)
-        } else if candidate_set.has_wrong_version(node, entry, is_able) {
+        } else if candidate_set.has_wrong_version(node, (&spec.kind, current.life()), is_able) {
             Some(Exclusion::Version)
         } else {
             exclusion
@@ -319,7 +356,7 @@ impl Child {
         id: ChildId,
         candidate_set: &'a CandidateSet,
     ) -> Option<&'a NodeId> {
-        if self.spec.is_none() || self.has_spent_node_budget() {
+        if self.settings().is_none() || self.has_spent_node_budget() {
             return None;
         }
         let place = self.placement_key(id);
@@ -339,8 +376,7 @@ impl Child {
         let is_impossible = |(_, exclusion): (&NodeId, Option<Exclusion>)| {
             exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
         };
-        !self.given_up.is_empty()
-            && self.active_spec().is_some()
+        self.given_up().next().is_some()
             && !self.is_claimed()
             && (self.has_spent_node_budget()
                 || self.checked_candidates(id, candidate_set).all(is_impossible))
@@ -349,67 +385,78 @@ impl Child {
     /// Returns whether the child makes its parent fail. A child with `escalates` set does so when
     /// too many failures put it in quarantine.
     pub(super) fn escalates(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
-        let escalates = self.active_spec().is_some_and(|spec| spec.escalates);
+        let escalates = self.settings().is_some_and(|spec| spec.escalates);
         escalates && self.is_in_quarantine(id, candidate_set)
     }
 
     pub(crate) fn is_given_up_by(&self, node: &NodeId) -> bool {
-        self.given_up.binary_search_by(|given_up| given_up.node.cmp(node)).is_ok()
+        self.given_up().any(|given_up| given_up.node == *node)
     }
 
     /// A child that has run well until its move can always return to the source of that move.
     fn has_spent_node_budget(&self) -> bool {
-        let budget = self.spec.as_ref().and_then(|entry| entry.spec.budget);
-        budget.is_some_and(|budget| usize::from(budget.nodes.max(1)) <= self.given_up.len())
+        let budget = self.settings().and_then(|spec| spec.budget);
+        budget.is_some_and(|budget| usize::from(budget.nodes.max(1)) <= self.given_up().count())
             && self.open_handovers().all(|of| self.is_given_up_by(of.member_id.node()))
     }
 
     pub(crate) fn placement_key(&self, id: ChildId) -> Blob {
-        let chosen = self.spec.as_ref().and_then(|entry| entry.spec.placement_key.clone());
+        let chosen = self.settings().and_then(|spec| spec.placement_key.clone());
         chosen.unwrap_or_else(|| Blob::from(id.to_bytes().as_slice()))
     }
 
-    /// Returns the process that runs the child. Returns `None` once the child is recorded as ended.
+    /// Returns the process that runs an active life of the child.
     pub(crate) fn process(&self, rule: &Rule) -> Option<ProcessId> {
-        self.shown_process(rule).flatten()
+        self.run(rule).map(|(process, _)| process)
     }
 
     /// Returns the process that runs the child. Returns `Some(None)` if no process runs it now.
     /// Returns `None` if the child has ended or has no specification yet.
     pub(crate) fn shown_process(&self, rule: &Rule) -> Option<Option<ProcessId>> {
-        self.active_spec().map(|_| self.running(rule))
+        self.settings().map(|_| self.process(rule))
     }
 
-    /// Returns the child's running process. Unlike `process`, this method does not check whether
-    /// the child is recorded as ended.
-    pub(crate) fn running(&self, rule: &Rule) -> Option<ProcessId> {
+    /// Like `process`, but also returns the life that the process runs.
+    pub(crate) fn run(&self, rule: &Rule) -> Option<(ProcessId, Life)> {
         let running = self.best_claim(rule).filter(|claim| claim.entry.running);
-        running.map(|claim| claim.rank().process)
+        running.map(|claim| (claim.rank().process, claim.entry.life()))
     }
 
     /// Returns the user-facing description of the child, with `process` as its current process.
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
-        let spec = &self.spec.as_ref()?.spec;
-        let name = spec.name.as_ref().map(|(_, name)| name.clone());
-        Some(ChildView { id, kind: spec.kind.clone(), name, process, parent: spec.parent })
+        let ChildSpec { kind, name, parent, .. } = self.lives.current()?.spec();
+        Some(ChildView { id, kind, name, process, parent })
     }
 
-    /// If the child has ended, drops its specification and the history of its moves between nodes.
-    /// Does nothing while a journal still contains the specification or a claim on the child.
-    pub(super) fn drop_ended_state(&mut self) {
-        let runs = !self.claims.is_empty() || !self.spec_journals.is_empty();
-        if self.end.is_some() && !runs {
-            (self.spec, self.deleted_claim) = (None, None);
-            (self.claims, self.history) = (Vec::new(), Vec::new());
+    /// Drops what remains of ended lives, and updates the ties to parents.
+    pub(super) fn tidy(&mut self) {
+        self.deleted_claim.take_if(|last| self.lives.end_of(last.life).is_some());
+        if self.lives.have_ended() {
+            self.history = ThinList::default();
         }
+        if self.claims.is_empty() {
+            self.claims = Vec::new();
+        }
+        if !self.is_stopping() {
+            self.parents = ThinList::default();
+        }
+        for creation in self.lives.active() {
+            let Some((parent, life)) = creation.parent() else { continue };
+            let tie = ParentTie { parent, life, grace: creation.settings().grace };
+            if !self.parents.contains(&tie) && self.parents.len() < PARENTS_MAX {
+                self.parents.edit(|parents| parents.push(tie));
+            }
+        }
+        let claimed = self.claims.iter().map(|claim| claim.entry.life());
+        self.lives.forget_ends(claimed.chain(self.handovers.iter().map(|of| of.entry.life)));
     }
 
     pub(super) fn has_no_entries(&self) -> bool {
-        self.spec_journals.is_empty()
-            && self.end_journals.is_empty()
+        self.lives.creations().is_empty()
+            && self.lives.ends().is_empty()
             && self.claims.is_empty()
             && self.assigned.is_empty()
             && self.handovers.is_empty()
-            && self.given_up.is_empty()
+            && self.spent_budgets.is_empty()
     }
 }

@@ -1,19 +1,15 @@
 //! The state of all children, collected from all journals that this node holds.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::{Outcome, Rule};
+use crate::spec::Rule;
 use crate::supervisor::child::Child;
+use crate::supervisor::lives::Creation;
 use crate::supervisor::loads::{ChildLocation, Loads};
-use crate::types::{ChildId, ChildKey, Name, ProcessId, Scope, Set, Table, TableSecret};
-use crate::wire::entry::SpecEntry;
-
-/// The maximum number of merges that `merged_into` follows. Merges form a chain if child A was
-/// merged into B, and B later into C. The chain can be a cycle, because the two sides of a network
-/// split can merge two children in opposite directions.
-const MERGES_MAX: usize = 16;
+use crate::types::{ChildId, ChildKey, Life, ProcessId, Set, Table, TableSecret};
 
 /// All children in the journals that this node holds.
 ///
@@ -21,8 +17,7 @@ const MERGES_MAX: usize = 16;
 ///
 /// * `unclaimed` contains the children that have a specification, have not ended, and have no claim
 ///   from a member that is up.
-/// * `reserved` contains the names of the children that have a specification and have not ended.
-/// * `ended` contains the children that have ended.
+/// * `ended` contains the children that have the end of a life.
 /// * `given_up` contains the children that have exceeded their restart budget on at least one node.
 /// * `nested` contains a (parent, child) pair for each child that has a parent. The pair is removed
 ///   once the child has ended and its process has stopped.
@@ -32,10 +27,11 @@ pub(crate) struct Children {
     /// The children are boxed, so that the table is small and cheap to resize.
     table: Table<ChildKey, Box<Child>>,
     pub(super) unclaimed: Set<ChildKey>,
-    reserved: Table<(Scope, Name), Set<ChildKey>>,
     ended: Set<ChildKey>,
     given_up: Set<ChildKey>,
     nested: Set<(ChildKey, ChildKey)>,
+    /// The parents of the children that have changed, including former parents.
+    changed_parents: Set<ChildKey>,
     pub(crate) loads: Loads,
 }
 
@@ -44,10 +40,10 @@ impl Children {
         Self {
             table: Table::new(secret),
             unclaimed: Set::new(),
-            reserved: Table::new(secret),
             ended: Set::new(),
             given_up: Set::new(),
             nested: Set::new(),
+            changed_parents: Set::new(),
             loads: Loads::default(),
         }
     }
@@ -62,7 +58,7 @@ impl Children {
 
     /// Iterates over the children that have a specification and have not ended.
     pub(crate) fn active(&self) -> impl Iterator<Item = (&ChildKey, &Child)> {
-        self.iter().filter(|(_, child)| child.active_spec().is_some())
+        self.iter().filter(|(_, child)| child.settings().is_some())
     }
 
     pub(crate) fn audit(&self, rule: &Rule) -> Result<(), &'static str> {
@@ -73,23 +69,13 @@ impl Children {
             }
             again.change(key, |known| *known = child.clone());
         }
+        again.changed_parents.clone_from(&self.changed_parents);
         (again == *self).then_some(()).ok_or("an index of the children is wrong")
     }
 
-    /// If the given child lost a name conflict and was merged into the winning child, returns the
-    /// winner. If the winner was later merged too, returns the last winner in the chain.
-    pub(crate) fn merged_into(&self, (scope, child): ChildKey) -> Option<ChildId> {
-        let winner = |loser: &ChildId| {
-            let end = self.child(&(scope, *loser))?.end.as_ref()?;
-            let Outcome::MergedInto { winner } = end.outcome else { return None };
-            Some(winner)
-        };
-        core::iter::successors(winner(&child), winner).take(MERGES_MAX).last()
-    }
-
-    pub(super) fn unclaimed_child(&self, key: &ChildKey) -> (&Child, &SpecEntry) {
+    pub(super) fn unclaimed_child(&self, key: &ChildKey) -> (&Child, &Creation) {
         let child = self.child(key).expect("unclaimed children are known");
-        (child, child.spec.as_ref().expect("unclaimed children have a specification"))
+        (child, child.lives.current().expect("unclaimed children have a specification"))
     }
 
     pub(crate) fn ended(&self) -> impl ExactSizeIterator<Item = (&ChildKey, &Child)> {
@@ -115,10 +101,21 @@ impl Children {
         nested.map(|(_, key)| *key)
     }
 
-    /// Iterates over the children that have `name` in their specification and have not ended. The
-    /// result includes the children of all supervisors, whether they are running or not.
-    pub(crate) fn reservers(&self, name: &(Scope, Name)) -> impl Iterator<Item = &ChildKey> {
-        self.reserved.get(name).into_iter().flatten()
+    /// Iterates over the children that belong to a life of `parent` for which `is_wanted` holds.
+    pub(crate) fn nested_in(
+        &self,
+        parent: &ChildKey,
+        is_wanted: impl Fn(Life) -> bool,
+    ) -> impl Iterator<Item = &Child> {
+        let nested = self.nested(parent).filter_map(|key| self.child(&key));
+        nested.filter(move |child| {
+            child.parents().any(|(id, life)| id == parent.1 && is_wanted(life))
+        })
+    }
+
+    /// Returns the parents of the children that have changed since the last call.
+    pub(super) fn take_changed_parents(&mut self) -> Set<ChildKey> {
+        core::mem::take(&mut self.changed_parents)
     }
 
     /// Sets the result that a lookup of the child `key` returns.
@@ -137,8 +134,7 @@ impl Children {
         let child: &mut Child = self.table.get_or_default(&key);
         let before = Indexed::of(key, child);
         let result = change(child);
-        child.parent = child.spec.as_ref().map_or(child.parent, |entry| entry.spec.parent);
-        child.drop_ended_state();
+        child.tidy();
         let has_no_entries = child.has_no_entries() && child.shown.is_none();
         let after = if has_no_entries { Indexed::default() } else { Indexed::of(key, child) };
 
@@ -147,17 +143,12 @@ impl Children {
         update(before.unclaimed, after.unclaimed, |key, is_in| {
             self.unclaimed.set(key, is_in);
         });
-        update(before.parent, after.parent, |parent, is_in| {
-            self.nested.set((parent, key), is_in);
-        });
+        self.changed_parents.extend(before.parents.iter().copied());
+        if before.parents != after.parents {
+            before.parents.into_iter().for_each(|parent| self.nested.set((parent, key), false));
+            after.parents.into_iter().for_each(|parent| self.nested.set((parent, key), true));
+        }
         update(before.location, after.location, |place, is_in| self.loads.count(place, is_in));
-        update(before.reserved, after.reserved, |name, is_in| {
-            let children = self.reserved.get_or_default(&name);
-            children.set(key, is_in);
-            if children.is_empty() {
-                self.reserved.remove(&name);
-            }
-        });
         if has_no_entries {
             self.table.remove(&key);
         }
@@ -170,22 +161,19 @@ struct Indexed {
     ended: Option<ChildKey>,
     given_up: Option<ChildKey>,
     unclaimed: Option<ChildKey>,
-    reserved: Option<(Scope, Name)>,
     location: Option<ChildLocation>,
-    parent: Option<ChildKey>,
+    parents: Vec<ChildKey>,
 }
 
 impl Indexed {
     fn of(key: ChildKey, child: &Child) -> Self {
-        let (is_active, is_claimed) = (child.active_spec().is_some(), child.is_claimed());
-        let parent = child.parent.filter(|_| is_active || is_claimed);
+        let (is_active, is_claimed) = (child.settings().is_some(), child.is_claimed());
         Self {
-            ended: child.end.is_some().then_some(key),
-            given_up: (!child.given_up.is_empty()).then_some(key),
+            ended: (!child.lives.ends().is_empty()).then_some(key),
+            given_up: child.given_up().next().map(|_| key),
             unclaimed: (is_active && !is_claimed).then_some(key),
-            reserved: child.active_spec().and_then(|spec| spec.name.clone()),
             location: child.location(key.0),
-            parent: parent.map(|parent| (key.0, parent)),
+            parents: child.parents().map(|(parent, _)| (key.0, parent)).collect(),
         }
     }
 }

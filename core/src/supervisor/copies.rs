@@ -155,16 +155,17 @@ impl HeldCopies {
 }
 
 impl Child {
-    /// Returns whether a copy of this child's state is obsolete. A copy is obsolete if this child
-    /// has ended, or if the copy comes from an earlier child with the same id.
+    /// Returns whether no process may start from `copy`: its life has ended, or only other lives
+    /// are active.
     pub(super) fn rejects(&self, copy: &CopyHeader) -> bool {
-        self.end.is_some() || self.spec.as_ref().is_some_and(|entry| copy.origin < entry.stamp)
+        self.lives.end_of(copy.life).is_some()
+            || self.settings().is_some() && !self.lives.is_active(copy.life)
     }
 }
 
-/// Returns `true` if this node has no specification of the child and no record of the child's end.
+/// Returns `true` if this node knows no active life of the child.
 fn is_unknown(child: Option<&Child>) -> bool {
-    child.is_none_or(|child| child.spec.is_none() && child.end.is_none())
+    child.and_then(Child::settings).is_none()
 }
 
 fn held_message((scope, child): ChildKey, version: CopyVersion) -> Message {
@@ -192,10 +193,17 @@ impl Supervisor {
         self.child(key).is_none_or(|child| !child.rejects(&copy.header)).then_some(copy)
     }
 
+    /// Returns whether this node cannot keep a copy now. Without a specification, it cannot tell
+    /// which of two lives is active. The sender repeats its offer.
+    fn refuses_copy(&self, key: &ChildKey, header: &CopyHeader) -> bool {
+        let child = self.child(key);
+        let has_other = || self.usable_copy(key).is_some_and(|own| own.header.life != header.life);
+        child.is_some_and(|child| child.rejects(header)) || is_unknown(child) && has_other()
+    }
+
     /// Keeps `copy`, a backup of the state of the child `key`, unless this node has the same or a
     /// newer copy. Returns the version of the copy that this node has afterwards. Discards `copy`
-    /// and returns `None` if the child has ended, or if `copy` comes from an earlier child with the
-    /// same id.
+    /// and returns `None` if this node refuses it.
     pub(super) fn hold(
         &mut self,
         now: Time,
@@ -203,7 +211,7 @@ impl Supervisor {
         copy: StateCopy,
     ) -> Option<CopyVersion> {
         let StateCopy { header, state } = copy;
-        if self.child(&key).is_some_and(|child| child.rejects(&header)) {
+        if self.refuses_copy(&key, &header) {
             return None;
         }
         let known = self.usable_copy(&key).map(|known| known.header.version);
@@ -230,6 +238,9 @@ impl Supervisor {
         else {
             return;
         };
+        if self.refuses_copy(&key, &header) {
+            return;
+        }
         let known = self.usable_copy(&key).filter(|known| header.version <= known.header.version);
         let known = known.cloned();
         // This node may not know the child's specification yet. Limit the memory for the states of
@@ -315,7 +326,7 @@ impl Supervisor {
     /// child. Returns the total number of bytes in the offered states.
     fn repair_copy(&mut self, context: &Context<'_>, key: ChildKey) -> usize {
         let child = self.children.child(&key).filter(|child| !child.is_claimed());
-        let copies = child.and_then(Child::active_spec).and_then(|spec| spec.copies);
+        let copies = child.and_then(Child::settings).and_then(|spec| spec.copies);
         let (Some(child), Some(copies), Some((copy, _))) =
             (child, copies, self.copies.held.get(&key))
         else {
@@ -338,13 +349,13 @@ impl Supervisor {
     }
 
     /// Checks whether this node still needs its copy of the saved state of the child `key`. Deletes
-    /// the copy if the child has ended, or if a newer child has the same id. Also deletes the copy
-    /// if the child's specification is still missing after `UNKNOWN_CHILD_TIMEOUT`. If the hash
-    /// ring no longer assigns a copy to this node, reports the surplus copy to the child's node.
+    /// the copy if its life has ended. Also deletes the copy if the specification of that life is
+    /// still missing after `UNKNOWN_CHILD_TIMEOUT`. If the hash ring no longer assigns a copy to
+    /// this node, reports the surplus copy to the child's node.
     fn check_held_copy(&mut self, context: &Context<'_>, key: ChildKey) {
         let (copy, arrived) = &self.copies.held[&key];
         let child = self.children.child(&key);
-        let Some(child) = child.filter(|child| child.spec.is_some() || child.end.is_some()) else {
+        let Some(child) = child.filter(|child| child.lives.is_known(copy.header.life)) else {
             if UNKNOWN_CHILD_TIMEOUT <= context.now.since(*arrived) && context.is_ready {
                 self.copies.remove(key, &mut self.effects);
             }
@@ -364,9 +375,9 @@ impl Supervisor {
     /// to this node.
     fn surplus_for(&self, context: &Context<'_>, key: ChildKey) -> Option<MemberId> {
         let child = self.child(&key)?;
-        let owner = child.running(&context.config.rule).map(|process| process.member_id);
+        let owner = child.process(&context.config.rule).map(|process| process.member_id);
         let owner = owner.filter(|owner| owner != context.me)?;
-        let count = child.active_spec().and_then(|spec| spec.copies).map_or(0, |of| of.members);
+        let count = child.settings().and_then(|spec| spec.copies).map_or(0, |of| of.members);
         let workers = context.candidate_set.workers(&child.placement_key(key.1));
         let mut holders = workers.filter(|node| *node != owner.node()).take(count.into());
         (!holders.any(|node| node == context.me.node())).then(|| owner.clone())

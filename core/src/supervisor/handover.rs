@@ -40,7 +40,7 @@ use crate::supervisor::runs::{Instance, RunPhase};
 use crate::supervisor::transfers::Transfer;
 use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
-use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, Time};
+use crate::types::{Blob, ChildKey, Life, Map, MemberId, NodeId, Time};
 use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, HandoverId, Key};
 use crate::wire::message::{ChunkId, Message, StateChunk};
 
@@ -58,6 +58,7 @@ pub(super) struct KeptStates {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct KeptState {
     pub(super) bytes: Blob,
+    life: Life,
     since: Time,
     /// The ballot of the lease that the child held when it produced the state.
     ballot: Option<u64>,
@@ -88,11 +89,9 @@ impl Supervisor {
         self.include_initial_state(number);
         let instance = &self.instances[&number];
         let (key, ballot) = (instance.key, instance.claim.rank_inputs.ballot);
-        let Some(spec) = self.children.child(&key).and_then(Child::active_spec) else {
-            return self.report_loss(key, number, self.loss_by_end(&key));
-        };
-        if *spec != *instance.spec {
-            return self.report_loss(key, number, StateLoss::Superseded);
+        let life = instance.claim.life();
+        if let Some(reason) = self.loss_by_end(&key, life) {
+            return self.report_loss(key, number, reason);
         }
         if STATE_BYTES_MAX < bytes.len() {
             let reason = StateLoss::TooLarge { bytes: bytes.len(), max: STATE_BYTES_MAX };
@@ -100,10 +99,11 @@ impl Supervisor {
         }
         let (stamp, includes) = (context.clock.stamp(), instance.claim.includes.clone());
         let version = self.save_final_state(context, number, bytes.clone());
-        let entry = HandoverEntry { stamp, ballot, bytes: bytes.len() as u64, version, includes };
+        let entry =
+            HandoverEntry { life, stamp, ballot, bytes: bytes.len() as u64, version, includes };
         self.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), &entry));
         let (since, epoch) = (context.now, version.map(|version| version.epoch));
-        let state = KeptState { bytes, since, ballot, epoch, target: None, chunks_sent: 0 };
+        let state = KeptState { bytes, life, since, ballot, epoch, target: None, chunks_sent: 0 };
         self.kept.states.insert((key, number), state);
     }
 
@@ -187,10 +187,10 @@ impl Supervisor {
         child: &Child,
         state: &KeptState,
     ) -> Option<StateLoss> {
-        let mut running = child.visible_claims().filter(|claim| claim.entry.running);
+        let mut running = child.active_claims().filter(|claim| claim.entry.running);
         let is_overdue = self.is_overdue(context.now);
-        if child.active_spec().is_none() {
-            Some(self.loss_by_end(&key))
+        if let Some(reason) = self.loss_by_end(&key, state.life) {
+            Some(reason)
         } else if running.clone().any(|claim| state.epoch.is_some_and(|of| of < claim.entry.epoch))
         {
             Some(StateLoss::Superseded)
@@ -204,7 +204,7 @@ impl Supervisor {
             let is_last = context.membership.staying().next().is_none()
                 && context.candidate_set.cluster_health().is_complete;
             let here = Requirement::Node(context.me.node().clone());
-            let is_bound = child.active_spec().is_some_and(|spec| spec.needs.contains(&here));
+            let is_bound = child.settings().is_some_and(|spec| spec.needs.contains(&here));
             let is_stored = state.epoch.is_some()
                 && context.config.has_store
                 && context.config.failure_timeout <= context.now.since(state.since);
@@ -214,12 +214,13 @@ impl Supervisor {
         }
     }
 
-    /// Returns why the ended child `key` does not receive a state. A child that has lost its name
-    /// should have passed the state to the winner.
-    pub(super) fn loss_by_end(&self, key: &ChildKey) -> StateLoss {
-        let outcome = self.child(key).and_then(|child| Some(&child.end.as_ref()?.outcome));
-        let has_lost = outcome.is_some_and(Outcome::is_name_conflict);
-        if has_lost { StateLoss::NotMerged } else { StateLoss::ChildEnded }
+    /// Returns why no process receives a state of `life`, or `None` if that life is active.
+    pub(super) fn loss_by_end(&self, key: &ChildKey, life: Life) -> Option<StateLoss> {
+        let Some(Child { lives, .. }) = self.child(key) else { return Some(StateLoss::ChildEnded) };
+        if lives.end_of(life).is_some_and(|end| end.entry().outcome == Outcome::Superseded) {
+            return Some(StateLoss::Superseded);
+        }
+        (!lives.is_active(life)).then_some(StateLoss::ChildEnded)
     }
 
     /// Reports all states that this node has not handed over, because its incarnation ends. A
@@ -406,12 +407,12 @@ impl Supervisor {
             if !(is_open || self.recoveries.contains(&key)) || has_running_rival {
                 self.withdraw_request(number);
             }
-        } else if !is_open {
+        } else if !is_open || !self.runs_active_life(number) {
             self.transfers.remove(&key, &mut self.effects);
             // If another member also claims the child, wait until that conflict is resolved. Only
             // the winner should merge the state that an earlier process of the child handed over.
             let may_merge = !context.config.is_exclusive(key.0) && !has_rival;
-            if phase == RunPhase::Running && may_merge {
+            if phase == RunPhase::Running && may_merge && self.runs_active_life(number) {
                 self.fetch(context.now, number);
             }
         }

@@ -20,13 +20,13 @@ mod copies;
 mod failover_pace;
 mod handover;
 mod journal;
+mod lives;
 mod loads;
 mod moves;
 mod nested;
 mod place;
 mod quarantine;
 mod recovery;
-mod replace;
 mod runs;
 mod saves;
 mod transfers;
@@ -51,9 +51,10 @@ use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{Outcome, Rule};
 use crate::types::limits::LOSER_STATE_BYTES_MAX;
 use crate::types::{
-    Blob, ChildId, HybridClock, Map, MemberId, ProcessId, Random, Scope, Set, TableSecret, Time,
+    Blob, ChildId, HybridClock, Life, Map, MemberId, ProcessId, Random, Scope, Set, TableSecret,
+    Time,
 };
-use crate::wire::entry::{DeletionReason, EndedEntry, Key, SpecEntry};
+use crate::wire::entry::{DeletionReason, EndedEntry, Key};
 use crate::wire::message::ClaimKey;
 
 pub(crate) use crate::supervisor::child::Child;
@@ -61,9 +62,9 @@ use crate::supervisor::children::Children;
 use crate::supervisor::copies::HeldCopies;
 use crate::supervisor::failover_pace::FailoverPace;
 use crate::supervisor::handover::KeptStates;
+pub(crate) use crate::supervisor::lives::{Creation, End, RecentSettings};
 use crate::supervisor::moves::Moves;
 pub(crate) use crate::supervisor::place::describe_candidates;
-use crate::supervisor::place::{NameWait, name_conflict_outcome};
 use crate::supervisor::recovery::Recoveries;
 use crate::supervisor::runs::{AfterStop, Instance, InstanceIndex, RunPhase};
 use crate::supervisor::saves::Saves;
@@ -109,14 +110,17 @@ pub(crate) struct Supervisor {
     detection_time: Duration,
     random: Random,
     pub(crate) children: Children,
+    /// Saves memory, and has no other effect.
+    #[serde(skip)]
+    recent_settings: RecentSettings,
     /// The unclaimed children that this node has yet to consider claiming.
     due: Set<ChildKey>,
     /// The next child to check in a scan of all unclaimed children, in key order. `None` if no scan
     /// is in progress.
     next_recheck: Option<ChildKey>,
     failover_pace: FailoverPace,
-    /// Unclaimed children that this node tries to place again at the next heartbeat. Either the
-    /// placement strategy chose no member, or another child is about to take the same name.
+    /// Unclaimed children that this node tries to place again at the next heartbeat, because the
+    /// placement strategy chose no member.
     pub(crate) declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
@@ -132,8 +136,6 @@ pub(crate) struct Supervisor {
     /// Processes left over from this node's earlier incarnations. They were told to stop, but may
     /// still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
-    /// Children that cannot start because another process has registered their name.
-    blocked_by_name: Map<ChildKey, NameWait>,
     /// The children that have exceeded their restart budget on this incarnation of the node. Each
     /// child maps to its new process on another node, and the time when this node first saw that
     /// process.
@@ -162,6 +164,7 @@ impl Supervisor {
             detection_time: config.failure_timeout,
             random,
             children: Children::new(secret),
+            recent_settings: RecentSettings::default(),
             due: Set::new(),
             next_recheck: None,
             failover_pace: FailoverPace::default(),
@@ -176,7 +179,6 @@ impl Supervisor {
             saves: Saves::default(),
             recoveries: Recoveries::default(),
             previous_processes: Map::new(),
-            blocked_by_name: Map::new(),
             replacement_runs: Map::new(),
             misplaced_since: None,
             is_leaving: false,
@@ -206,13 +208,31 @@ impl Supervisor {
         self.children.child(key)
     }
 
-    /// Returns what the process `number` claims: its child, and the child's name, if any.
-    pub(crate) fn claim_keys(&self, number: u64) -> impl Iterator<Item = ClaimKey> {
-        let instance = self.instances.get(&number);
-        instance.into_iter().flat_map(|instance| {
-            let (scope, child) = instance.key;
-            let name = instance.spec.name.clone().map(|(scope, name)| ClaimKey::Name(scope, name));
-            core::iter::once(ClaimKey::Child(scope, child)).chain(name)
+    /// Returns the key of the claim that the process `number` has on its child.
+    pub(crate) fn claim_key(&self, number: u64) -> Option<ClaimKey> {
+        self.child_of(number).map(|(scope, child)| ClaimKey::Child(scope, child))
+    }
+
+    /// Returns the life that the process `number` runs.
+    pub(crate) fn life_of(&self, number: u64) -> Option<Life> {
+        self.instances.get(&number).map(|instance| instance.claim.life())
+    }
+
+    fn runs_active_life(&self, number: u64) -> bool {
+        let Instance { key, claim, .. } = &*self.instances[&number];
+        self.child(key).is_some_and(|child| child.lives.is_active(claim.life()))
+    }
+
+    /// Returns whether a state may pass between the local process `number` and its rival in a
+    /// conflict. Two processes of one child must both run active lives.
+    pub(crate) fn may_merge(&self, number: u64, rival: &ProcessId) -> bool {
+        let Some(child) = self.child_of(number).and_then(|key| self.child(&key)) else {
+            return true;
+        };
+        let claim = child.claim_of(&rival.member_id);
+        let claim = claim.filter(|claim| claim.rank_inputs.number == rival.number);
+        claim.is_none_or(|claim| {
+            child.lives.is_active(claim.life()) && self.runs_active_life(number)
         })
     }
 
@@ -312,11 +332,23 @@ impl Supervisor {
         self.children_max <= self.instances.len() || self.is_journal_full
     }
 
-    pub(crate) fn end(&mut self, context: &mut Context<'_>, key: ChildKey, outcome: Outcome) {
-        let spec = self.children.child(&key).and_then(|child| child.spec.as_ref());
-        let is_repeatable = spec.is_none_or(|entry| entry.is_repeatable);
-        let entry = EndedEntry { stamp: context.clock.stamp(), outcome, is_repeatable };
-        self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1), &entry));
+    /// Ends all lives of the child `key` that this node knows.
+    pub(crate) fn end(&mut self, context: &mut Context<'_>, key: ChildKey, outcome: &Outcome) {
+        let active = self.child(&key).into_iter().flat_map(|child| child.lives.active());
+        for life in active.map(Creation::life).collect::<Set<Life>>() {
+            self.end_life(context, key, life, outcome.clone());
+        }
+    }
+
+    pub(crate) fn end_life(
+        &mut self,
+        context: &mut Context<'_>,
+        (scope, child): ChildKey,
+        life: Life,
+        outcome: Outcome,
+    ) {
+        let entry = EndedEntry { stamp: context.clock.stamp(), outcome };
+        self.effects.push_back(Effect::put(&Key::Ended(scope, child, life), &entry));
     }
 
     /// Stops the process `number`, which has lost a conflict over a child or name. Keeps its state,
@@ -334,51 +366,23 @@ impl Supervisor {
             self.keep_own_state(context, number);
             return self.drop_instance(number, DeletionReason::NoQuorum);
         }
-        if self.children.child(&instance.key).is_some_and(|child| child.end.is_some()) {
-            return self.replace(context, number);
-        }
         let mut instance = self.take(number).expect("the process is on this node");
         instance.reason = StartReason::Resumed;
         self.start_or_request_lease(context, number, instance);
     }
 
     /// Removes the process `number`, which lost a conflict, after the winner has confirmed the
-    /// merge. `outcome` is set if the child ends.
+    /// merge.
     ///
-    /// A state above [`LOSER_STATE_BYTES_MAX`] did not reach the winner. If the winner runs the
-    /// same child, it fetches that state in chunks, as after a move.
-    pub(crate) fn release(
-        &mut self,
-        context: &mut Context<'_>,
-        number: u64,
-        outcome: Option<Outcome>,
-    ) {
+    /// A state above [`LOSER_STATE_BYTES_MAX`] did not reach the winner. The child's remaining or
+    /// next process fetches that state in chunks, as after a move.
+    pub(crate) fn release(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
-        let (key, max) = (instance.key, LOSER_STATE_BYTES_MAX);
-        match instance.own_state.take().filter(|state| max < state.len()) {
-            Some(state) if outcome.is_none() => self.keep_state(context, number, state),
-            Some(state) => {
-                self.report_loss(key, number, StateLoss::TooLarge { bytes: state.len(), max });
-            }
-            None => (),
-        }
-        if let Some(outcome) = outcome {
-            self.end(context, key, outcome);
+        if let Some(state) = instance.own_state.take().filter(|of| LOSER_STATE_BYTES_MAX < of.len())
+        {
+            self.keep_state(context, number, state);
         }
         self.drop_instance(number, DeletionReason::LostConflict);
-    }
-
-    /// Replaces the user-defined value that is stored with the name of the process `number`.
-    /// Returns `false` if the process runs no child on this node.
-    pub(crate) fn update_value(&mut self, number: u64, value: Blob) -> bool {
-        let Some(instance) = self.instances.get_mut(&number) else { return false };
-        instance.claim.value = value;
-        // Keep the claim marked as running, because a process that is stopping still holds its
-        // name.
-        instance.claim.running = true;
-        let key = Key::Claim(instance.key.0, instance.key.1);
-        self.effects.push_back(Effect::put(&key, &instance.claim));
-        true
     }
 
     /// Records that the process `number` has merged the state of a process that lost a conflict.
@@ -438,17 +442,12 @@ impl Supervisor {
     /// * No member can run the child.
     /// * The child's supervisor has no quorum.
     /// * The child needs a lease, and no majority of the voters is up.
-    /// * Another process holds the child's name, and the child may still run on an unreachable
-    ///   member. Members can disagree on this case, so the count is approximate.
     pub(crate) fn pending(
         &self,
         config: &Config,
         candidate_set: &CandidateSet,
-        claim_index: &ClaimIndex,
         quorums: &Quorums,
     ) -> u64 {
-        let is_complete = candidate_set.cluster_health().is_complete;
-        let is_seen = |child: &Child| is_complete && child.claims.is_empty();
         let unplaced = self.children.unclaimed.iter().filter(|&&key| {
             let lacks_majority =
                 config.is_exclusive(key.0) && !candidate_set.cluster_health().has_majority;
@@ -456,15 +455,11 @@ impl Supervisor {
             if lacks_majority || tally.is_some_and(|tally| !tally.is_met_without_suspects) {
                 return false;
             }
-            let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
-            let name = spec.name.as_ref();
-            let has_lost = || name_conflict_outcome(claim_index, key, name, false).is_some();
-            child.owner(key.1, candidate_set).is_some() && (is_seen(child) || !has_lost())
+            self.children.unclaimed_child(&key).0.owner(key.1, candidate_set).is_some()
         });
         (self.not_running()
             + self.pending_handovers()
             + self.previous_processes.len()
-            + self.blocked_by_name.len()
             + self.saves.incomplete()
             + unplaced.count()) as u64
     }
@@ -475,7 +470,6 @@ impl Supervisor {
         for (&number, instance) in &self.instances {
             instance_index.set(number, instance, true);
         }
-        let is_open = |key: &ChildKey| self.children.unclaimed.contains(key);
         let may_be_halted = |phase: RunPhase| {
             phase.is_frozen() || matches!(phase, RunPhase::Stopping { then: AfterStop::Removed(_) })
         };
@@ -499,7 +493,6 @@ impl Supervisor {
             (index.awaiting_lease.len() == count(RunPhase::AwaitingLease), "a request is missing"),
             (index.not_running.len() == not_running, "a process that does not run is missing"),
             (halted.all(|own| may_be_halted(own.phase)), "a child runs without a quorum"),
-            (self.blocked_by_name.keys().all(is_open), "a claimed child still waits for its name"),
         ];
         let wrong = checks.into_iter().find(|(holds, _)| !holds);
         wrong.map_or(Ok(()), |(_, wrong)| Err(wrong.into()))
@@ -552,11 +545,10 @@ impl Supervisor {
 
     /// Removes the process `number` and deletes its claim. The deletion records `reason`.
     pub(crate) fn drop_instance(&mut self, number: u64, reason: DeletionReason) {
-        let Some(Instance { key, own_state, .. }) = self.take(number) else { return };
+        let Some(Instance { key, own_state, claim, .. }) = self.take(number) else { return };
         self.moves.forget_size(&key);
         if own_state.is_some() {
-            let is_active = self.child(&key).and_then(Child::active_spec).is_some();
-            let loss = if is_active { StateLoss::Interrupted } else { self.loss_by_end(&key) };
+            let loss = self.loss_by_end(&key, claim.life()).unwrap_or(StateLoss::Interrupted);
             self.report_loss(key, number, loss);
         }
         self.effects.push_back(Effect::delete(&Key::Claim(key.0, key.1), reason));
@@ -598,10 +590,7 @@ impl Supervisor {
                 self.set_frozen(number, state);
             }
             // The process is already stopping, has stopped, or has not started yet.
-            (
-                _,
-                AfterStop::Frozen | AfterStop::Replaced | AfterStop::Restarted | AfterStop::Failed,
-            ) => (),
+            (_, AfterStop::Frozen | AfterStop::Restarted | AfterStop::Failed) => (),
         }
     }
 }

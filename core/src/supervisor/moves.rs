@@ -212,7 +212,7 @@ impl Supervisor {
         // The winner of a conflict merges only the state of a loser that stops for that conflict.
         let contested = &context.claim_index.contested;
         let is_in_conflict = instance.phase.is_frozen()
-            || self.claim_keys(number).any(|claim_key| contested.contains(&claim_key));
+            || self.claim_key(number).is_some_and(|claim_key| contested.contains(&claim_key));
         let can_move = if self.is_leaving {
             let waits = is_in_conflict || self.has_nested_to_stop(&instance.key);
             !instance.is_ending() && (!waits || self.moves.is_stalled)
@@ -293,7 +293,7 @@ impl Supervisor {
         // The deletion of this node's claim may not have reached `children` yet.
         let is_here = self.process_of(&key).is_some();
         let runs = |of: &ChildClaim| of.entry.running && (is_here || of.member_id != *context.me);
-        let child = self.child(&key).filter(|child| child.active_spec().is_some());
+        let child = self.child(&key).filter(|child| child.settings().is_some());
         let has_ended = child.is_none_or(|child| {
             if child.is_claimed() {
                 child.visible_claims().any(runs) && !self.keeps_state_of(key)
@@ -396,7 +396,7 @@ impl MovePlanner<'_> {
     /// node. A child need not move just because `from` has reached its child limit.
     fn preferred_node(&self, key: ChildKey, from: &NodeId) -> Option<NodeId> {
         let child = self.children.child(&key)?;
-        let spec = &child.spec.as_ref()?.spec;
+        let spec = child.settings()?;
         let must_move = self.without == Some(from) || self.is_ordered(key, from);
         if spec.stays && !must_move {
             return None;
@@ -417,6 +417,7 @@ impl MovePlanner<'_> {
         // Derive the random number from the child id, so that repeated planning chooses the same
         // node for the child.
         let (me, chance) = (from, hash64(&key.1.to_bytes()));
+        let spec = &child.lives.current()?.spec();
         let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
         let here = candidates.iter().find(|candidate| candidate.node == from);
         if !must_move && here.is_some_and(|here| strategy.keeps(&choice, here)) {
@@ -428,7 +429,7 @@ impl MovePlanner<'_> {
     /// Counts the child `key` on the node `to`, so that placement strategies see the planned move.
     fn count(&mut self, key: ChildKey, to: &NodeId) {
         let has_strategy =
-            |child: &&Child| child.spec.as_ref().is_some_and(|of| !of.spec.placement.is_ring());
+            |child: &&Child| child.settings().is_some_and(|spec| !spec.placement.is_ring());
         let child = self.children.child(&key).filter(has_strategy);
         if let Some(place) = child.and_then(|child| child.location(key.0)) {
             let loads = self.loads.to_mut();

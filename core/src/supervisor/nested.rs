@@ -6,26 +6,30 @@ use core::time::Duration;
 
 use crate::api::StopReason;
 use crate::placement::candidates::CandidateSet;
+use crate::spec::Outcome;
 use crate::supervisor::child::Child;
 use crate::supervisor::runs::{AfterStop, RunPhase};
-use crate::supervisor::{Context, Supervisor};
-use crate::types::{ChildId, ChildKey, Set, Time};
+use crate::supervisor::{Context, Creation, Supervisor};
+use crate::types::{ChildKey, Scope, Set, Time};
 use crate::wire::entry::DeletionReason;
 
 impl Supervisor {
-    pub(super) fn ended_parent(&self, key: &ChildKey) -> Option<ChildId> {
-        let parent = self.children.child(key)?.active_spec()?.parent?;
-        let known = self.children.child(&(key.0, parent))?;
-        known.end.is_some().then_some(parent)
+    /// Returns the outcome of a life that must end because the life of its parent has ended.
+    pub(super) fn end_by_parent(&self, scope: Scope, creation: &Creation) -> Option<Outcome> {
+        let (parent, life) = creation.parent()?;
+        self.child(&(scope, parent))?.lives.end_of(life).map(|_| Outcome::ParentEnded { parent })
     }
 
-    /// Calls `reconcile` for each nested child that must end because `parent` has ended.
-    pub(super) fn reconcile_nested(&mut self, context: &mut Context<'_>, parent: ChildKey) {
-        let is_active = |key: &ChildKey| self.children.child(key).is_some_and(|c| c.end.is_none());
-        let nested: Vec<ChildKey> = self.children.nested(&parent).filter(is_active).collect();
-        for key in nested {
-            self.reconcile(context, key);
+    /// Ends the lives of the child `key` that have lost their parent. Returns whether there are
+    /// any.
+    pub(crate) fn end_orphans(&mut self, context: &mut Context<'_>, key: ChildKey) -> bool {
+        let active = self.child(&key).into_iter().flat_map(|child| child.lives.active());
+        let ends: Vec<_> =
+            active.filter_map(|of| Some((of.life(), self.end_by_parent(key.0, of)?))).collect();
+        for (life, outcome) in &ends {
+            self.end_life(context, key, *life, outcome.clone());
         }
+        !ends.is_empty()
     }
 
     /// Stops the process with the local id `number` permanently, after all its nested children have
@@ -63,11 +67,11 @@ impl Supervisor {
     /// the process stops only because this node is leaving, it waits only for the nested children
     /// on this node.
     pub(super) fn has_nested_to_stop(&self, parent: &ChildKey) -> bool {
-        let has_ended = self.children.child(parent).is_some_and(|child| child.end.is_some());
-        self.children.nested(parent).any(|key| {
-            let is_claimed = || self.children.child(&key).is_some_and(Child::is_claimed);
-            if has_ended { is_claimed() } else { self.process_of(&key).is_some() }
-        })
+        if self.process_of(parent).is_none_or(|number| self.runs_active_life(number)) {
+            return self.children.nested(parent).any(|key| self.process_of(&key).is_some());
+        }
+        let has_ended = |life| self.child(parent).is_some_and(|of| of.lives.end_of(life).is_some());
+        self.children.nested_in(parent, has_ended).any(Child::is_claimed)
     }
 
     /// Returns the time that the descendants of `parent` may take to stop. This is the sum of the
@@ -78,8 +82,9 @@ impl Supervisor {
         while !level.is_empty() {
             let below = level.iter().flat_map(|key| self.children.nested(key));
             level = below.filter(|key| seen.insert(*key)).collect();
-            let specs = level.iter().filter_map(|key| self.children.child(key)?.spec.as_ref());
-            grace = grace.saturating_add(specs.map(|of| of.spec.grace).max().unwrap_or_default());
+            let children = level.iter().filter_map(|key| self.children.child(key));
+            grace =
+                grace.saturating_add(children.map(Child::nested_grace).max().unwrap_or_default());
         }
         grace
     }
@@ -102,9 +107,10 @@ impl Supervisor {
     pub(crate) fn escalate(&mut self, candidate_set: &CandidateSet) {
         let parents = self.children.given_up().filter_map(|(key, child)| {
             // Check first that the parent runs on this node, because `escalates` is expensive.
-            let number = self.process_of(&(key.0, child.parent?))?;
+            let number = self.process_of(&(key.0, child.settings()?.parent?))?;
             let is_running = self.instances[&number].phase == RunPhase::Running;
-            (is_running && child.escalates(key.1, candidate_set)).then_some(number)
+            let has_parent = self.end_by_parent(key.0, child.lives.current()?).is_none();
+            (is_running && has_parent && child.escalates(key.1, candidate_set)).then_some(number)
         });
         for number in parents.collect::<Vec<u64>>() {
             self.stop(number, StopReason::Escalated, AfterStop::Failed);

@@ -22,12 +22,8 @@
 
 use alloc::vec::Vec;
 use core::ops::Bound;
-use core::time::Duration;
-
-use serde::{Deserialize, Serialize};
 
 use crate::api::Event;
-use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateSet;
 use crate::spec::{Candidate, Choice, Exclusion, Outcome, Restart};
@@ -35,19 +31,8 @@ use crate::supervisor::child::Child;
 use crate::supervisor::contention::ClaimTurn;
 use crate::supervisor::loads::Loads;
 use crate::supervisor::{Context, Supervisor};
-use crate::types::limits::MEMBERS_MAX;
-use crate::types::{ChildId, ChildKey, Name, NodeId, Scope, Time};
-use crate::wire::entry::{AssignedEntry, Key, SpecEntry};
-use crate::wire::message::ClaimKey;
-
-/// The wait of a child for its name.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct NameWait {
-    /// The child ends if the name is still taken at this time.
-    until: Time,
-    /// The child that ran under the name on this node, before the waiting child has ever run.
-    winner: Option<ChildId>,
-}
+use crate::types::{ChildId, ChildKey, NodeId, Scope};
+use crate::wire::entry::{AssignedEntry, Key};
 
 impl Supervisor {
     /// Checks the next unclaimed child, and claims the child if this node should run it. Call this
@@ -55,11 +40,9 @@ impl Supervisor {
     ///
     /// Before each call, the caller must apply all received journal changes. Otherwise a claimed
     /// child can appear to be unclaimed. The caller must also carry out the effects that the
-    /// previous call has queued. These effects can change which names are free, and how many
-    /// children each node runs.
+    /// previous call has queued. These effects can change how many children each node runs.
     pub(crate) fn place(&mut self, context: &mut Context<'_>) {
         let Some(key) = self.next_due() else { return };
-        let wait = self.blocked_by_name.remove(&key);
         let has_process =
             self.process_of(&key).is_some() || self.previous_processes.contains_key(&key);
         if has_process || !self.children.unclaimed.contains(&key) {
@@ -70,9 +53,9 @@ impl Supervisor {
         {
             self.postponed.insert(key);
         } else if !self.may_be_duplicate(context, key) {
-            self.place_child(context, key, wait);
+            self.place_child(context, key);
         } else if self.failover_pace.admits(self.starts_at_once) {
-            self.place_child(context, key, wait);
+            self.place_child(context, key);
             if self.process_of(&key).is_some() {
                 self.failover_pace.count();
             }
@@ -96,14 +79,16 @@ impl Supervisor {
     }
 
     pub(super) fn is_placed_by_ring(&self, key: &ChildKey) -> bool {
-        let spec = self.children.child(key).and_then(|child| child.spec.as_ref());
-        spec.is_none_or(|entry| entry.spec.placement.is_ring())
+        self.child(key).and_then(Child::settings).is_none_or(|spec| spec.placement.is_ring())
     }
 
     /// Claims the unclaimed child `key` if it is this node's turn. Ends the child if it cannot
-    /// start. If another process holds the child's name, this node first waits for the name to
-    /// become free. `wait` is `None` if that wait has not begun.
-    fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey, wait: Option<NameWait>) {
+    /// start.
+    fn place_child(&mut self, context: &mut Context<'_>, key: ChildKey) {
+        // The specification that is still missing decides whether the child starts from the state.
+        if self.children.unclaimed_child(&key).0.has_unknown_state() {
+            return;
+        }
         let tally = context.quorums.tally(key.0);
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
             return;
@@ -119,14 +104,14 @@ impl Supervisor {
             return;
         }
         let turn = self.turn(context, key);
-        let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
+        let spec = self.children.unclaimed_child(&key).1.settings();
         match turn {
             ClaimTurn::Owns => (),
             // The preferred member for the child has not claimed it in time, so this node claims
             // it. A `Temporary` child is an exception: it never restarts after a node failure or an
             // expired lease. The preferred member marks it as failed.
             ClaimTurn::StandsIn if !lost || spec.restart != Restart::Temporary => {
-                return self.claim_if_free(context, key, turn);
+                return self.claim_or_assign(context, key, turn);
             }
             ClaimTurn::StandsIn | ClaimTurn::Waits => return,
             ClaimTurn::Nowhere => return self.mark_stranded(context, key),
@@ -136,99 +121,29 @@ impl Supervisor {
                 return;
             }
             let reason = "its node went down".into();
-            return self.end(context, key, Outcome::Failed { reason });
+            return self.end(context, key, &Outcome::Failed { reason });
         }
-        if let Some(parent) = self.ended_parent(&key) {
-            return self.end(context, key, Outcome::ParentEnded { parent });
+        if !self.end_orphans(context, key) {
+            self.claim_or_assign(context, key, turn);
         }
-        // An `ensure` has returned the winner. This child must not bring the name back
-        // after the end of that winner.
-        if let Some(winner) = wait.and_then(|wait| wait.winner)
-            && let Some(end) = self.child(&(key.0, winner)).and_then(|child| child.end.as_ref())
-            && !end.outcome.is_name_conflict()
-        {
-            return self.end(context, key, Outcome::MergedInto { winner });
-        }
-        match name_conflict_outcome(context.claim_index, key, spec.name.as_ref(), wait.is_some()) {
-            Some(outcome) => self.wait_for_name(context, key, wait, outcome),
-            None => self.claim_if_free(context, key, turn),
-        }
-    }
-
-    /// Ends the unclaimed child `key` with `outcome`, unless its name becomes free in time.
-    fn wait_for_name(
-        &mut self,
-        context: &mut Context<'_>,
-        key: ChildKey,
-        wait: Option<NameWait>,
-        outcome: Outcome,
-    ) {
-        let (child, SpecEntry { spec, stamp, .. }) = self.children.unclaimed_child(&key);
-        if child.may_run_unseen(context) {
-            // Another process holds the child's name. Do not end the child, because it may still be
-            // running on an unreachable member. Once that member is reachable, conflict resolution
-            // decides which of the two processes keeps the name.
-            return;
-        }
-        // Another process holds the child's name. Wait before ending the child, because this node's
-        // information may be stale. The child may already run elsewhere, or the other process may
-        // have released the name. Skip the wait only if this node sees all members and runs the
-        // name's holder. The child must also be younger than the failure timeout, and younger than
-        // the last membership change. An older child may run in another cluster that this node is
-        // just discovering. A wrong guess costs a restart, but no state: see `replace.rs`.
-        let age_ms =
-            context.clock.stamp().wall().as_millis().saturating_sub(stamp.wall().as_millis());
-        let stable_for = context.now.since(context.membership.changed_at());
-        let is_held_here = is_held_here(context, spec.name.as_ref());
-        let is_certain = u128::from(age_ms) < self.detection_time.min(stable_for).as_millis()
-            && context.candidate_set.cluster_health().is_complete
-            && is_held_here;
-        let patience = if is_certain { Duration::ZERO } else { self.detection_time };
-        let until = wait.map_or(context.now + patience, |wait| wait.until);
-        if until <= context.now {
-            return self.end(context, key, outcome);
-        }
-        let winner = if let Outcome::MergedInto { winner } = outcome { Some(winner) } else { None };
-        let is_active = |id| self.child(&(key.0, id)).is_some_and(|child| child.end.is_none());
-        let winner =
-            winner.filter(|&id| is_held_here && child.deleted_claim.is_none() && is_active(id));
-        self.blocked_by_name.insert(key, NameWait { until, winner });
-        self.lease_retries.set_timer(key, until);
     }
 
     /// Claims the child `key` for this node, or assigns the child to another member. The child's
     /// placement strategy chooses the member. If the child is already assigned to this node, the
     /// strategy is not called again.
-    ///
-    /// Does nothing if a process already claims the child's name. When a claim on the name changes,
-    /// this node checks the child again.
-    fn claim_if_free(&mut self, context: &mut Context<'_>, key: ChildKey, turn: ClaimTurn) {
+    fn claim_or_assign(&mut self, context: &mut Context<'_>, key: ChildKey, turn: ClaimTurn) {
         if self.is_full() {
             // This node has no room for more children. The other members learn this from its
             // journal, so one of them will claim the child.
             return;
         }
-        let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
-        if let Some((scope, name)) = spec.name.clone()
-            && context.claim_index.processes(&ClaimKey::Name(scope, name)).next().is_some()
-        {
-            // Each member requests the child's lease after a different delay. Do not let this
-            // node's delay begin while another process holds the child's name. Otherwise all delays
-            // could expire in the meantime. When the name became free, all members would then
-            // request the lease simultaneously.
-            self.lease_retries.stop_waiting(&key);
-            return;
-        }
+        let (child, creation) = self.children.unclaimed_child(&key);
+        let spec = creation.settings();
         let can_claim = |node: &NodeId| self.can_claim(context, key.0, node);
         let is_chosen =
             || child.chosen(context.candidate_set, can_claim) == Some(context.me.node());
         let verdict = if spec.placement.is_ring() || is_chosen() {
             Some(context.me.node().clone())
-        } else if self.has_assigned_rival(context, key) {
-            // Another child is about to take the name that this child needs. Check this child again
-            // at the next heartbeat.
-            self.declined.insert(key);
-            return;
         } else {
             self.choose(context, key, turn)
         };
@@ -249,22 +164,6 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether this node has already chosen a member for another child with the same name
-    /// as `key`. The choice counts only if that member can still claim the other child.
-    fn has_assigned_rival(&self, context: &Context<'_>, key: ChildKey) -> bool {
-        let (_, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
-        let reservers = spec.name.iter().flat_map(|name| self.children.reservers(name));
-        // To bound the cost, check at most `MEMBERS_MAX` other children that need the same name. At
-        // worst, an unchecked child causes a name conflict, which the nodes resolve later.
-        let mut rivals = reservers.filter(|rival| **rival != key).take(MEMBERS_MAX);
-        let can_claim = |node: &NodeId| self.can_claim(context, key.0, node);
-        rivals.any(|rival| {
-            let rival = self.children.child(rival).expect("children that reserve a name are known");
-            rival.assigned.iter().any(|choice| choice.member_id == *context.me)
-                && rival.chosen(context.candidate_set, can_claim).is_some()
-        })
-    }
-
     pub(crate) fn stranded(&self, scope: Scope, candidates: &CandidateSet) -> Vec<ChildId> {
         let stranded = self.unclaimed(scope).filter(|(key, child)| {
             (child.owner(key.1, candidates).is_none() || self.declined.contains(key))
@@ -283,7 +182,8 @@ impl Supervisor {
     /// `ChildStranded`, and only once. That member is the first candidate for the child on the hash
     /// ring.
     fn mark_stranded(&mut self, context: &Context<'_>, key: ChildKey) {
-        let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
+        let (child, creation) = self.children.unclaimed_child(&key);
+        let spec = creation.settings();
         let is_new =
             !child.is_in_quarantine(key.1, context.candidate_set) && self.stranded.insert(key);
         let first = context.candidate_set.candidate(&child.placement_key(key.1), 0);
@@ -298,8 +198,8 @@ impl Supervisor {
     /// [`ClaimTurn::StandsIn`] means that the preferred member has not claimed the child in time.
     /// This node is then the only choice. Returns this node if the strategy is not registered here.
     fn choose(&mut self, context: &Context<'_>, key: ChildKey, turn: ClaimTurn) -> Option<NodeId> {
-        let (child, SpecEntry { spec, .. }) = self.children.unclaimed_child(&key);
-        let me = context.me.node();
+        let (child, creation) = self.children.unclaimed_child(&key);
+        let (spec, me) = (&creation.spec(), context.me.node());
         let Some(strategy) = spec.placement.strategy(&context.config.strategies) else {
             return Some(me.clone());
         };
@@ -352,28 +252,4 @@ pub(crate) fn describe_candidates<'a>(
         }
     });
     candidates.collect()
-}
-
-/// Returns whether a process on this node holds `name`.
-fn is_held_here(context: &Context<'_>, name: Option<&(Scope, Name)>) -> bool {
-    let claim_key = name.map(|(scope, name)| ClaimKey::Name(*scope, name.clone()));
-    let holder = claim_key.and_then(|claim_key| context.claim_index.best(&claim_key));
-    holder.is_some_and(|holder| holder.has_run && holder.rank.process.member_id == *context.me)
-}
-
-/// Returns the outcome with which the child `key` must end because another process holds its name.
-/// Returns `None` if no other process holds the name.
-///
-/// `was_blocked` tells whether the child has already been waiting for the name to become free. If
-/// not, the function ignores the claims of processes that have never run.
-pub(super) fn name_conflict_outcome(
-    claim_index: &ClaimIndex,
-    key: ChildKey,
-    name: Option<&(Scope, Name)>,
-    was_blocked: bool,
-) -> Option<Outcome> {
-    let (scope, name) = name?;
-    let claimants = claim_index.claimants(&ClaimKey::Name(*scope, name.clone()));
-    let mut rivals = claimants.iter().filter(|rival| rival.has_run || was_blocked);
-    rivals.find(|rival| rival.child != Some(key)).map(Claimant::outcome_of_loser)
 }

@@ -56,7 +56,12 @@ impl Supervisor {
         let quarantined = of_scope.filter(|(key, child)| child.is_in_quarantine(key.1, candidates));
         let views = quarantined.filter_map(|(key, child)| {
             let ChildView { id, kind, name, .. } = child.view(key.1, None)?;
-            Some(Quarantined { child: id, kind, name, given_up: child.given_up.clone() })
+            Some(Quarantined {
+                child: id,
+                kind,
+                name,
+                given_up: child.given_up().cloned().collect(),
+            })
         });
         views.collect()
     }
@@ -85,7 +90,7 @@ impl Supervisor {
         }
         let child = self.child(&instance.key)?;
         let from = &child.deleted_claim.as_ref()?.node;
-        let given_up = child.given_up.iter().find(|by| by.node == *from)?;
+        let given_up = child.given_up().find(|by| by.node == *from)?;
         own.or(Some((Time::ZERO, &given_up.reason)))
     }
 
@@ -96,12 +101,11 @@ impl Supervisor {
         let mut lasting = 0;
         self.replacement_runs.retain(|key, run| {
             let child = self.children.child(key).filter(|child| child.is_given_up_by(&config.id));
-            let Some(child) = child.filter(|child| child.end.is_none()) else { return false };
+            let Some(child) = child else { return false };
             let process = child.process(&config.rule);
             let seen = run.take().filter(|(seen, _)| process.as_ref() == Some(seen));
             *run = seen.or_else(|| Some((process?, now)));
-            let within =
-                child.active_spec().and_then(|spec| spec.budget).map(|budget| budget.within);
+            let within = child.settings().and_then(|spec| spec.budget).map(|budget| budget.within);
             let has_lasted =
                 |((_, since), within): (&(_, Time), Duration)| within <= now.since(*since);
             lasting += usize::from(run.as_ref().zip(within).is_some_and(has_lasted));

@@ -3,7 +3,6 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -25,10 +24,9 @@ use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId, RankInputs};
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Instance {
     pub(crate) key: ChildKey,
-    pub(crate) spec: Arc<ChildSpec>,
+    pub(crate) spec: ChildSpec,
     /// The claim on the child, as last written into the journal. Each restart of the child stores
-    /// the new process's local id in the claim. A restart also resets `claim.value` (the value
-    /// registered with the child's name) to `spec.value`.
+    /// the new process's local id in the claim.
     pub(crate) claim: ClaimEntry,
     pub(crate) phase: RunPhase,
     /// Why the current process was started.
@@ -101,8 +99,6 @@ pub(crate) enum AfterStop {
     /// The process has lost a conflict. This node keeps the `Instance` until the winning process
     /// has merged this process's state.
     Frozen,
-    /// Another node has ended the child because of its name. A new child continues from the state.
-    Replaced,
     Restarted,
     /// The stop is handled as a failure of the child.
     Failed,
@@ -187,16 +183,6 @@ impl Supervisor {
             (RunPhase::Stopping { then: AfterStop::Removed(reason) }, event) => {
                 self.handle_stopped(context, number, reason, event);
             }
-            (RunPhase::Stopping { then: AfterStop::Replaced }, event) => {
-                let has_exited = matches!(event, ProcessEvent::Exited { .. });
-                let state = self.take_final_state(number, event);
-                if has_exited {
-                    self.drop_instance(number, DeletionReason::Ended);
-                } else {
-                    self.change(number, |instance| instance.own_state = state);
-                    self.replace(context, number);
-                }
-            }
             (RunPhase::Stopping { then: AfterStop::Failed }, _) => {
                 let reason = String::from("a nested child is in quarantine");
                 self.handle_run_end(context, number, Outcome::Failed { reason });
@@ -266,7 +252,8 @@ impl Supervisor {
         event: ProcessEvent,
     ) {
         let key = self.instances[&number].key;
-        let is_active = self.child(&key).is_some_and(|child| child.active_spec().is_some());
+        let loss = self.loss_by_end(&key, self.instances[&number].claim.life());
+        let is_active = loss.is_none();
         if matches!(reason, DeletionReason::Moved | DeletionReason::Left | DeletionReason::NoQuorum)
         {
             let may_stay = reason == DeletionReason::Moved && !self.is_leaving && is_active;
@@ -282,7 +269,9 @@ impl Supervisor {
             if is_active && (!has_copies || self.is_leaving || self.moves.contains(&key)) {
                 self.report_loss(key, number, StateLoss::Interrupted);
             }
-        } else if is_active && self.take_final_state(number, event).is_some() {
+        } else if loss != Some(StateLoss::ChildEnded)
+            && self.take_final_state(number, event).is_some()
+        {
             self.report_loss(key, number, StateLoss::Superseded);
         }
         self.drop_instance(number, reason);
@@ -320,30 +309,20 @@ impl Supervisor {
     /// Claims the child `key` for this node, and starts its process. If the child needs a lease,
     /// requests the lease first.
     pub(super) fn claim(&mut self, context: &mut Context<'_>, key: ChildKey) {
-        let (number, instance) = self.new_instance(context, key);
-        self.start_or_request_lease(context, number, instance);
-    }
-
-    /// Returns the number and the record of the next process of the unclaimed child `key`.
-    pub(super) fn new_instance(
-        &mut self,
-        context: &mut Context<'_>,
-        key: ChildKey,
-    ) -> (u64, Instance) {
-        let (child, entry) = self.children.unclaimed_child(&key);
+        let (child, creation) = self.children.unclaimed_child(&key);
+        let (life, spec) = (creation.life(), creation.spec());
         let (reason, takeovers, moves) = child.succession();
         let is_exclusive = context.config.is_exclusive(key.0);
         let (takeovers, moves) = if is_exclusive { (0, 0) } else { (takeovers, moves) };
         let number = context.next_number();
-        let origin = Some(Origin { stamp: entry.stamp, id: key.1 });
-        let (stamp, precedence) = (context.clock.stamp(), entry.spec.precedence.clone());
+        let origin = Some(Origin { stamp: life.stamp(), id: key.1 });
+        let (stamp, precedence) = (context.clock.stamp(), spec.precedence.clone());
         let rank_inputs =
             RankInputs { number, stamp, origin, takeovers, ballot: None, moves, precedence };
         let (epoch, running, failure) = (child.epoch().saturating_add(1), false, None);
-        let (name, value) = (entry.spec.name.clone(), entry.spec.value.clone());
-        let includes = Vec::new();
-        let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
-        if entry.spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
+        let (creator, includes) = (life.creator(), Vec::new());
+        let claim = ClaimEntry { rank_inputs, epoch, running, creator, failure, includes };
+        if spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
             // A node failed to fetch the child's state, and assigned the child to another member
             // regardless of the hash ring. The ring may prefer another node, so schedule
             // rebalancing.
@@ -351,7 +330,7 @@ impl Supervisor {
         }
         let instance = Instance {
             key,
-            spec: Arc::clone(&entry.spec),
+            spec,
             claim,
             phase: RunPhase::Starting,
             reason,
@@ -365,7 +344,7 @@ impl Supervisor {
             since: context.now,
             deferred_stop: None,
         };
-        (number, instance)
+        self.start_or_request_lease(context, number, instance);
     }
 
     /// Starts the process with the given `number`. If the process needs a lease, `until` is the
@@ -384,6 +363,7 @@ impl Supervisor {
             number,
             scope: instance.key.0,
             child: instance.key.1,
+            life: instance.claim.life(),
             parent: instance.spec.parent,
             kind: instance.spec.kind.clone(),
             args: instance.spec.args.clone(),
@@ -428,10 +408,10 @@ impl Supervisor {
         if !is_last && self.is_leaving && matches!(end, Outcome::Failed { .. }) {
             self.report_loss(key, number, StateLoss::Failed);
         }
-        if is_last {
+        if is_last && self.runs_active_life(number) {
             // Mark the child as ended first. Otherwise, deleting the claim would let another node
             // start the child again.
-            self.end(context, key, end);
+            self.end(context, key, &end);
         }
         self.drop_instance(number, DeletionReason::Ended);
     }
@@ -497,7 +477,6 @@ impl Supervisor {
             instance.reason = StartReason::Restarted;
             self.moves.forget_size(&instance.key);
         }
-        instance.claim.value = instance.spec.value.clone();
         instance.claim.epoch = instance.claim.epoch.saturating_add(1);
         self.start_or_request_lease(context, next, instance);
     }

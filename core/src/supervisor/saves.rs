@@ -169,7 +169,7 @@ impl Supervisor {
         let (epoch, writer) = (claim.epoch, context.me.key());
         let header = CopyHeader {
             version: CopyVersion { ballot, epoch, writer, sequence },
-            origin: claim.rank_inputs.rank(context.me).origin.stamp,
+            life: claim.life(),
             saved_at,
             number: sequence,
             bytes: state.len() as u64,

@@ -51,7 +51,7 @@ mod tests {
 
     use super::*;
     use crate::types::id::ChildId;
-    use crate::types::id::Scope;
+
     use crate::types::name::Name;
 
     /// Returns two different suffixes that give the same XXH3 hash after the prefix `before`. The
@@ -77,9 +77,8 @@ mod tests {
 
     #[test]
     fn ids_differ_when_xxh3_hashes_collide() {
-        let scope = Scope::named("default");
-        let [one, other] = colliding(&[b"key", scope.to_bytes().as_slice()].concat());
-        assert_ne!(ChildId::of_key(scope, &one), ChildId::of_key(scope, &other));
+        let [one, other] = colliding(b"name").map(|input| Name::new(input).unwrap());
+        assert_ne!(ChildId::of_name(&one), ChildId::of_name(&other));
 
         let [one, other] = colliding(b"").map(|input| Name::new(input).unwrap());
         assert_ne!(

@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::types::clock::Stamp;
 use crate::types::hash::{identity, identity64};
 use crate::types::limits::NODE_ID_BYTES_MAX;
+use crate::types::name::Name;
 
 /// Compares like [`str::cmp`], but without a call of `memcmp`, which is slow for short texts.
 #[inline]
@@ -272,8 +273,9 @@ impl fmt::Debug for Scope {
 
 /// The id of a child, which stays the same through all restarts, moves and failovers.
 ///
-/// The id is the 128-bit BLAKE2s hash of the start request, or of the user's idempotency key. The
-/// hash is collision-resistant, so keys may come from untrusted users.
+/// The id is the 128-bit BLAKE2s hash of the child's name, or else of the start request. It is
+/// unique within a supervisor. The hash is collision-resistant, so names may come from untrusted
+/// users.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct ChildId([u8; 16]);
 
@@ -285,9 +287,9 @@ impl Hash for ChildId {
 }
 
 impl ChildId {
-    /// Returns the id of a child that is started without an idempotency key. `origin` is the member
-    /// that received the start request. `counter` is the number that `origin` gave the request.
-    /// `stamp` is the time of the request.
+    /// Returns the id of a child without a name. `origin` is the member that received the start
+    /// request. `counter` is the number that `origin` gave the request. `stamp` is the time of the
+    /// request.
     pub fn of(origin: &MemberId, counter: u64, stamp: Stamp) -> Self {
         let incarnation = origin.incarnation();
         let numbers = [incarnation.counter, incarnation.nonce, counter, stamp.as_u64()];
@@ -296,10 +298,9 @@ impl ChildId {
         Self(identity("request", &[numbers.as_flattened(), node]))
     }
 
-    /// Returns the id of the child that the supervisor `scope` starts for the idempotency key
-    /// `key`.
-    pub fn of_key(scope: Scope, key: &[u8]) -> Self {
-        Self(identity("key", &[&scope.to_bytes(), key]))
+    /// Returns the id of the child that has this name in its supervisor.
+    pub fn of_name(name: &Name) -> Self {
+        Self(identity("name", &[name.as_bytes()]))
     }
 
     /// Returns the id as bytes, for keys and hashes.
@@ -322,6 +323,35 @@ impl fmt::Display for ChildId {
 impl fmt::Debug for ChildId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0[..4].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+/// One creation of a child, which lasts through all restarts, moves and failovers.
+///
+/// A named child that is created again keeps its [`ChildId`], and begins another life. Lives are
+/// ordered by their creator, and then by their time.
+#[derive(
+    Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
+)]
+pub struct Life {
+    creator: u64,
+    stamp: Stamp,
+}
+
+impl Life {
+    /// Returns the life that `creator` has created at the time `stamp`.
+    pub const fn new(creator: MemberKey, stamp: Stamp) -> Self {
+        Self { creator: creator.0, stamp }
+    }
+
+    /// Returns the member that accepted the start request.
+    pub const fn creator(self) -> MemberKey {
+        MemberKey(self.creator)
+    }
+
+    /// Returns the time of the start request, on the clock of the creator.
+    pub const fn stamp(self) -> Stamp {
+        self.stamp
     }
 }
 

@@ -18,18 +18,20 @@ pub const PRECEDENCE_BYTES_MAX: usize = 64;
 pub const RULE_BYTES_MAX: usize = 64;
 /// Maximum number of custom placement strategies on a node.
 pub const STRATEGIES_MAX: usize = 64;
-/// Soft limit on the number of ended children that a node remembers. If a child was started with an
-/// idempotency key, the node remembers its end for ten minutes. A repeated request then cannot
-/// start the child again. Above the limit, the node forgets each ended child as soon as all members
-/// have acknowledged its end. A down member sends no acknowledgements, so it blocks this cleanup.
-/// At twice the limit, the node therefore forgets the member that has been down longest. The node
-/// also forgets that member if its own journal is full and ended children take at least an eighth
-/// of the space.
-pub const ENDED_CHILDREN_MAX: usize = 1 << 20;
+/// The number of ended children from which a node forgets the member that has been down longest. A
+/// node keeps the end of a child until all members have acknowledged it, so a down member blocks
+/// this cleanup. The node also forgets that member if its own journal is full and ended children
+/// take at least an eighth of the space.
+pub const ENDED_CHILDREN_MAX: usize = 2 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
-/// Maximum bytes of the idempotency key in a request to start a child.
-pub const REQUEST_KEY_BYTES_MAX: usize = 256;
+/// The number of specifications of one child from which a node ignores the entries of further
+/// [lives](crate::Life). Each member can create a named child at the same time.
+pub const LIVES_MAX: usize = 2 * MEMBERS_MAX;
+
+/// The number of ends of one child from which a node ignores the entries of further
+/// [lives](crate::Life).
+pub const ENDS_MAX: usize = 16 * MEMBERS_MAX;
 /// Maximum characters of a process's failure message. A longer message is truncated.
 pub const FAILURE_CHARS_MAX: usize = 4 << 10;
 /// Maximum bytes of a frame, including its header.
@@ -58,10 +60,6 @@ pub const ENTRY_OVERHEAD_BYTES: usize = 64;
 pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
 /// Maximum number of process kinds that one node can register in `Config::kinds`.
 pub const KINDS_MAX: usize = 1_024;
-/// The soft limit on claims for one name. Beyond the limit, a node accepts only each member's first
-/// claim on the name. The limit guards against faulty members. A correct member claims a name only
-/// if it sees no other claim.
-pub const CLAIMANTS_MAX: usize = 64;
 /// The limit on the states that members offer to the next node of one moving child. At the
 /// limit, a node accepts a new offer only from a member that has none yet. Without faulty members,
 /// a moving child usually has one such state.

@@ -9,7 +9,8 @@ pub(crate) mod random;
 pub(crate) mod role;
 mod set;
 pub(crate) mod table;
+mod thin_list;
 pub(crate) mod time;
 
 pub use crate::types::{blob::*, clock::*, hash::*, id::*, name::*, random::*, role::*, time::*};
-pub(crate) use crate::types::{map::Map, set::Set, table::*};
+pub(crate) use crate::types::{map::Map, set::Set, table::*, thin_list::ThinList};

@@ -9,10 +9,9 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::types::blob::Blob;
-use crate::types::id::{ChildId, ProcessId};
 use crate::types::limits::NAME_BYTES_MAX;
 
-/// A name in a registry, with 1 to 512 bytes.
+/// A name in a registry or of a child, with 1 to 512 bytes.
 ///
 /// Names created from text (`&str`, `String`) must not contain control characters, which would
 /// garble logs and are nearly always a mistake. Names created from bytes (`[u8; N]`, `&[u8]`,
@@ -154,25 +153,6 @@ impl fmt::Display for Name {
 impl fmt::Debug for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.0, f)
-    }
-}
-
-/// The process or child that already holds the requested name.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum NameHolder {
-    /// This running process holds the name.
-    Process(ProcessId),
-    /// This child has reserved the name, but is not running.
-    Child(ChildId),
-}
-
-impl fmt::Display for NameHolder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Process(process) => write!(f, "process {process}"),
-            Self::Child(child) => write!(f, "child {child}, which is not running now"),
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Blob, ChildId, MemberKey, Scope, Stamp, WallTime};
+use crate::types::{Blob, ChildId, Life, MemberKey, Scope, WallTime};
 
 /// Orders the copies of one child's state. The fields are compared from first to last, and the
 /// greater version is the newer one. Copies with the same version have the same bytes.
@@ -27,10 +27,8 @@ pub struct CopyVersion {
 pub struct CopyHeader {
     /// The version of the copy.
     pub version: CopyVersion,
-    /// The time at which the cluster accepted the request to create the child. A child that is
-    /// created later can reuse the child's id. Nodes use `origin` to tell the two children apart,
-    /// and ignore copies of the earlier child's state.
-    pub origin: Stamp,
+    /// The life of the child that saved the state. A later life does not start from the copy.
+    pub life: Life,
     /// The time at which the process saved the state.
     pub saved_at: WallTime,
     /// The id under which the receiver requests the chunks of this copy.

@@ -12,7 +12,6 @@
 //! outlive its writer.
 
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
@@ -24,8 +23,8 @@ use crate::crdt::Dot;
 use crate::spec::{ChildSpec, Origin, Outcome, Precedence, Rank, Weight};
 use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
 use crate::types::{
-    Address, Blob, ChildId, Incarnation, Labels, MemberId, MemberKey, Name, NodeId, ProcessId,
-    Role, Scope, Stamp,
+    Address, Blob, ChildId, Incarnation, Labels, Life, MemberId, MemberKey, Name, NodeId,
+    ProcessId, Role, Scope, Stamp,
 };
 use crate::wire::copies::CopyVersion;
 
@@ -41,9 +40,10 @@ pub(crate) enum Key {
     Name(Scope, Name),
     /// A claim, which announces that the node is starting, running or stopping this child.
     Claim(Scope, ChildId),
-    Spec(Scope, ChildId),
-    /// A child that has ended for good.
-    Ended(Scope, ChildId),
+    /// The specification of one life of a child.
+    Spec(Scope, ChildId, Life),
+    /// The end of one life of a child, and of the earlier lives that the same member created.
+    Ended(Scope, ChildId, Life),
     /// Records that a process of this node has won a conflict and merged the loser's state. The
     /// fields are the incarnation and the local id of the losing process.
     Merged(MemberKey, u64),
@@ -108,8 +108,8 @@ impl Key {
             Self::Member => concat(0, &[]),
             Self::Name(scope, name) => concat(1, &[&scope.to_bytes(), name.as_bytes()]),
             Self::Claim(scope, child) => concat(2, &[&scope.to_bytes(), &child.to_bytes()]),
-            Self::Spec(scope, child) => concat(3, &[&scope.to_bytes(), &child.to_bytes()]),
-            Self::Ended(scope, child) => concat(4, &[&scope.to_bytes(), &child.to_bytes()]),
+            Self::Spec(scope, child, life) => life_key(3, *scope, *child, *life),
+            Self::Ended(scope, child, life) => life_key(4, *scope, *child, *life),
             Self::Merged(member_id, number) => {
                 concat(5, &[&member_id.0.to_be_bytes(), &number.to_be_bytes()])
             }
@@ -136,8 +136,8 @@ impl Key {
             0 => Self::Member,
             1 => Self::Name(rest.scope()?, rest.name()?),
             2 => Self::Claim(rest.scope()?, rest.child()?),
-            3 => Self::Spec(rest.scope()?, rest.child()?),
-            4 => Self::Ended(rest.scope()?, rest.child()?),
+            3 => Self::Spec(rest.scope()?, rest.child()?, rest.life()?),
+            4 => Self::Ended(rest.scope()?, rest.child()?, rest.life()?),
             5 => Self::Merged(MemberKey(rest.number()?), rest.number()?),
             6 => {
                 let (scope, number) = (rest.scope()?, rest.number()?);
@@ -195,10 +195,15 @@ impl Key {
 /// Returns an encoded key: the byte `class`, which identifies the kind of entry, followed by
 /// `parts`.
 fn concat(class: u8, parts: &[&[u8]]) -> Blob {
-    let mut bytes = Vec::with_capacity(32);
+    let mut bytes = Vec::with_capacity(48);
     bytes.push(class);
     parts.iter().for_each(|part| bytes.extend_from_slice(part));
     Blob::from(bytes)
+}
+
+fn life_key(class: u8, scope: Scope, child: ChildId, life: Life) -> Blob {
+    let life = [life.creator().0, life.stamp().as_u64()].map(u64::to_be_bytes);
+    concat(class, &[&scope.to_bytes(), &child.to_bytes(), life.as_flattened()])
 }
 
 /// Decodes a key part by part. Reading a name or a node id consumes all remaining bytes.
@@ -221,6 +226,10 @@ impl KeyReader<'_> {
 
     fn child(&mut self) -> Option<ChildId> {
         self.take().map(ChildId::from_bytes)
+    }
+
+    fn life(&mut self) -> Option<Life> {
+        Some(Life::new(MemberKey(self.number()?), Stamp::from_u64(self.number()?)))
     }
 
     fn dot(&mut self) -> Option<Dot> {
@@ -273,8 +282,7 @@ pub(crate) trait Entry: Serialize + DeserializeOwned {
 
 impl<T: Serialize + DeserializeOwned> Entry for T {}
 
-/// The journal entry for a name that a process has registered. The name of a child is stored in the
-/// child's [`ClaimEntry`] instead.
+/// The journal entry for a name that a process has registered.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
     /// The rank of the process, which decides conflicts over the name.
@@ -294,9 +302,8 @@ pub(crate) struct ClaimEntry {
     /// Whether the process is running. The value is `false` while the process starts, or waits for
     /// a lease or a restart.
     pub(crate) running: bool,
-    /// The registry and the name of the child, copied from the child's specification.
-    pub(crate) name: Option<(Scope, Name)>,
-    pub(crate) value: Blob,
+    /// The member that created the life that the process runs. `rank_inputs.origin` has the time.
+    pub(crate) creator: MemberKey,
     /// Why the last start of the child failed. A successful start resets the field to `None`.
     pub(crate) failure: Option<String>,
     /// The ids of the states that earlier processes of the child have handed over to the current
@@ -306,15 +313,10 @@ pub(crate) struct ClaimEntry {
 }
 
 impl ClaimEntry {
-    /// Returns whether the child is known to have run. Runs before a move or a failover do not
-    /// count.
-    ///
-    /// Checking only `running` would miss short runs, because other members may never see the value
-    /// `true`.
-    pub(crate) fn has_run(&self) -> bool {
-        let RankInputs { takeovers, ballot, moves, .. } = self.rank_inputs;
-        let is_first = takeovers == 0 && ballot.is_none() && moves == 0;
-        self.running || is_first && self.epoch > 1 && self.failure.is_none()
+    /// Returns the life of the child that the process runs.
+    pub(crate) fn life(&self) -> Life {
+        let RankInputs { origin, stamp, .. } = self.rank_inputs;
+        Life::new(self.creator, origin.map_or(stamp, |origin| origin.stamp))
     }
 }
 
@@ -352,33 +354,16 @@ impl RankInputs {
 /// The specification of a child, written by the member that received the start request.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
-    pub(crate) stamp: Stamp,
-    /// The child's specification. If the child runs on this node, its `Instance` shares this `Arc`.
-    pub(crate) spec: Arc<ChildSpec>,
-    /// Whether another start request can have the same child id. The id can repeat if it is derived
-    /// from an idempotency key.
-    pub(crate) is_repeatable: bool,
+    pub(crate) spec: ChildSpec,
+    /// The life of `spec.parent` with which the child ends.
+    pub(crate) parent_life: Option<Life>,
 }
 
-impl SpecEntry {
-    /// Encodes an entry with these fields. `spec` is the encoded specification.
-    pub(crate) fn encode_parts(stamp: Stamp, spec: &[u8], is_repeatable: bool) -> Blob {
-        let mut bytes = codec::encode(&(FORMAT, stamp));
-        bytes.extend_from_slice(spec);
-        codec::encode_onto(&is_repeatable, &mut bytes);
-        Blob::from(bytes)
-    }
-}
-
-/// The record that a child has ended permanently.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+/// The record that a life of a child has ended.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
     pub(crate) outcome: Outcome,
-    /// Whether another start request can have the same child id, for example because of an
-    /// idempotency key (see [`SpecEntry`]). If so, members keep this entry longer than the entries
-    /// of other ended children.
-    pub(crate) is_repeatable: bool,
 }
 
 /// A record of a merge: the process that won a conflict has merged the state of the losing process.
@@ -399,6 +384,8 @@ pub(crate) type HandoverId = (MemberKey, u64);
 /// node needs the state, so the state itself is not replicated in the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HandoverEntry {
+    /// The life of the child that produced the state.
+    pub(crate) life: Life,
     /// The time at which the child's process stopped, so that the child could move.
     pub(crate) stamp: Stamp,
     /// The ballot (fencing token) of the lease that the child's process held before the move.
@@ -428,6 +415,8 @@ pub(crate) struct AssignedEntry {
 /// Why a node no longer restarts a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GivenUpEntry {
+    /// The life of the child that has failed.
+    pub(crate) life: Life,
     /// The incarnation on which the child has failed. The entry counts only while it is up.
     pub(crate) incarnation: Incarnation,
     pub(crate) failures: u32,
@@ -493,10 +482,9 @@ pub(crate) struct MemberEntry {
     pub(crate) address: Address,
     #[serde(deserialize_with = "truncated::<_, _, KINDS_MAX>")]
     pub(crate) kinds: Vec<String>,
-    /// Pairs of an old and a new process kind. The member runs children of the old kind with the
-    /// code of the new kind.
+    /// The version of the code of each kind, unless it is 1.
     #[serde(deserialize_with = "truncated::<_, _, KINDS_MAX>")]
-    pub(crate) replaced_kinds: Vec<(String, String)>,
+    pub(crate) versions: Vec<(String, u32)>,
     pub(crate) presence: Presence,
     pub(crate) role: Role,
     pub(crate) labels: Labels,
@@ -511,14 +499,10 @@ pub(crate) struct MemberEntry {
 }
 
 impl MemberEntry {
-    /// Returns the process kind that this member uses to run children of `kind`. The result is
-    /// `kind` itself, unless `replaced_kinds` maps it to a new kind.
-    pub(crate) fn code_of<'a>(&'a self, kind: &'a str) -> &'a str {
-        self.replaced_kinds.iter().find(|(old, _)| old == kind).map_or(kind, |(_, new)| new)
-    }
-
-    pub(crate) fn replaces(&self, kind: &str) -> bool {
-        self.code_of(kind) != kind
+    /// Returns `None` if the member has no code for `kind`.
+    pub(crate) fn version_of(&self, kind: &str) -> Option<u32> {
+        let version = self.versions.iter().find(|(of, _)| of == kind).map_or(1, |(_, of)| *of);
+        self.kinds.iter().any(|of| of == kind).then_some(version)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::crdt::{Delta, Version};
 use crate::quorum::SharedSettings;
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{
-    Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NameHolder, NodeId, Scope,
+    Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId, Scope,
     Stamp, Time, WallTime,
 };
 use crate::wire::greeting::ProtocolRange;
@@ -448,10 +448,10 @@ pub struct Forwarded {
 pub enum Refusal {
     /// The process does not run on the refusing node, or no other variant fits.
     NoProcess,
-    /// Another process or child has the name.
+    /// Another process has the name.
     NameTaken {
-        /// The process or child that has the name.
-        holder: NameHolder,
+        /// The process that has the name.
+        holder: ProcessId,
     },
     /// The process does not hold the name, or is not a member of the group.
     NotHolder,
@@ -475,11 +475,13 @@ pub enum CallFailure {
     /// closed. The message may have been handled.
     #[error("stopped or was disconnected before it replied")]
     Ended,
-    /// The process cannot decode the message, because the process expects another message type. The
-    /// message was not handled. To avoid this error, run the same code on both nodes, or register
-    /// the changed code as a new process kind.
-    #[error("cannot decode the message: its code expects another type")]
-    Malformed,
+    /// The arguments do not have the types that the method expects. The message was not handled.
+    /// Give a new argument a default, or give a changed method a new name.
+    #[error("cannot decode the message: {reason}")]
+    Malformed {
+        /// The kind, the child, the type and the field.
+        reason: String,
+    },
     /// The process has a different kind than the sender expects. The message was not delivered.
     #[error("is of kind {kind:?}, not {expected:?}")]
     OtherKind {
@@ -488,9 +490,18 @@ pub enum CallFailure {
         /// The process kind that the sender expects.
         expected: String,
     },
-    /// The process received the message, and dropped it without a reply.
-    #[error("dropped the message without a reply")]
-    NoReply,
+    /// The code of the process lacks the method. The message was not delivered.
+    #[error("has no method {method:?}; call a new method only when all nodes have it")]
+    UnknownMethod {
+        /// The name of the method; empty for a message to a group.
+        method: String,
+    },
+    /// The process has handled the message, but `Serialize` has failed for the reply.
+    #[error("cannot encode its reply: {reason}")]
+    UnencodableReply {
+        /// The type and its error.
+        reason: String,
+    },
     /// The reply exceeds the size limit. The called process did handle the message. Send a smaller
     /// reply, or a reference to the data.
     #[error("replied with {bytes} bytes, over the limit of {PAYLOAD_BYTES_MAX}")]

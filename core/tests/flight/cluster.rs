@@ -53,10 +53,7 @@ fn name(name: &str) -> Name {
 }
 
 pub(crate) fn spec(called: &str) -> ChildSpec {
-    ChildSpec {
-        name: Some((scope(), name(called))),
-        ..ChildSpec::new("cart", "arguments of a child")
-    }
+    ChildSpec { name: Some(name(called)), ..ChildSpec::new("cart", "arguments of a child") }
 }
 
 impl Cluster {

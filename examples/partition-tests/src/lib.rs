@@ -2,46 +2,29 @@
 
 use std::collections::BTreeSet;
 
-use ordu::{Context, Process, StartError, State};
+use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 mod partitions;
 
 /// The numbers of the orders of one customer.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Cart {
     orders: BTreeSet<u64>,
 }
 
-// The logic does not depend on Ordu, so the process and its model can share it.
+// The methods stay plain Rust, so the model of the process can call them too.
+#[ordu::process(kind = "cart")]
 impl Cart {
     /// Returns the number of orders in the cart.
-    fn add(&mut self, order: u64) -> usize {
+    pub fn add(&mut self, order: u64) -> usize {
         self.orders.insert(order);
         self.orders.len()
     }
 
     /// Adds the orders that the other side of a split has received.
-    fn merge_orders(orders: &mut BTreeSet<u64>, other: BTreeSet<u64>) {
-        orders.extend(other);
-    }
-}
-
-impl Process for Cart {
-    const KIND: &'static str = "cart";
-    type Args = ();
-    type Message = u64;
-    type Reply = usize;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self::default())
-    }
-
-    async fn handle(&mut self, order: u64, _: &mut Context<Self>) -> usize {
-        self.add(order)
-    }
-
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.orders, Self::merge_orders)
+    #[ordu(merge)]
+    fn merge_orders(&mut self, other: Self) {
+        self.orders.extend(other.orders);
     }
 }

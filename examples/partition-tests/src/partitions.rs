@@ -19,7 +19,7 @@ impl Model for Cart {
 
     fn start((): (), state: Option<&[u8]>) -> Result<Self, String> {
         let Some(state) = state else { return Ok(Self::default()) };
-        Ok(Self { orders: serde_json::from_slice(state).map_err(|error| error.to_string())? })
+        serde_json::from_slice(state).map_err(|error| error.to_string())
     }
 
     fn handle(&mut self, order: u64) -> usize {
@@ -27,12 +27,12 @@ impl Model for Cart {
     }
 
     fn state(&self) -> Option<Vec<u8>> {
-        Some(serde_json::to_vec(&self.orders).expect("numbers can be encoded"))
+        Some(serde_json::to_vec(self).expect("numbers can be encoded"))
     }
 
     fn merge(&mut self, state: &[u8]) {
         let other = serde_json::from_slice(state).expect("a cart has encoded the state");
-        Self::merge_orders(&mut self.orders, other);
+        self.merge_orders(other);
     }
 }
 

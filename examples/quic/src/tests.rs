@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ordu::{ChildSpec, Context, Node, Process, StartError, State};
+use ordu::Node;
 use ordu_core::NodeId;
 use ordu_core::transport::{RejectionKind, Runtime, Transport, TransportEvent};
 use ordu_transport_mem::conformance::{self, Factory};
@@ -71,25 +71,14 @@ async fn transport_conforms() {
     conformance::all(&Authority::new()).await;
 }
 
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
 
-impl Process for Counter {
-    const KIND: &'static str = "counter";
-    type Args = ();
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(0))
-    }
-
-    async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
+#[ordu::process(kind = "counter")]
+impl Counter {
+    fn add(&mut self, more: u64) -> u64 {
         self.0 += more;
         self.0
-    }
-
-    fn state(&mut self) -> State<'_> {
-        State::new(&mut self.0)
     }
 }
 
@@ -98,18 +87,17 @@ async fn two_nodes_call_and_hand_over_a_child() {
     let authority = Authority::new();
     let builder = |name: &str| {
         let quic = bind("shop", name, authority.certify(name));
-        Node::builder(name).kind::<Counter>().failure_timeout(TIMEOUT).transport(Arc::new(quic))
+        Node::builder(name).kind::<Counter>(()).failure_timeout(TIMEOUT).transport(Arc::new(quic))
     };
     let a = builder("a").start().await.unwrap();
-    let counter = ChildSpec::new::<Counter>(&()).named("counter");
-    a.supervisor("default").start_child(counter).timeout(TIMEOUT).await.unwrap();
+    a.supervisor("default").ensure::<Counter>("counter", ()).timeout(TIMEOUT).await.unwrap();
     let b = builder("b").seeds([a.local_addr()]).start().await.unwrap();
     b.wait_ready().timeout(TIMEOUT).await.unwrap();
 
-    let registry = b.registry("default");
-    assert_eq!(registry.call::<Counter>("counter", &40).timeout(TIMEOUT).await.unwrap(), 40);
+    let counter = b.supervisor("default").get::<Counter>("counter");
+    assert_eq!(counter.add(40).timeout(TIMEOUT).await.unwrap(), 40);
     a.leave().timeout(TIMEOUT).await.unwrap();
-    assert_eq!(registry.call::<Counter>("counter", &2).timeout(TIMEOUT).await.unwrap(), 42);
+    assert_eq!(counter.add(2).timeout(TIMEOUT).await.unwrap(), 42);
     b.abort().await;
 }
 

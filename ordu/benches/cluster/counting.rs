@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
-use ordu::{Address, Blob, NodeId, Transport};
+use ordu::config::Transport;
+use ordu::{Address, Blob, NodeId};
 use ordu_core::transport::{Lane, SendError, TransportEvent};
 
 /// A transport that counts the bytes of the frames that it is given, without encryption and

@@ -5,13 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
+use ordu::config::Credentials;
+use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
 use ordu::{
-    Blob, CallError, CallFailure, ChildSpec, Context, Copies, Credentials, MemberStatus, Node,
-    NodeId, Process, ProcessId, Secret, StartError, State,
+    Blob, CallError, CallFailure, Context, Copies, Node, NodeId, Process, ProcessId, Secret,
+    Supervisor,
 };
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use crate::comparison::{ROUNDS, Work};
@@ -26,60 +30,39 @@ const POLL_INTERVAL: Duration = Duration::from_micros(20);
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A child that returns the sum of all numbers that it has received.
+#[derive(Default)]
 struct Sum(u64);
 
-impl Process for Sum {
-    const KIND: &'static str = "sum";
-    type Args = ();
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(0))
-    }
-
-    async fn handle(&mut self, number: u64, _: &mut Context<Self>) -> u64 {
+#[ordu::process(kind = "sum", stateless)]
+impl Sum {
+    fn add(&mut self, number: u64) -> u64 {
         self.0 += number;
         self.0
     }
 }
 
 /// A child with 1 kB of state, which each message changes.
+#[derive(Serialize, Deserialize)]
 struct Page(String);
 
-impl Process for Page {
-    const KIND: &'static str = "page";
-    type Args = ();
-    type Message = usize;
-    type Reply = ();
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self("0".repeat(1_000)))
+#[ordu::process(kind = "page")]
+impl Page {
+    fn new() -> Self {
+        Self("0".repeat(1_000))
     }
 
-    async fn handle(&mut self, number: usize, _: &mut Context<Self>) {
+    fn write(&mut self, number: usize) {
         self.0.replace_range(..10, &format!("{number:10}"));
-    }
-
-    fn state(&mut self) -> State<'_> {
-        State::new(&mut self.0)
     }
 }
 
 /// A child that discards the bytes that it receives.
+#[derive(Default)]
 struct Sink;
 
-impl Process for Sink {
-    const KIND: &'static str = "sink";
-    type Args = ();
-    type Message = Blob;
-    type Reply = ();
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, _: Blob, _: &mut Context<Self>) {}
+#[ordu::process(kind = "sink", stateless)]
+impl Sink {
+    fn discard(&self, _bytes: Blob) {}
 }
 
 /// Runs a node process until the benchmark closes its standard input.
@@ -107,7 +90,7 @@ async fn run() -> Result<(), Failure> {
     Ok(())
 }
 
-fn write_line(value: &impl serde::Serialize) -> Result<(), Failure> {
+fn write_line(value: &impl Serialize) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{}", serde_json::to_string(value)?)?;
     Ok(out.flush()?)
@@ -133,7 +116,8 @@ impl Bench {
             (None, Some([chain, key, authority])) => Some(Credentials::tls(chain, key, authority)?),
             (None, None) => None,
         };
-        let mut builder = Node::builder(setup.node).kind::<Sum>().kind::<Page>().kind::<Sink>();
+        let mut builder =
+            Node::builder(setup.node).kind::<Sum>(()).kind::<Page>(()).kind::<Sink>(());
         builder = builder.may_create_cluster(setup.seeds.is_empty());
         builder = builder.cluster("bench").seeds(setup.seeds);
         // Rebalancing would add its work to whatever another row measures.
@@ -162,7 +146,10 @@ impl Bench {
         let node = builder.start().await?;
         node.wait_ready().timeout(TIMEOUT).await?;
         let known_when_ready = node.supervisor("default").count();
-        let holder = node.spawn(|context: Context| async move { context.stopped().await }).await?;
+        let holder = node.spawn_fn(|context: Context| async move {
+            context.stopped().await;
+        });
+        let holder = holder.await?;
         Ok(Self { node, counter, faults, holder, stopped: Arc::default(), known_when_ready })
     }
 
@@ -196,24 +183,24 @@ impl Bench {
             Request::Start { count, concurrency } => {
                 let node = self.node.clone();
                 run_concurrently(count, concurrency, move |_| {
-                    let start = node.supervisor("default").start_child(ChildSpec::new::<Sum>(&()));
+                    let start = node.supervisor("default").start::<Sum>(());
                     async move { Ok(start.timeout(TIMEOUT).await.map(drop)?) }
                 })
                 .await?;
             }
             Request::StartStateful { count } => {
-                let specs = vec![ChildSpec::new::<Page>(&()).stays(); count];
-                let started = self.node.supervisor("default").start_children(specs);
-                started.timeout(TIMEOUT).await.into_iter().try_for_each(|child| child.map(drop))?;
+                let start = |_| self.node.supervisor("default").start::<Page>(()).stays();
+                try_join_all((0..count).map(start).map(|of| of.timeout(TIMEOUT).into_future()))
+                    .await?;
             }
             Request::StartMovable { count } => self.start_movable(count).await?,
             Request::Rebalance { count } => return self.rebalance(count).await,
             Request::CallStateful { count, has_copy } => {
-                let spec = ChildSpec::new::<Page>(&()).needs_node(self.node.id().clone());
-                let spec = spec.copies(has_copy.then_some(Copies::BEFORE_EACH_REPLY));
-                let page = self.node.supervisor("default").start_child(spec).await?;
+                let page = self.node.supervisor("default").start::<Page>(());
+                let page = page.copies(has_copy.then_some(Copies::BEFORE_EACH_REPLY));
+                let page = page.needs_node(self.node.id().clone()).await?;
                 run_concurrently(count, 1, move |number| {
-                    let call = page.call(&number);
+                    let call = page.write(number);
                     async move { Ok(call.await?) }
                 })
                 .await?;
@@ -222,6 +209,7 @@ impl Bench {
             Request::Incarnation => return Ok(Answer::Count(self.incarnation().await)),
             Request::Leave => self.node.leave().await?,
             Request::Measure { work, to } => return self.measure(work, &to).await,
+            Request::CallByName => return self.measure_by_name().await,
             Request::Transfer { to, count, bytes } => self.transfer(&to, count, bytes).await?,
             Request::AwaitNames { count } => {
                 let registry = self.node.registry("default");
@@ -296,13 +284,13 @@ impl Bench {
         let value = match work {
             Work::LocalCall | Work::LocalCalls | Work::RemoteCall | Work::RemoteCalls => {
                 let sum = self.sum_on(to).await?;
-                work.measure(|times| call(node.clone(), sum.clone(), times)).await
+                work.measure(|times| call(sum.clone(), times)).await
             }
             Work::RemoteSends => {
                 let sum = self.sum_on(to).await?;
-                let value = work.measure(|times| send(node.clone(), sum.clone(), times)).await;
+                let value = work.measure(|times| send(sum.clone(), times)).await;
                 let (tasks, times) = work.load();
-                let arrived = node.call::<Sum>(&sum, &0).await?;
+                let arrived = sum.add(0).await?;
                 lost = 1.0 - arrived as f64 / (ROUNDS * tasks * times) as f64;
                 value
             }
@@ -317,12 +305,11 @@ impl Bench {
     /// than a second.
     async fn call_for(&self, to: &str, duration: Duration) -> Result<Answer, Failure> {
         const INTERVAL: Duration = Duration::from_millis(5);
-        let spec = ChildSpec::new::<Sum>(&()).needs_node(NodeId::new(to)?);
-        let child = self.node.supervisor("default").ensure(format!("sum/{to}"), spec).await?;
+        let sum = self.sum_on(to).await?;
         let (mut ticks, mut calls) = (tokio::time::interval(INTERVAL), JoinSet::new());
         for _ in 0..=duration.as_millis() / INTERVAL.as_millis() {
             ticks.tick().await;
-            calls.spawn(child.call(&1).timeout(Duration::from_secs(1)).into_future());
+            calls.spawn(sum.add(1).timeout(Duration::from_secs(1)).into_future());
         }
         let results = calls.join_all().await;
         let (value, failed) = (results.len() as f64, results.iter().filter(|of| of.is_err()));
@@ -334,8 +321,7 @@ impl Bench {
         let supervisor = self.node.supervisor("default");
         supervisor.pause_moves().await?;
         run_concurrently(count, 256, move |number| {
-            let spec = ChildSpec::new::<Page>(&()).named(format!("page/{number}"));
-            let start = supervisor.start_child(spec).timeout(TIMEOUT);
+            let start = supervisor.ensure::<Page>(format!("page/{number}"), ()).timeout(TIMEOUT);
             async move { Ok(start.await.map(drop)?) }
         })
         .await
@@ -343,8 +329,7 @@ impl Bench {
 
     /// See [`Request::Rebalance`]. Makes 5,000 calls per second.
     async fn rebalance(&self, count: usize) -> Result<Answer, Failure> {
-        let (supervisor, registry) =
-            (self.node.supervisor("default"), self.node.registry("default"));
+        let supervisor = self.node.supervisor("default");
         let moves = supervisor.plan_moves().timeout(TIMEOUT).await.moves.len();
         let (mut ticks, mut calls) =
             (tokio::time::interval(Duration::from_millis(1)), JoinSet::new());
@@ -355,7 +340,7 @@ impl Bench {
             ticks.tick().await;
             for _ in 0..5 {
                 let name = format!("page/{}", calls.len() * 7_919 % count);
-                let call = registry.call::<Page>(name, &1).timeout(Duration::from_secs(1));
+                let call = supervisor.get::<Page>(name).write(1).timeout(Duration::from_secs(1));
                 calls.spawn(call.into_future());
             }
         }
@@ -368,27 +353,35 @@ impl Bench {
 
     /// Returns the counter of this node's incarnation, or 0 if the node has stopped.
     async fn incarnation(&self) -> u64 {
-        let process = self.node.spawn(|_: Context| async {}).await;
+        let process = self.node.spawn_fn(|_: Context| async {}).await;
         process.map_or(0, |process| process.member_id.incarnation().counter)
     }
 
     /// See [`Request::Transfer`].
     async fn transfer(&self, to: &str, count: usize, bytes: usize) -> Result<(), Failure> {
-        let spec = ChildSpec::new::<Sink>(&()).needs_node(NodeId::new(to)?);
-        let sink = self.node.supervisor("default").start_child(spec).await?;
+        let sink = self.node.supervisor("default").start::<Sink>(());
+        let sink = sink.needs_node(NodeId::new(to)?).await?;
         let message = Blob::from(vec![7; bytes]);
         run_concurrently(count, 16, move |_| {
-            let call = sink.call(&message);
+            let call = sink.discard(message.clone());
             async move { Ok(call.await?) }
         })
         .await
     }
 
-    /// Returns a process on the node `to`. Starts the process if it does not run yet.
-    async fn sum_on(&self, to: &str) -> Result<ProcessId, Failure> {
-        let spec = ChildSpec::new::<Sum>(&()).needs_node(NodeId::new(to)?);
-        let child = self.node.supervisor("default").ensure(format!("sum/{to}"), spec).await?;
-        Ok(child.process())
+    /// Returns a child on the node `to`. Starts the child if it does not run yet.
+    async fn sum_on(&self, to: &str) -> Result<SumHandle, Failure> {
+        let sum = self.node.supervisor("default").ensure::<Sum>(format!("sum/{to}"), ());
+        Ok(sum.needs_node(NodeId::new(to)?).await?)
+    }
+
+    /// See [`Request::CallByName`].
+    async fn measure_by_name(&self) -> Result<Answer, Failure> {
+        const NAME: &str = "sum/local";
+        let supervisor = self.node.supervisor("default");
+        supervisor.ensure::<Sum>(NAME, ()).needs_node(self.node.id().clone()).await?;
+        let micros = Work::LocalCall.measure(|times| call_by_name(supervisor.clone(), NAME, times));
+        Ok(Answer::Mean { nanos: micros.await * 1e3 })
     }
 
     /// Looks up names by prefix, and returns the mean time for each name found.
@@ -409,7 +402,7 @@ impl Bench {
             let name = format!("{prefix}{number}");
             let (node, stopped) = (node.clone(), Arc::clone(&stopped));
             async move {
-                let process = node.spawn(|context: Context| async move {
+                let process = node.spawn_fn(|context: Context| async move {
                     context.stopped().await;
                     stopped.fetch_add(1, Ordering::Relaxed);
                 });
@@ -422,18 +415,25 @@ impl Bench {
 }
 
 /// Calls a process `times` times.
-async fn call(node: Node, sum: ProcessId, times: usize) {
+async fn call(sum: SumHandle, times: usize) {
     for _ in 0..times {
-        node.call::<Sum>(&sum, &0).await.expect("the process replies");
+        sum.add(0).await.expect("the process replies");
+    }
+}
+
+/// Calls the child `name` `times` times, each time by a new handle.
+async fn call_by_name(supervisor: Supervisor, name: &str, times: usize) {
+    for _ in 0..times {
+        supervisor.get::<Sum>(name).add(0).await.expect("the process replies");
     }
 }
 
 /// Sends `times` messages to a process, and waits until it has handled those that arrive.
-async fn send(node: Node, sum: ProcessId, times: usize) {
+async fn send(sum: SumHandle, times: usize) {
     for _ in 0..times {
-        node.send::<Sum>(&sum, &1).await.expect("the nodes are connected");
+        sum.add(1).send().await.expect("the nodes are connected");
     }
-    while let Err(error) = node.call::<Sum>(&sum, &0).await {
+    while let Err(error) = sum.add(0).await {
         let is_busy = matches!(
             error,
             CallError::Failed { failure: CallFailure::Overloaded, .. } | CallError::TimedOut { .. }
@@ -446,7 +446,7 @@ async fn send(node: Node, sum: ProcessId, times: usize) {
 /// Starts `times` children, one after the other.
 async fn start_children(node: Node, times: usize) {
     for _ in 0..times {
-        let start = node.supervisor("default").start_child(ChildSpec::new::<Sum>(&()));
+        let start = node.supervisor("default").start::<Sum>(());
         start.timeout(TIMEOUT).await.expect("the cluster can run the child");
     }
 }

@@ -75,6 +75,8 @@ pub(crate) enum Request {
     Leave,
     /// Measure `work`. Messages go to a process on the node `to`.
     Measure { work: Work, to: String },
+    /// Measure [`Work::LocalCall`], but find the child by its name for each call.
+    CallByName,
     /// Make `count` calls of `bytes` bytes to a process on the node `to`, 16 of them in parallel.
     Transfer { to: String, count: usize, bytes: usize },
     /// Wait until all `children` run, none of them on the node `not_on`.

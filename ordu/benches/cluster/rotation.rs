@@ -7,10 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ordu::{
-    ChildSpec, Context, CredentialFiles, Credentials, Node, NodeBuilder, NodeId, Process,
-    StartError, Transport,
-};
+use ordu::config::{CredentialFiles, Credentials, Transport};
+use ordu::{Node, NodeBuilder, NodeId};
 use ordu_core::transport::{RejectionKind, TransportEvent};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
 use tokio::task::JoinSet;
@@ -106,19 +104,12 @@ pub(crate) async fn probe(node: &Node, credentials: Credentials) -> Option<Rejec
     None
 }
 
+#[derive(Default)]
 struct Echo;
 
-impl Process for Echo {
-    const KIND: &'static str = "echo";
-    type Args = ();
-    type Message = u32;
-    type Reply = u32;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, number: u32, _: &mut Context<Self>) -> u32 {
+#[ordu::process(kind = "echo", stateless)]
+impl Echo {
+    fn echo(&self, number: u32) -> u32 {
         number
     }
 }
@@ -141,10 +132,9 @@ pub(crate) async fn rotate(all: &Generations, folder: &Path, rate: u32, pause: D
     let builder = |name| watching(name, &all.write(folder, name, &[OLD])).failure_timeout(TIMEOUT);
     let a = start(builder("a")).await;
     let b = start(builder("b").seeds([a.local_addr()]).may_create_cluster(false)).await;
-    let spec = ChildSpec::new::<Echo>(&()).needs_node(b.id().clone());
-    let echo = a.supervisor("default").start_child(spec).timeout(TIMEOUT).await;
-    let echo = echo.expect("the child starts");
-    echo.call(&0).timeout(TIMEOUT).await.expect("the nodes are connected");
+    let echo = a.supervisor("default").start::<Echo>(()).needs_node(b.id().clone());
+    let echo = echo.timeout(TIMEOUT).await.expect("the child starts");
+    echo.echo(0).timeout(TIMEOUT).await.expect("the nodes are connected");
 
     let (mut replies, mut calls, began) = (JoinSet::new(), 0, Instant::now());
     let call_forever = async {
@@ -152,7 +142,7 @@ pub(crate) async fn rotate(all: &Generations, folder: &Path, rate: u32, pause: D
         loop {
             ticks.tick().await;
             calls += 1;
-            let (call, number) = (echo.call(&calls).fail_fast().timeout(TIMEOUT), calls);
+            let (call, number) = (echo.echo(calls).fail_fast().timeout(TIMEOUT), calls);
             replies.spawn(async move { call.await.is_ok_and(|reply| reply == number) });
         }
     };
@@ -164,9 +154,12 @@ pub(crate) async fn rotate(all: &Generations, folder: &Path, rate: u32, pause: D
     let failed = replies.join_all().await.into_iter().filter(|is_ok| !is_ok).count();
 
     // The sessions from before the rotation are still open. Their successors are up to date.
-    assert!(a.end_outdated_sessions().contains(b.id()), "the old sessions have continued");
-    until("a new session", async || echo.call(&0).await.is_ok()).await;
-    assert!(!a.end_outdated_sessions().contains(b.id()), "new sessions use the new credentials");
+    assert!(a.admin().end_outdated_sessions().contains(b.id()), "the old sessions have continued");
+    until("a new session", async || echo.echo(0).await.is_ok()).await;
+    assert!(
+        !a.admin().end_outdated_sessions().contains(b.id()),
+        "new sessions use the new credentials"
+    );
     for node in [a, b] {
         node.abort().await;
     }
@@ -175,7 +168,7 @@ pub(crate) async fn rotate(all: &Generations, folder: &Path, rate: u32, pause: D
 }
 
 async fn start(builder: NodeBuilder) -> Node {
-    let node = builder.kind::<Echo>().start().await.expect("the node starts");
+    let node = builder.kind::<Echo>(()).start().await.expect("the node starts");
     node.wait_ready().timeout(TIMEOUT).await.expect("the node joins");
     node
 }

@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ordu::config::FlightRecorder;
+use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{
-    ChildSpec, Context, Copies, FlightRecorder, MemberStatus, Node, NodeId, Process, StartError,
-    State,
-};
+use ordu::{Context, Copies, Node, NodeId};
 use ordu_console::Console;
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Secret, Tcp, TokioNet};
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, Stdin, Stdout};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -23,8 +23,8 @@ use crate::Failure;
 use crate::protocol::{Answer, Called, Line, Member, Members, Request, RequestLine, Setup};
 
 const CLUSTER: &str = "tour";
-/// The name of the supervisor and the registry that contain the children.
-const SCOPE: &str = "default";
+/// The name of the supervisor of the children.
+const SUPERVISOR: &str = "default";
 /// The maximum number of concurrent calls or starts.
 const MAX_CONCURRENT: usize = 32;
 /// The timeout of a call, and the delay before the next attempt.
@@ -39,65 +39,75 @@ const RECORDED_BYTES: usize = 96 << 20;
 type CallId = (String, u64);
 
 /// A child, which counts its calls.
+#[derive(Serialize, Deserialize)]
 struct Child {
+    /// The index of the child's name.
+    place: u32,
     /// A set counts a repeated call once, and its merge does not count the common part twice.
     calls: BTreeSet<CallId>,
-    _instance: Instance,
+    #[serde(skip)]
+    instance: Option<Instance>,
 }
 
-impl Process for Child {
-    const KIND: &'static str = "tour/child";
-    const COPIES: Option<Copies> = Some(Copies::BEFORE_EACH_REPLY);
-    type Args = u32;
-    /// With `None`, the child only reports its count.
-    type Message = Option<CallId>;
-    type Reply = Called;
-
-    async fn start(place: u32, _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self { calls: BTreeSet::new(), _instance: Instance::new(place) })
+#[ordu::process(kind = "tour/child", env = Instances, copies = Copies::BEFORE_EACH_REPLY)]
+impl Child {
+    fn new(place: u32) -> Self {
+        Self { place, calls: BTreeSet::new(), instance: None }
     }
 
-    async fn handle(&mut self, call: Option<CallId>, context: &mut Context<Self>) -> Called {
+    #[ordu(start)]
+    fn start(&mut self, cx: &mut Context<Self>) {
+        self.instance = Some(cx.env().add(self.place));
+    }
+
+    /// Counts `call`. With `None`, the child only reports its count.
+    fn count(&mut self, call: Option<CallId>, cx: &mut Context<Self>) -> Called {
         self.calls.extend(call);
-        Called { process: context.process_id().to_string(), calls: self.calls.len() as u64 }
+        Called { process: cx.process_id().to_string(), calls: self.calls.len() as u64 }
     }
 
     /// Adds the calls that the other side of a network partition has counted.
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.calls, |calls, other| calls.extend(other))
+    #[ordu(merge)]
+    fn merge(&mut self, other: Self) {
+        self.calls.extend(other.calls);
     }
 
     /// Shows the counter in the console.
+    #[ordu(inspect)]
     fn inspect(&self) -> Option<String> {
         Some(serde_json::json!({ "calls": self.calls.len() }).to_string())
     }
 }
 
-/// The number of instances of each child in this process, as counted by constructors and
+/// The number of instances of each child in this process, as counted by start hooks and
 /// destructors. This detects duplicates independently of the cluster's own reports.
-static INSTANCES: Mutex<BTreeMap<u32, usize>> = Mutex::new(BTreeMap::new());
+#[derive(Clone, Default)]
+struct Instances(Arc<Mutex<BTreeMap<u32, usize>>>);
 
-fn instances() -> MutexGuard<'static, BTreeMap<u32, usize>> {
-    INSTANCES.lock().expect("the lock is not poisoned")
+impl Instances {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
+        self.0.lock().expect("the lock is not poisoned")
+    }
+
+    fn add(&self, place: u32) -> Instance {
+        *self.lock().entry(place).or_default() += 1;
+        Instance { place, instances: self.clone() }
+    }
 }
 
-/// Counts a child in [`INSTANCES`] until it is dropped.
-struct Instance(u32);
-
-impl Instance {
-    fn new(place: u32) -> Self {
-        *instances().entry(place).or_default() += 1;
-        Self(place)
-    }
+/// Counts a child in [`Instances`] until it is dropped.
+struct Instance {
+    place: u32,
+    instances: Instances,
 }
 
 impl Drop for Instance {
     fn drop(&mut self) {
-        let mut instances = instances();
-        let count = instances.get_mut(&self.0).expect("the constructor counted the child");
+        let mut instances = self.instances.lock();
+        let count = instances.get_mut(&self.place).expect("the start hook counted the child");
         *count -= 1;
         if *count == 0 {
-            instances.remove(&self.0);
+            instances.remove(&self.place);
         }
     }
 }
@@ -133,10 +143,11 @@ async fn run() -> Result<(), Failure> {
     let out = Arc::new(tokio::sync::Mutex::new(tokio::io::stdout()));
     let first = lines.next_line().await?.ok_or("the tour sent no setup")?;
     let setup: Setup = serde_json::from_str(&first)?;
-    let (node, cut) = start(&setup).await?;
+    let instances = Instances::default();
+    let (node, cut) = start(&setup, instances.clone()).await?;
     send_line(&out, &Line::Ready { address: node.local_addr().to_string() }).await?;
 
-    let service = Arc::new(NodeService { node, cut, names: setup.names });
+    let service = Arc::new(NodeService { node, cut, instances, names: setup.names });
     tokio::spawn(report_members(Arc::clone(&service), Arc::clone(&out)));
     answer_all(&mut lines, &service, &out).await
 }
@@ -144,7 +155,7 @@ async fn run() -> Result<(), Failure> {
 /// Starts the node with a transport that can simulate a network partition.
 ///
 /// Other programs need no such transport. They use `.secret(..).listen(..)` instead.
-async fn start(setup: &Setup) -> Result<(Node, FaultControl), Failure> {
+async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultControl), Failure> {
     let net = Arc::new(TokioNet::new(tokio::runtime::Handle::current()));
     let id = NodeId::new(setup.node.as_str())?;
     let mut config = Config::new(CLUSTER, id, (Ipv4Addr::LOCALHOST, setup.port).into());
@@ -154,7 +165,7 @@ async fn start(setup: &Setup) -> Result<(Node, FaultControl), Failure> {
 
     let mut builder = Node::builder(&setup.node)
         .cluster(CLUSTER)
-        .kind::<Child>()
+        .kind::<Child>(instances)
         .rebalance(Rebalance::Active { stable_for: Duration::from_secs(1) })
         .seeds(setup.seeds.clone())
         .transport(Arc::new(transport))
@@ -171,6 +182,7 @@ async fn start(setup: &Setup) -> Result<(Node, FaultControl), Failure> {
 struct NodeService {
     node: Node,
     cut: FaultControl,
+    instances: Instances,
     names: Vec<String>,
 }
 
@@ -202,7 +214,7 @@ impl NodeService {
             }
             Request::Running => {
                 let each = |(&place, &count)| std::iter::repeat_n(place as usize, count);
-                return Ok(Answer::Running(instances().iter().flat_map(each).collect()));
+                return Ok(Answer::Running(self.instances.lock().iter().flat_map(each).collect()));
             }
             Request::WaitUntilConverged { within_ms } => {
                 self.node.wait_converged().timeout(Duration::from_millis(within_ms)).await?;
@@ -220,7 +232,8 @@ impl NodeService {
                 return Ok(Answer::Location(server.url()));
             }
             Request::Dump => {
-                return Ok(Answer::Location(self.node.dump_flight().await?.display().to_string()));
+                let path = self.node.admin().dump_flight().await?;
+                return Ok(Answer::Location(path.display().to_string()));
             }
         }
         Ok(Answer::Done)
@@ -239,8 +252,8 @@ impl NodeService {
                         return Ok::<_, Failure>(());
                     }
                     let name = service.names[place].as_str();
-                    let spec = ChildSpec::new::<Child>(&(place as u32)).named(name);
-                    let started = service.node.supervisor(SCOPE).start_child(spec).await;
+                    let supervisor = service.node.supervisor(SUPERVISOR);
+                    let started = supervisor.ensure::<Child>(name, place as u32).await;
                     started.map_err(|error| format!("{name}: {error}"))?;
                 }
             });
@@ -284,10 +297,10 @@ impl NodeService {
 
     /// Calls the child `name` until it answers, on any node.
     async fn call_until_answered(&self, name: &str, round: Option<u64>) -> Called {
-        let message = round.map(|round| (self.node.id().to_string(), round));
+        let child = self.node.supervisor(SUPERVISOR).get::<Child>(name);
+        let call = round.map(|round| (self.node.id().to_string(), round));
         loop {
-            let call = self.node.registry(SCOPE).call::<Child>(name, &message);
-            match call.timeout(CALL_TIMEOUT).await {
+            match child.count(call.clone()).timeout(CALL_TIMEOUT).await {
                 Ok(called) => return called,
                 // Retry after any error. Either a failover restores the child, or the deadline
                 // passes.

@@ -44,8 +44,8 @@ pub enum StartNodeError {
         /// Why the store cannot be opened.
         source: StoreError,
     },
-    /// [`OnLeaseExpiry::Abort`](crate::OnLeaseExpiry::Abort) is set for a supervisor that is not
-    /// exclusive, and therefore has no leases. Make the supervisor exclusive.
+    /// [`OnLeaseExpiry::Abort`](crate::config::OnLeaseExpiry::Abort) is set for a supervisor that
+    /// is not exclusive, and therefore has no leases. Make the supervisor exclusive.
     #[error("supervisor {supervisor:?} is not exclusive, so it has no leases that can expire")]
     NotExclusive {
         /// The supervisor.

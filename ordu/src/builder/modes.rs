@@ -50,13 +50,12 @@ impl NodeBuilder {
     /// # Example
     ///
     /// ```
-    /// use ordu::{ChildSpec, Node, SupervisorConfig};
+    /// use ordu::{Node, SupervisorConfig};
     ///
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = Node::builder("a").voters(["a", "b", "c"]);
     /// let node = node.supervisor(SupervisorConfig::exclusive("payments")).start().await?;
-    /// let ledger = ChildSpec::of_kind("ledger", &());
-    /// node.supervisor("payments").start_child(ledger).once("ledger").await?;
+    /// node.supervisor("payments").ensure_fn("main", "ledger", ()).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -67,9 +66,9 @@ impl NodeBuilder {
     }
 
     /// Sets the store for the decisions that this node makes as a voter. A voter needs a store to
-    /// take part in changes of the voters ([`Node::add_voter`](crate::Node::add_voter)), so
-    /// configure a store on every node that is a voter or can become one. If the store contains a
-    /// later voter set than the configuration, the node uses the stored set.
+    /// take part in changes of the voters ([`Admin::add_voter`](crate::admin::Admin::add_voter)),
+    /// so configure a store on every node that is a voter or can become one. If the store contains
+    /// a later voter set than the configuration, the node uses the stored set.
     ///
     /// A voter without a store can still grant leases.
     pub fn voter_store(mut self, store: impl RecordStore) -> Self {
@@ -128,21 +127,15 @@ impl SupervisorConfig {
     /// [`Context::fencing_token`](crate::Context::fencing_token) for how a child protects its
     /// writes.
     ///
-    /// A lease covers a child, not its name. If all nodes start the same child, use
-    /// [`once`](crate::StartChild::once), so that the cluster never runs two. With
-    /// [`ensure`](crate::Supervisor::ensure), two nodes that see different members can each start a
-    /// child, and both children run until they are merged.
-    ///
     /// # Example
     ///
     /// ```
-    /// use ordu::{ChildSpec, Node, SupervisorConfig};
+    /// use ordu::{Node, SupervisorConfig};
     ///
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = Node::builder("a").voters(["a", "b", "c"]);
     /// let node = node.supervisor(SupervisorConfig::exclusive("payments")).start().await?;
-    /// let ledger = ChildSpec::of_kind("ledger", &());
-    /// node.supervisor("payments").start_child(ledger).once("ledger").await?;
+    /// node.supervisor("payments").ensure_fn("main", "ledger", ()).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -161,14 +154,14 @@ impl SupervisorConfig {
     /// # Example
     ///
     /// ```
-    /// use ordu::{ChildSpec, Node, Quorum, StartChildError, SupervisorConfig};
+    /// use ordu::config::Quorum;
+    /// use ordu::{Node, StartChildError, SupervisorConfig};
     ///
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let carts = SupervisorConfig::stopping("carts", Quorum::Uniform);
     /// let node = Node::builder("a").supervisor(carts).start().await?;
-    /// let cart = ChildSpec::of_kind("cart", &());
-    /// match node.supervisor("carts").start_child(cart).await {
-    ///     Ok(cart) => println!("{} runs", cart.id()),
+    /// match node.supervisor("carts").start_fn("cart", ()).await {
+    ///     Ok(cart) => println!("{cart:?} runs"),
     ///     Err(StartChildError::NoQuorum { up, of, .. }) => println!("{up} of {of} are up"),
     ///     Err(other) => return Err(other.into()),
     /// }

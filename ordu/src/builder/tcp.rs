@@ -51,8 +51,8 @@ impl NodeBuilder {
     }
 
     /// Sets the secrets or the certificate of the node, in place of earlier credentials or files.
-    /// [`Node::set_credentials`] replaces them later. A [custom transport](Self::transport) does
-    /// not use this setting.
+    /// [`Admin::set_credentials`](crate::admin::Admin::set_credentials) replaces them later. A
+    /// [custom transport](Self::transport) does not use this setting.
     pub fn credentials(mut self, credentials: impl Into<Credentials>) -> Self {
         (self.tcp.credentials, self.credential_files) = (Some(credentials.into()), None);
         self

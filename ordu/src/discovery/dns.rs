@@ -19,7 +19,8 @@ use crate::discovery::{DiscoverError, Discovery};
 /// cache. Requires tokio.
 ///
 /// ```no_run
-/// use ordu::{DnsSeeds, Node};
+/// use ordu::config::DnsSeeds;
+/// use ordu::Node;
 ///
 /// let service = DnsSeeds::new("shop.default.svc.cluster.local", 4000);
 /// let node = Node::builder("a").discover(service);

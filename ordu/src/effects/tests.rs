@@ -14,23 +14,29 @@ use std::task::Poll;
 
 use futures_util::FutureExt as _;
 use ordu_core::transport::Lane;
-use ordu_core::wire::{decode, decode_frame, encode};
+use ordu_core::wire::{self, decode_frame};
 use ordu_core::{CallFailure, ClaimKey};
 use ordu_core::{Command, Incarnation, Name, NameConflict, RequestError, Scope};
 
 use super::*;
-use crate::context::Context;
 use crate::current::Waiting;
+use crate::encoding::decode;
 use crate::kind::Kind;
-use crate::node::instance::Incoming;
-use crate::node::instance::delivery::{Delivery, Rejected, ReplyCell};
+use crate::message::Message;
+use crate::node::instance::delivery::{Delivery, LocalAnswer, Rejected, ReplyCell};
 use crate::node::mail::Mail;
-use crate::process::{Process, StartError};
-use crate::runner::{ProcessFn, function_code, process_code};
-use crate::testing::{TestNode, TestTransport, TransportCall, start, test_node};
-use crate::typed_message::{Answer, Message};
+use crate::process::context::Context;
+use crate::process::handle::Handle;
+use crate::process::method::{Handler, Later, Method};
+use crate::process::runner::{ProcessFn, function_code, process_code};
+use crate::process::state::State;
+use crate::process::{Process, StartError, kind_of};
+use crate::testing::{
+    TestNode, TestTransport, TransportCall, message, number_in, start, test_node,
+};
 
 /// A process that executes the commands in its messages.
+#[derive(serde::Serialize, serde::Deserialize)]
 struct Puppet {
     total: u64,
 }
@@ -43,6 +49,8 @@ enum Do {
     Stop,
     Fail,
     SpawnPanic,
+    LoseLease,
+    Postpone,
 }
 
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -55,39 +63,69 @@ enum StartBehavior {
 
 impl Process for Puppet {
     const KIND: &'static str = "puppet";
+    const STATE: Option<State<Self>> =
+        Some(State::<Self>::new().with_merge(|own, other| own.total += other.total));
+    const METHODS: &'static [Handler<Self>] = &[Handler::of::<Do>()];
+    type Env = ();
     type Args = StartBehavior;
-    type Message = Do;
-    type Reply = u64;
+    type Handle = Handle<Self>;
 
-    async fn start(how: StartBehavior, _: &mut Context<Self>) -> Result<Self, StartError> {
-        match how {
-            StartBehavior::Succeeds => (),
-            StartBehavior::Fails => return Err("seven".parse::<u8>().unwrap_err().into()),
-            StartBehavior::Hangs => pending().await,
-            StartBehavior::Panics => panic!("no legs"),
-        }
+    async fn create(_: StartBehavior, _: &mut Context<Self>) -> Result<Self, StartError> {
         Ok(Self { total: 0 })
     }
 
-    async fn handle(&mut self, message: Do, context: &mut Context<Self>) -> u64 {
-        match message {
-            Do::Add(more) => self.total += more,
-            Do::Panic => panic!("cut string"),
-            Do::Hang => pending().await,
-            Do::Stop => context.stop(),
-            Do::Fail => context.fail("bored"),
-            Do::SpawnPanic => context.spawn(async { panic!("task") }),
+    /// Follows the arguments even if the puppet has received a state.
+    async fn start(&mut self, cx: &mut Context<Self>) -> Result<(), StartError> {
+        match decode(&instance_of(cx).args())? {
+            StartBehavior::Succeeds => Ok(()),
+            StartBehavior::Fails => Err("seven".parse::<u8>().unwrap_err().into()),
+            StartBehavior::Hangs => pending().await,
+            StartBehavior::Panics => panic!("no legs"),
         }
-        self.total
     }
 
     async fn stop(&mut self, _: StopReason, _: &mut Context<Self>) {
         assert!(self.total != 13, "unlucky");
+        if self.total == 99 {
+            pending::<()>().await;
+        }
     }
+}
 
-    fn state(&mut self) -> crate::State<'_> {
-        crate::State::with_merge(&mut self.total, |total, other| *total += other)
+impl Method<Puppet> for Do {
+    const NAME: &'static str = "do";
+    type Reply = u64;
+
+    async fn run(self, puppet: &mut Puppet, cx: &mut Context<Puppet>) -> Later<u64> {
+        match self {
+            Self::Add(more) => puppet.total += more,
+            Self::Panic => panic!("cut string"),
+            Self::Hang => pending().await,
+            Self::Stop => cx.stop(),
+            Self::Fail => cx.fail("bored"),
+            Self::SpawnPanic => cx.spawn(async { panic!("task") }),
+            Self::LoseLease => instance_of(cx).stop(StopReason::LeaseExpired, Time::ZERO),
+            Self::Postpone => return Later::new(pending()),
+        }
+        Later::now(puppet.total)
     }
+}
+
+fn instance_of(cx: &Context<Puppet>) -> Arc<Instance> {
+    cx.node().shared.processes.get(cx.process_id().number).unwrap()
+}
+
+fn encode(value: &impl serde::Serialize) -> Vec<u8> {
+    crate::encoding::encode(value).unwrap()
+}
+
+fn to_puppet(command: &impl serde::Serialize) -> Message {
+    message(Puppet::KIND, Do::NAME, command)
+}
+
+/// Returns a message for a method of `P` that has no parameters.
+fn without_arguments<P: Process>(method: &str) -> Message {
+    message(P::KIND, method, &BTreeMap::<String, u8>::new())
 }
 
 /// The [`Effects`] of a node without a state machine. The test reads the mails to the node.
@@ -95,29 +133,31 @@ struct Harness {
     effects: Effects,
     test_node: TestNode,
     transport: Arc<TestTransport>,
-    /// The kind of the last started process.
-    kind: String,
     /// The open calls, in order.
-    calls: Vec<(u64, oneshot::Receiver<Answer>)>,
+    calls: Vec<(u64, oneshot::Receiver<LocalAnswer>)>,
 }
 
 impl Harness {
     fn new() -> Self {
-        Self::with(Puppet::KIND, process_code::<Puppet>(), 2)
+        Self::of::<Puppet>((), 2)
     }
 
-    /// Returns the effects of a node that runs puppets, and processes with this `code`.
-    fn with(kind: &str, code: Arc<ProcessFn>, messages_max: usize) -> Self {
-        let kinds = [(Puppet::KIND, process_code::<Puppet>()), (kind, code)];
-        let kinds =
-            kinds.map(|(name, code)| (name.to_owned(), (Kind::new(name, Vec::new()), code)));
-        let kinds = BTreeMap::from(kinds);
+    fn of<P: Process>(env: P::Env, messages_max: usize) -> Self {
+        Self::with(kind_of::<P>(env), process_code::<P>(), messages_max)
+    }
+
+    fn of_function(kind: &str, code: Arc<ProcessFn>) -> Self {
+        Self::with(Kind::function(kind), code, 1)
+    }
+
+    /// Returns the effects of a node that runs processes with this `code`.
+    fn with(kind: Arc<Kind>, code: Arc<ProcessFn>, messages_max: usize) -> Self {
+        let kinds = BTreeMap::from([(kind.name().to_owned(), (kind, code))]);
         let (transport, _speak) = TestTransport::new();
         let test_node = test_node(messages_max);
         test_node.node.shared.lifecycle.set(Phase::Ready { is_alone: false });
         let effects = Effects::new(test_node.node.clone(), transport.clone(), kinds, None, None);
-        let (kind, calls) = (String::new(), Vec::new());
-        let mut harness = Self { effects, test_node, transport, kind, calls };
+        let mut harness = Self { effects, test_node, transport, calls: Vec::new() };
         let member_id =
             MemberId::new(NodeId::new("a").unwrap(), Incarnation { counter: 1, nonce: 2 });
         harness.handle_output(Output::Event(Event::Joined { member_id }));
@@ -125,9 +165,6 @@ impl Harness {
     }
 
     fn handle_output(&mut self, output: Output) {
-        if let Output::Start(start) = &output {
-            self.kind.clone_from(&start.kind);
-        }
         let now = self.test_node.node.shared.runtime.now();
         self.effects.carry_out(now, output);
     }
@@ -144,15 +181,14 @@ impl Harness {
     }
 
     fn call(&mut self, call: u64, message: Do) {
-        self.call_with(call, &message);
+        self.call_with(call, to_puppet(&message));
     }
 
-    /// Calls process 1. The message is addressed to the kind of the last started process.
-    fn call_with(&mut self, call: u64, message: &impl serde::Serialize) {
+    /// Calls process 1.
+    fn call_with(&mut self, call: u64, message: Message) {
         let (reply, answered) = ReplyCell::local(Waiting::default());
         self.calls.push((call, answered));
-        let payload = Message::Own(encode(&(&self.kind, message)));
-        self.test_node.node.receive(1, Delivery::new(payload, Some(reply)));
+        self.test_node.node.receive(1, Delivery::new(message, Some(reply)));
     }
 
     fn deliver(&self, number: u64, delivery: Delivery) -> Result<bool, Rejected> {
@@ -190,7 +226,7 @@ impl Harness {
         })
         .await;
         let (call, _) = self.calls.remove(position);
-        (call, answer.map(|reply| decode(&reply).unwrap()))
+        (call, number_in(answer))
     }
 
     async fn advance(&self, duration: Duration) {
@@ -218,11 +254,11 @@ fn describe(mail: &Mail) -> String {
 }
 
 fn state(total: u64) -> Option<Blob> {
-    state_of(Puppet::KIND, &total)
+    state_of(Puppet::KIND, &Puppet { total })
 }
 
 fn state_of(kind: &str, value: &impl serde::Serialize) -> Option<Blob> {
-    Some(Kind::new(kind, Vec::new()).pack(encode(value).into()))
+    Some(wire::encode(&(vec![(1_u32, Blob::from(encode(value)))], kind)).into())
 }
 
 fn exited(failure: &str) -> ProcessEvent {
@@ -253,17 +289,25 @@ async fn process_answers_calls_and_hands_over_state() {
 #[tokio::test(start_paused = true)]
 async fn start_failure_is_reported_once() {
     let (bad, panicking) = (encode(&StartBehavior::Fails), encode(&StartBehavior::Panics));
-    let wrong = vec![200, 200, 200];
-    for (args, reason) in [
-        (bad, "invalid digit found in string"),
-        (panicking, "it panicked: no legs"),
-        (wrong, "its arguments are of another type than expected"),
-    ] {
+    for (args, reason) in
+        [(bad, "invalid digit found in string"), (panicking, "it panicked: no legs")]
+    {
         let mut harness = Harness::new();
         harness.start_kind("puppet", args, None);
         assert_eq!(harness.process().await, start_failed(reason));
         harness.assert_silent().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn arguments_of_another_type_fail_the_start() {
+    let mut harness = Harness::new();
+    harness.start_kind("puppet", encode(&"seven"), None);
+    let ProcessEvent::StartFailed { reason } = harness.process().await else {
+        panic!("it started")
+    };
+    assert!(reason.starts_with("cannot decode the arguments of child"), "{reason}");
+    harness.assert_silent().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -413,7 +457,7 @@ async fn unsupervised_process_runs_once_it_has_an_id() {
     let ran = Arc::new(Mutex::new(None));
     let seen = Arc::clone(&ran);
     let spawned = tokio::spawn(
-        node.spawn(async move |context: Context| {
+        node.spawn_fn(async move |context: Context| {
             *seen.lock().unwrap() = Some(context.process_id().clone());
             Err::<(), _>("out of steam")
         })
@@ -438,7 +482,7 @@ async fn destructor_panic_of_unstarted_process_is_contained() {
     let mut harness = Harness::new();
     let (node, thrown) = (harness.test_node.node.clone(), panics::PanickingPayload);
     let process = async move |_: Context| drop(thrown);
-    let spawned = tokio::spawn(node.spawn(process).into_future());
+    let spawned = tokio::spawn(node.spawn_fn(process).into_future());
     let Mail::Request { code, answer, .. } = harness.mail().await else {
         panic!("expected a spawn request")
     };
@@ -472,7 +516,7 @@ async fn envelopes_are_encoded_and_sent_unchanged() {
         incarnation: Incarnation { counter: 3, nonce: 4 },
         heartbeat: 5,
         to: None,
-        message: ordu_core::wire::message::Message::Join,
+        message: wire::message::Message::Join,
     };
     let peers = ["b", "c"].map(|id| NodeId::new(id).unwrap());
     for to in peers.clone() {
@@ -514,7 +558,7 @@ async fn processes_are_dropped_with_their_node() {
             pending::<()>().await;
         }
     });
-    let mut harness = Harness::with("stone", code, 1);
+    let mut harness = Harness::of_function("stone", code);
     harness.start_kind("stone", Vec::new(), None);
     assert_eq!(harness.process().await, ProcessEvent::Started);
 

@@ -35,7 +35,7 @@ struct Worker {
     expired: mpsc::UnboundedSender<Time>,
 }
 
-impl Handler<Job> for Worker {
+impl MailHandler<Job> for Worker {
     fn handle(&mut self, job: Job) {
         self.jobs += 1;
         job(self);

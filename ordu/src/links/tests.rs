@@ -3,10 +3,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use ordu_core::ProcessEvent;
+use ordu_core::limits::PAYLOAD_BYTES_MAX;
 
 use super::*;
 use crate::node::instance::{Incoming, Instance};
-use crate::testing::{TestNode, TestTransport, TransportCall, process, start, test_node_with};
+use crate::testing::{
+    TestNode, TestTransport, TransportCall, kind, message, process, start, test_node_with,
+};
 
 /// A node without a state machine, which has a session with another one.
 struct Side {
@@ -38,8 +41,13 @@ impl Side {
 
     fn call(&self) -> Sent<Open<Answer>> {
         let info = CallInfo { remaining: Duration::from_secs(5), ..CallInfo::default() };
-        // The message is for a kind with an empty name.
-        self.links().get(&peer()).unwrap().call(&process(1), &info, AnswerWhen::Handled, b"\0m")
+        let message = message("puppet", "m", &5);
+        self.links().get(&peer()).unwrap().call(
+            &process(1),
+            &info,
+            AnswerWhen::Handled,
+            message.bytes(),
+        )
     }
 
     fn monitor(&self) -> Sent<Open<EndReason>> {
@@ -49,7 +57,7 @@ impl Side {
     /// Starts process 1.
     async fn start(&self) -> Arc<Instance> {
         let node = self.test_node.node.clone();
-        let instance = Instance::new(node, process(1), Arc::default(), Some(start()));
+        let instance = Instance::new(node, process(1), kind(), Some(start()));
         self.test_node.node.shared.processes.insert(&instance);
         instance.report_started().await;
         instance
@@ -77,12 +85,26 @@ async fn peer_answers_a_call_once() {
     let (mut first, mut second) = (a.call().unwrap().unwrap(), a.call().unwrap().unwrap());
     a.flush(&b);
     let Ok(Incoming::Message(request)) = instance.next().await else { panic!("no message") };
-    assert_eq!(request.payload(), b"m");
-    request.reply(&7_u8).await;
+    assert_eq!(request.message.bytes(), message("puppet", "m", &5).bytes());
+    request.reply.unwrap().reply(Box::new(7_u8));
     b.flush(&a);
     assert_eq!(result(&mut first).unwrap().to_vec(), [7]);
     // The mailbox holds only one message.
     assert_eq!(result(&mut second).unwrap_err(), CallFailure::Overloaded);
+}
+
+#[tokio::test]
+async fn oversized_reply_is_reported_with_its_size() {
+    let (a, b) = (Side::new(), Side::new());
+    let instance = b.start().await;
+    let mut call = a.call().unwrap().unwrap();
+    a.flush(&b);
+    let Ok(Incoming::Message(request)) = instance.next().await else { panic!("no message") };
+    request.reply.unwrap().reply(Box::new("x".repeat(PAYLOAD_BYTES_MAX)));
+    b.flush(&a);
+    // The size includes the length prefix.
+    let bytes = PAYLOAD_BYTES_MAX + 5;
+    assert_eq!(result(&mut call).unwrap_err(), CallFailure::ReplyTooLarge { bytes });
 }
 
 #[tokio::test]

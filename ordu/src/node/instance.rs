@@ -1,7 +1,6 @@
 //! One run of a process, with its inbox.
 
 pub(crate) mod delivery;
-mod incoming;
 pub(crate) mod inspection;
 mod lease_guard;
 pub(crate) mod luggage;
@@ -15,11 +14,13 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use ordu_core::CallFailure;
+use ordu_core::Name;
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Blob, ChildId, Input, ProcessEvent, ProcessId, Scope, Start, StopReason, Time};
 use tokio::sync::Notify;
 
+use crate::encoding::EncodingError;
 use crate::kind::Kind;
 use crate::locks::{lock, wait_for};
 use crate::node::Node;
@@ -28,10 +29,18 @@ use crate::node::instance::lease_guard::Expiry;
 use crate::node::instance::luggage::Luggage;
 use crate::node::instance::watchers::Watcher;
 use crate::node::mail::Mail;
-use crate::state::{SavedState, State};
-use crate::typed_message::message_offset;
+use crate::panics::catch;
 
-pub use crate::node::instance::incoming::{Incoming, Request};
+/// What a process takes from its inbox.
+#[derive(Debug)]
+pub(crate) enum Incoming {
+    Message(Delivery),
+    /// An inspection that asks for the state.
+    Question(Delivery),
+    /// The state of the loser of a conflict, or a state that has arrived after the start.
+    Merge(Blob),
+    Stop(StopReason),
+}
 
 /// One run of a process. Senders and the node add messages and instructions to the inbox without
 /// waiting, and the process takes them from the inbox.
@@ -48,6 +57,10 @@ pub(crate) struct Instance {
     /// Whether the process may have a deadline or a lease. Changes only while `state` is locked. If
     /// not set, the lease guard does not lock the state for each poll.
     is_limited: AtomicBool,
+    /// Whether the process was told to stop, or has ended. Handles then look for its successor.
+    is_stopping: AtomicBool,
+    /// The name of the child.
+    name: Option<Name>,
     /// How many items the process has taken since the inbox was last empty.
     streak: AtomicU32,
     /// Read-locked during each poll while `is_limited` is set, so that another thread can detect a
@@ -79,7 +92,7 @@ struct InstanceState {
     /// The state that the process hands over when it is stopped. Before the process has started,
     /// this is the state that it received from an earlier process.
     saved_state: Option<Blob>,
-    /// Whether the process has declared a state, or has asked for that of an earlier process.
+    /// Whether the process has a state.
     has_state: bool,
     /// What an earlier process has passed on. This process takes the state, and receives the
     /// messages once it has started.
@@ -89,6 +102,8 @@ struct InstanceState {
     /// States of losers of conflicts, which this process has not merged yet.
     loser_states: VecDeque<Blob>,
     messages: VecDeque<Delivery>,
+    /// Whether the full mailbox of a subscriber has dropped its oldest message.
+    has_overflowed: bool,
     /// Inspections that wait for the state; `None` if the process does not answer them.
     questions: Option<VecDeque<Delivery>>,
     /// The task that waits for the next message or instruction.
@@ -145,7 +160,10 @@ impl Instance {
             state.luggage = start.state.take().map(Luggage::decode).unwrap_or_default();
         }
         let is_limited = AtomicBool::new(start.is_some());
+        let child = start.as_ref().and_then(|of| node.shared.view.child(of.scope, of.child));
         Arc::new(Self {
+            name: child.and_then(|child| child.name),
+            is_stopping: AtomicBool::new(false),
             node,
             process,
             start,
@@ -162,6 +180,32 @@ impl Instance {
 
     pub(crate) fn child(&self) -> Option<(Scope, ChildId)> {
         self.start.as_ref().map(|start| (start.scope, start.child))
+    }
+
+    pub(crate) fn name(&self) -> Option<&Name> {
+        self.name.as_ref()
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn describe_child(kind: &str, id: ChildId, name: Option<&Name>) -> String {
+        format!("child {} of kind {kind:?}", name.map_or_else(|| id.to_string(), Name::to_string))
+    }
+
+    /// Shows in the node's health that the process cannot decode `what`. Returns that text.
+    pub(crate) fn report_undecodable(&self, what: &str, error: &EncodingError) -> String {
+        let owner = match self.child() {
+            Some((_, id)) => Self::describe_child(self.kind.name(), id, self.name()),
+            None => format!("process {} of kind {:?}", self.process, self.kind.name()),
+        };
+        self.node.record_undecodable(format!("{what} of {owner}: {error}"))
+    }
+
+    /// Returns whether the mailbox of a subscriber has dropped a message since the last call.
+    pub(crate) fn take_overflow(&self) -> bool {
+        std::mem::take(&mut lock(&self.state).has_overflowed)
     }
 
     /// Returns the parent of the child that the process runs.
@@ -182,17 +226,21 @@ impl Instance {
     pub(crate) async fn run(self: Arc<Self>, body: BoxFuture<ProcessEvent>) {
         let outcome = self.guarded(body).await;
         let mut last = self.close();
+        self.node.shared.processes.remove_name(&self);
         let process = &self.process;
         last.loser_states.drain(..).for_each(|_| self.report_unmerged());
-        let mut unread = std::mem::take(&mut last.messages);
-        // This fails the calls that the process has not read.
-        unread.retain(Delivery::outlives_process);
+        let (mut unread, calls): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut last.messages).into_iter().partition(Delivery::outlives_process);
+        // A refused call drops its arguments if its caller is gone, and that can panic.
+        calls.into_iter().for_each(|call| drop(catch(|| call.refuse(CallFailure::NoProcess))));
+        // A subscriber that goes away misses nothing.
+        unread.retain(|_| !self.kind.is_subscriber());
         let watchers = std::mem::take(&mut last.watchers);
         let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
         let mut event = self.final_event(last, outcome);
         let mut dropped = unread.len();
         if let (Some(departure), ProcessEvent::Stopped { state, .. }) = (departure, &mut event) {
-            let mut luggage = Luggage::new(&self.kind, state.take(), unread.iter());
+            let mut luggage = Luggage::new(state.take(), unread.iter());
             // The saved state lacks the effect of a message that was cut off.
             dropped = usize::from(departure.handles_excess);
             if departure.is_final {
@@ -283,18 +331,17 @@ impl Instance {
         }
         if self.start.is_some() {
             self.report(ProcessEvent::Started).await;
+            self.node.shared.processes.insert_name(self);
         }
     }
 
-    /// Replaces the state that the process hands over, so that it is not older than a copy. Returns
-    /// `false` if an earlier state is about to replace `copy`, because the process is starting.
-    pub(crate) fn record_copy(&self, copy: &Blob) -> bool {
+    /// Replaces the state that the process hands over, so that it is not older than a copy.
+    pub(crate) fn record_copy(&self, copy: &Blob) {
         let mut state = lock(&self.state);
-        if state.phase == ProcessPhase::Starting && state.luggage.has_state() {
-            return false;
+        // During the start, the saved state also contains the messages that have moved.
+        if state.phase == ProcessPhase::Running {
+            state.saved_state.iter_mut().for_each(|saved| saved.clone_from(copy));
         }
-        state.saved_state.iter_mut().for_each(|saved| saved.clone_from(copy));
-        true
     }
 
     async fn report(&self, event: ProcessEvent) {
@@ -309,24 +356,30 @@ impl Instance {
     /// Returns the message if it is malformed or for another kind of process, if the inbox is full,
     /// or if the process has ended or no longer receives messages.
     pub(crate) fn deliver(&self, mut delivery: Delivery) -> Result<bool, Rejected> {
-        let failure = match message_offset(&self.kind, &delivery.payload) {
+        let failure = match self.kind.accept(&delivery.message) {
             Err(_) if delivery.is_question() => {
                 self.ask(delivery);
                 return Ok(false);
             }
             Err(failure) => failure,
-            Ok(offset) => {
-                delivery.offset = offset;
+            Ok(method) => {
+                delivery.method = method;
                 delivery.since.get_or_insert_with(|| self.runtime().now());
                 let mut state = lock(&self.state);
                 let is_rejected = state.rejects_calls && delivery.reply.is_some();
                 if !is_rejected
                     && let Some(Departure { room: Some(room), .. }) = &mut state.departure
                 {
-                    match room.checked_sub(Luggage::bytes_of(&self.kind, &delivery)) {
+                    match room.checked_sub(Luggage::bytes_of(&delivery)) {
                         Some(rest) => *room = rest,
                         None => state.rejects_messages = true,
                     }
+                }
+                if self.node.shared.messages_max <= state.messages.len()
+                    && self.kind.is_subscriber()
+                {
+                    state.has_overflowed = true;
+                    state.messages.pop_front();
                 }
                 if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
@@ -354,7 +407,10 @@ impl Instance {
         self.node.record_dropped_messages(self.process.number, late as u64);
         let Some(loser) = luggage.take_state() else { return true };
         let mut state = lock(&self.state);
-        if state.phase == ProcessPhase::Ended {
+        // A running process without a state has nothing to merge it into.
+        if state.phase == ProcessPhase::Ended
+            || state.phase == ProcessPhase::Running && !state.has_state
+        {
             return false;
         }
         state.loser_states.push_back(loser);
@@ -392,6 +448,7 @@ impl Instance {
         }
         state.stop_by = Some(state.stop_by.map_or(stop_by, |earlier| earlier.min(stop_by)));
         self.is_limited.store(true, Ordering::Release);
+        self.is_stopping.store(true, Ordering::Release);
         self.notify(state);
         self.deadline_changed.notify_waiters();
     }
@@ -441,7 +498,7 @@ impl Instance {
     /// luggage, beside the saved state. From now on, the inbox accepts only messages that fit.
     ///
     /// Each such message restarts the grace period, and the timeout of a leave.
-    pub(crate) fn take_excess_message(&self) -> Option<Request> {
+    pub(crate) fn take_excess_message(&self) -> Option<Delivery> {
         let mut guard = lock(&self.state);
         let state = &mut *guard;
         let is_closed = state.is_closed(self.runtime());
@@ -449,7 +506,7 @@ impl Instance {
         departure.handles_excess = false;
         let saved = state.saved_state.as_ref().map_or(0, |saved| saved.len());
         let unread = state.messages.iter().filter(|unread| unread.outlives_process());
-        let bytes = unread.map(|unread| Luggage::bytes_of(&self.kind, unread)).sum();
+        let bytes = unread.map(Luggage::bytes_of).sum();
         departure.room = STATE_BYTES_MAX.checked_sub(saved)?.checked_sub(bytes);
         if departure.room.is_some() || is_closed {
             return None;
@@ -460,18 +517,12 @@ impl Instance {
         state.rejects_messages = true;
         drop(guard);
         self.node.shared.engine.post(Mail::Input(Input::HoldLeave(true)));
-        Some(Request::taken(next))
+        Some(next)
     }
 
     /// Takes the state that an earlier process of the child has passed on.
-    pub(crate) fn take_initial_state(&self) -> Option<SavedState> {
-        let state = lock(&self.state).luggage.take_state();
-        state.map(|state| self.kind.unpack(&state))
-    }
-
-    /// Encodes the state of this process for other processes of its child.
-    pub(crate) fn pack(&self, state: State<'_>) -> Option<Blob> {
-        state.encode().map(|state| self.kind.pack(state))
+    pub(crate) fn take_initial_state(&self) -> Option<Blob> {
+        lock(&self.state).luggage.take_state()
     }
 
     /// Waits for the next message or instruction. Only one task can wait at a time. Never completes
@@ -492,12 +543,7 @@ impl Instance {
         }
         poll_fn(|context| {
             let mut state = lock(&self.state);
-            if let Some(mut next) = self.take_next(&mut state) {
-                drop(state);
-                // A conversion is user code, so it runs after the lock is released.
-                if let Ok(Incoming::Merge(SavedState(Some(packed)))) = &next {
-                    next = Ok(Incoming::Merge(self.kind.unpack(packed)));
-                }
+            if let Some(next) = self.take_next(&mut state) {
                 return Poll::Ready(next);
             }
             // Drop the earlier waker after the lock, because its destructor can drop a task.
@@ -518,19 +564,19 @@ impl Instance {
             return Some(Err(end.clone()));
         }
         let incoming = if let Some(loser) = state.loser_states.pop_front() {
-            Incoming::Merge(SavedState(Some(loser)))
+            Incoming::Merge(loser)
         } else if let Some(reason) = state.stop.take() {
             Incoming::Stop(reason)
         } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
-            Incoming::Message(Request(question))
+            Incoming::Question(question)
         } else if let Some(delivery) = state.messages.pop_front() {
-            Incoming::Message(Request::taken(delivery))
+            Incoming::Message(delivery)
         } else {
             self.streak.store(0, Ordering::Relaxed);
             state.messages.shrink_to(Self::SPARE_MAX);
             return None;
         };
-        self.streak.fetch_add(1, Ordering::Relaxed);
+        self.streak.store(self.streak.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         Some(Ok(incoming))
     }
 
@@ -539,10 +585,9 @@ impl Instance {
         self.wait_for(|state| state.end.clone()).await
     }
 
-    /// Waits until the process is told to stop. Does not take the reason, which [`Instance::next`]
-    /// returns.
-    pub(crate) async fn stop_requested(&self) {
-        self.wait_for(|state| state.stop_by).await;
+    /// Waits until the process is told to stop. Does not take the reason from the inbox.
+    pub(crate) async fn stop_requested(&self) -> StopReason {
+        self.wait_for(|state| state.stop.clone()).await
     }
 
     pub(crate) async fn ended(&self) {
@@ -567,6 +612,7 @@ impl Instance {
             InstanceState { phase, lease, ..InstanceState::default() },
         );
         self.is_limited.store(true, Ordering::Release);
+        self.is_stopping.store(true, Ordering::Release);
         self.notify(state);
         self.deadline_changed.notify_waiters();
         last

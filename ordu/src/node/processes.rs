@@ -3,33 +3,57 @@
 use std::sync::{Arc, Weak};
 
 use ordu_core::CallFailure;
+use ordu_core::{Name, Scope};
 use papaya::HashMap;
 
 use crate::node::instance::Instance;
 use crate::node::instance::delivery::{Delivery, Rejected};
+use crate::view::NameKey;
 
 /// The processes that run on a node, by their numbers. Lookups take no lock.
 ///
 /// The task of a process owns its [`Instance`]. The map must not own it, because each instance
 /// refers to the node, and the map frees removed entries only when many have been removed.
 #[derive(Default)]
-pub(crate) struct Processes(HashMap<u64, Weak<Instance>>);
+pub(crate) struct Processes {
+    by_number: HashMap<u64, Weak<Instance>>,
+    /// The processes of named children, once they have started.
+    by_name: HashMap<NameKey<Name>, Weak<Instance>>,
+}
 
 impl Processes {
     pub(crate) fn get(&self, number: u64) -> Option<Arc<Instance>> {
-        self.0.pin().get(&number).and_then(Weak::upgrade)
+        self.by_number.pin().get(&number).and_then(Weak::upgrade)
+    }
+
+    pub(crate) fn named(&self, scope: Scope, name: &Name) -> Option<Arc<Instance>> {
+        self.by_name.pin().get(&NameKey::new(scope, name.as_bytes())).and_then(Weak::upgrade)
+    }
+
+    pub(super) fn insert_name(&self, instance: &Instance) {
+        if let (Some((scope, _)), Some(name)) = (instance.child(), instance.name())
+            && let Some(weak) = self.by_number.pin().get(&instance.process.number)
+        {
+            self.by_name.pin().insert(NameKey::new(scope, name.clone()), weak.clone());
+        }
+    }
+
+    pub(super) fn remove_name(&self, instance: &Instance) {
+        if let (Some((scope, _)), Some(name)) = (instance.child(), instance.name()) {
+            self.by_name.pin().remove(&NameKey::new(scope, name.as_bytes()));
+        }
     }
 
     /// Adds a process, which must not be in the map.
     pub(crate) fn insert(&self, instance: &Arc<Instance>) {
-        let processes = self.0.pin();
+        let processes = self.by_number.pin();
         let before = processes.insert(instance.process.number, Arc::downgrade(instance));
         assert!(before.is_none(), "process {} is already running", instance.process);
     }
 
     /// Removes a process. Returns `false` if it was not in the map.
     pub(crate) fn remove(&self, number: u64) -> bool {
-        self.0.pin().remove(&number).is_some()
+        self.by_number.pin().remove(&number).is_some()
     }
 
     /// Adds a message to the mailbox of the process `number`. Returns whether the mailbox is more
@@ -47,13 +71,13 @@ impl Processes {
 
     /// Returns all processes, in the order of their numbers.
     pub(crate) fn all(&self) -> Vec<Arc<Instance>> {
-        let mut all: Vec<_> = self.0.pin().values().filter_map(Weak::upgrade).collect();
+        let mut all: Vec<_> = self.by_number.pin().values().filter_map(Weak::upgrade).collect();
         all.sort_unstable_by_key(|instance| instance.process.number);
         all
     }
 
     pub(crate) fn clear(&self) {
-        self.0.pin().clear();
+        self.by_number.pin().clear();
     }
 }
 

@@ -9,10 +9,10 @@ use ordu_core::{Blob, MemberKey, NodeId};
 
 use crate::current::Waiting;
 use crate::links::Waiter;
+use crate::message::Message;
 use crate::node::Node;
 use crate::node::instance::delivery::{Delivery, ReplyCell};
 use crate::node::instance::watchers::Watcher;
-use crate::typed_message::Message;
 
 impl Node {
     /// Handles a frame of the data plane. Returns whether a mailbox that got a message is more than
@@ -27,34 +27,31 @@ impl Node {
         let me = MemberKey(self.shared.me.load(Ordering::Acquire));
         match link.handle_frame(me, frame)? {
             Arrival::Message { number, payload, call } => {
-                let payload = Message::Shared(payload);
+                let payload = Message::Encoded(payload);
                 let Some((call, info, when)) = call else {
                     return Ok(self.receive(number, Delivery::new(payload, None)));
                 };
                 let CallInfo { remaining, path, trace } = info;
                 let now = self.shared.runtime.now();
-                let waiting = Waiting { path, until: now + remaining, trace };
-                let reply = ReplyCell::remote(link, call, waiting);
                 match when {
                     AnswerWhen::Handled => {
-                        let delivery = Delivery::new(payload, Some(reply)).since(now);
-                        is_filling = self.receive(number, delivery);
+                        let waiting = Waiting { path, until: now + remaining, trace };
+                        let reply = Some(ReplyCell::remote(link, call, waiting));
+                        is_filling = self.receive(number, Delivery::new(payload, reply).since(now));
                     }
                     AnswerWhen::Delivered => {
                         let delivery = Delivery::new(payload, None).since(now);
-                        match self.shared.processes.deliver(number, delivery) {
-                            Ok(filling) => {
-                                is_filling = filling;
-                                reply.confirm();
-                            }
-                            Err(rejected) => reply.fail(rejected.0),
-                        }
+                        let delivered = self.shared.processes.deliver(number, delivery);
+                        is_filling = matches!(delivered, Ok(true));
+                        link.reply(call, delivered.map(|_| &[][..]).map_err(|rejected| rejected.0));
                     }
                 }
             }
+            // The peer reports that it could not send a publication.
+            Arrival::Group { payload, .. } if payload.is_empty() => self.shared.links.interrupt(),
             Arrival::Group { scope, group, payload } => {
                 for number in self.shared.view.members_on(self.id(), scope, &group) {
-                    let payload = Message::Shared(payload.clone());
+                    let payload = Message::Encoded(payload.clone());
                     is_filling |= self.receive(number, Delivery::new(payload, None));
                 }
             }
@@ -72,7 +69,7 @@ impl Node {
             }
             // The sends fail if the task no longer waits.
             Arrival::Reply { tag: Waiter::Call(caller), result } => {
-                drop(caller.send(result.map(Message::Shared)));
+                drop(caller.send(result));
             }
             Arrival::Ended { tag: Waiter::Monitor(owner), reason } => drop(owner.send(reason)),
             Arrival::Reply { tag, .. } | Arrival::Ended { tag, .. } => tag.end(),

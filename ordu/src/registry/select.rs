@@ -20,7 +20,7 @@ use crate::view::RegistryPart;
 /// # Example
 ///
 /// ```no_run
-/// # fn example(node: &ordu::Node) -> Result<(), ordu::UnknownRegistry> {
+/// # fn example(node: &ordu::Node) -> Result<(), ordu::registry::UnknownRegistry> {
 /// let carts = node.registry("default").select().prefix("cart/");
 /// let heavy = carts.filter(|_, found| found.value.len() > 1_000).limit(10);
 /// for (name, found) in heavy.entries()? {

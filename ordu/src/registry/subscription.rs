@@ -14,7 +14,7 @@ use crate::view::{NameChange, RegistryPart};
 ///
 /// Applying the events to an empty map, in order, always yields the names in the node's view. A
 /// snapshot can already contain the changes that directly follow it.
-pub struct Subscription {
+pub struct NameEvents {
     node: Node,
     scope: Scope,
     /// The changes of names. `None` if the node had stopped before the subscription.
@@ -26,7 +26,7 @@ pub struct Subscription {
     snapshot: Option<NameEvent>,
 }
 
-/// An event of a [`Subscription`].
+/// An event of a [`NameEvents`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum NameEvent {
@@ -80,10 +80,10 @@ impl Registry {
     /// # Errors
     ///
     /// Fails if the registry is not declared on this node.
-    pub fn subscribe(&self) -> Result<Subscription, UnknownRegistry> {
+    pub fn subscribe(&self) -> Result<NameEvents, UnknownRegistry> {
         let (node, scope) = (self.node.clone(), self.scope.clone()?);
         let listener = node.shared.view.name_changes.listen();
-        let mut subscription = Subscription { node, scope, listener, version: 0, snapshot: None };
+        let mut subscription = NameEvents { node, scope, listener, version: 0, snapshot: None };
         if subscription.listener.is_some() {
             subscription.snapshot = Some(subscription.take_snapshot(0));
         }
@@ -91,7 +91,7 @@ impl Registry {
     }
 }
 
-impl Subscription {
+impl NameEvents {
     /// Waits for the next event. Returns `None` once the node has stopped. Cancel safe: dropping
     /// the future loses no event.
     pub async fn next(&mut self) -> Option<NameEvent> {
@@ -136,9 +136,9 @@ impl Subscription {
     }
 }
 
-impl fmt::Debug for Subscription {
+impl fmt::Debug for NameEvents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Subscription").field("node", self.node.id()).finish_non_exhaustive()
+        f.debug_struct("NameEvents").field("node", self.node.id()).finish_non_exhaustive()
     }
 }
 

@@ -1,13 +1,9 @@
 //! The part of the view that belongs to one scope.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::Arc;
 
 use ordu_core::{Blob, ChildId, ChildView, Holder, MemberId, Name, ProcessId};
-
-use crate::view::SeenChild;
 
 /// The registry, the supervisor and the namespace of groups that belong to one scope.
 #[derive(Debug, Default)]
@@ -15,7 +11,7 @@ pub(crate) struct ScopeView {
     pub(crate) names: BTreeSet<Name>,
     names_by_process: NamesByProcess,
     pub(crate) metadata: BTreeMap<Name, Blob>,
-    pub(crate) children: BTreeMap<ChildId, SeenChild>,
+    pub(crate) children: BTreeMap<ChildId, ChildView>,
     /// The members of each group, with their metadata. No group is empty.
     pub(crate) groups: BTreeMap<Name, BTreeMap<ProcessId, Blob>>,
     groups_by_process: NamesByProcess,
@@ -57,34 +53,6 @@ impl ScopeView {
                 self.names.insert(name.clone());
             }
             None => drop(self.names.remove(name)),
-        }
-    }
-
-    /// Adds or changes a child, or removes it if `view` is `None`.
-    pub(crate) fn set_child(
-        &mut self,
-        child: ChildId,
-        view: Option<ChildView>,
-        merged_into: Option<ChildId>,
-    ) {
-        let Some(info) = view else {
-            if let (Some(seen), Some(winner)) = (self.children.remove(&child), merged_into) {
-                let next = self.children.get(&winner).map(|next| Arc::clone(&next.location));
-                seen.location.set_winner(winner, next);
-            }
-            return;
-        };
-        let process = info.process.clone();
-        let seen = match self.children.entry(child) {
-            Entry::Vacant(place) => place.insert(SeenChild { info, location: Arc::default() }),
-            Entry::Occupied(seen) => {
-                let seen = seen.into_mut();
-                seen.info = info;
-                seen
-            }
-        };
-        if let Some(process) = process {
-            seen.location.set_process(process);
         }
     }
 

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use ordu::inspect::Quarantined;
 use ordu::placement::{Exclusion, MovePlan, Rebalance, Requirement};
 use ordu::{
-    Budget, ChildError, ChildSpec, Context, Node, NodeBuilder, NodeId, Process, Quarantined,
-    StartChildError, StartError, StopReason,
+    Budget, ChildError, Context, Node, NodeBuilder, NodeId, StartChildError, StartError, StopReason,
 };
 
 use crate::cluster::started;
@@ -25,35 +26,30 @@ struct Till {
     calls: u64,
 }
 
-impl Process for Till {
-    const KIND: &'static str = "till";
-    type Args = Behavior;
-    type Message = ();
-    type Reply = (String, u64);
-
-    async fn start(behavior: Behavior, context: &mut Context<Self>) -> Result<Self, StartError> {
+#[ordu::process(kind = "till", stateless)]
+impl Till {
+    fn new(behavior: Behavior, cx: &mut Context<Self>) -> Result<Self, StartError> {
         match behavior {
-            Behavior::Normal => Ok(Self { calls: 0 }),
-            Behavior::Ignored => Err(StartError::ignore()),
-            Behavior::Crashing => {
-                context.spawn(async { panic!("on purpose") });
-                Ok(Self { calls: 0 })
-            }
+            Behavior::Normal => {}
+            Behavior::Ignored => return Err(StartError::ignore()),
+            Behavior::Crashing => cx.spawn(async { panic!("on purpose") }),
         }
+        Ok(Self { calls: 0 })
     }
 
-    async fn handle(&mut self, (): (), context: &mut Context<Self>) -> (String, u64) {
+    fn visit(&mut self, cx: &mut Context<Self>) -> (String, u64) {
         self.calls += 1;
-        (context.process_id().node().to_string(), self.calls)
+        (cx.process_id().node().to_string(), self.calls)
     }
 
-    async fn stop(&mut self, reason: StopReason, _: &mut Context<Self>) {
+    #[ordu(stop)]
+    fn stop(&mut self, reason: StopReason) {
         assert_ne!(reason, StopReason::NodeDown, "the process must not be stopped with its node");
     }
 }
 
 fn node_builder(id: &str) -> NodeBuilder {
-    Node::builder(id).kind::<Till>().configure(|config| {
+    Node::builder(id).kind::<Till>(()).configure(|config| {
         config.backoff_min = Duration::from_millis(1);
         config.backoff_max = Duration::from_secs(1);
     })
@@ -69,8 +65,8 @@ async fn three_nodes() -> [Node; 3] {
     [a, b, c]
 }
 
-async fn hosting_node(child: &ordu::Child<Till>) -> String {
-    child.call(&()).await.unwrap().0
+async fn hosting_node(child: &TillHandle) -> String {
+    child.visit().await.unwrap().0
 }
 
 async fn only_quarantined(node: &Node) -> Quarantined {
@@ -97,18 +93,18 @@ async fn abort(nodes: [Node; 3]) {
 async fn placement_respects_labels_and_max_children() {
     let [a, b, c] = three_nodes().await;
     let supervisor = a.supervisor("default");
-    let south = || ChildSpec::new::<Till>(&Behavior::Normal).needs_label("zone", "south");
+    let south = || supervisor.start::<Till>(Behavior::Normal).needs_label("zone", "south");
     let north = Requirement::NoLabel { key: "zone".into(), value: "south".into() };
-    let north = ChildSpec::new::<Till>(&Behavior::Normal).needs(north);
-    let specs = (0..2).map(|_| south()).chain((0..8).map(|_| north.clone()));
+    let north = || supervisor.start::<Till>(Behavior::Normal).needs(north.clone());
+    let starts = (0..2).map(|_| south()).chain((0..8).map(|_| north()));
     let mut hosting_nodes = Vec::new();
-    for child in supervisor.start_children(specs).await {
+    for child in join_all(starts.map(IntoFuture::into_future)).await {
         hosting_nodes.push(hosting_node(&child.unwrap()).await);
     }
     assert_eq!(&hosting_nodes[..2], ["c", "c"]);
     assert!(hosting_nodes[2..].iter().all(|hosting_node| hosting_node != "c"), "{hosting_nodes:?}");
 
-    let full = supervisor.start_child(south()).timeout(Duration::from_millis(300)).await;
+    let full = south().timeout(Duration::from_millis(300)).await;
     let Err(StartChildError::NoEligibleMember { child, members }) = full else {
         panic!("{full:?}")
     };
@@ -118,8 +114,8 @@ async fn placement_respects_labels_and_max_children() {
     let explained = b.supervisor("default").explain(child).await.unwrap();
     assert_eq!((explained.owner, explained.candidates.len()), (None, 3));
 
-    let pinned = ChildSpec::new::<Till>(&Behavior::Normal).needs_node(NodeId::new("b").unwrap());
-    let pinned = c.supervisor("default").start_child(pinned).await.unwrap();
+    let pinned = c.supervisor("default").start::<Till>(Behavior::Normal);
+    let pinned = pinned.needs_node(NodeId::new("b").unwrap()).await.unwrap();
     assert_eq!(hosting_node(&pinned).await, "b");
     abort([a, b, c]).await;
 }
@@ -129,10 +125,9 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
     let [a, b, c] = three_nodes().await;
     let supervisor = b.supervisor("default");
     let budget = Budget { failures: 2, within: Duration::from_secs(10), nodes: 2 };
-    let spec = ChildSpec::new::<Till>(&Behavior::Crashing).named("poison").budget(budget);
-    let poison = supervisor.start_child(spec).await;
+    let poison = supervisor.ensure::<Till>("poison", Behavior::Crashing).budget(budget).await;
     let id = match poison {
-        Ok(child) => child.id(),
+        Ok(child) => child.child_id().unwrap(),
         Err(StartChildError::Quarantined { child, .. }) => child,
         Err(error) => panic!("{error}"),
     };
@@ -141,41 +136,39 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
     assert!(quarantined.given_up.iter().all(|by| by.reason.contains("on purpose")));
     assert_eq!(quarantined.name.as_ref().map(|name| name.as_bytes()), Some(&b"poison"[..]));
 
-    let restarted = supervisor.restart_child(id).await;
+    let restarted = supervisor.child(id).restart().await;
     assert_eq!(restarted, Err(ChildError::Quarantined { child: id }));
-    let found = supervisor.ensure("poison", ChildSpec::new::<Till>(&Behavior::Normal)).await;
+    let found = supervisor.ensure::<Till>("poison", Behavior::Normal).await;
     assert!(matches!(found, Err(StartChildError::Quarantined { .. })), "{found:?}");
 
     // After its release the child is started again, keeps crashing, and returns to quarantine.
     supervisor.release(id).await.unwrap();
     assert_eq!(supervisor.quarantined().await, []);
     assert_eq!(only_quarantined(&b).await.child, id);
-    supervisor.terminate_child(id).await.unwrap();
+    supervisor.child(id).terminate().await.unwrap();
     assert_eq!(supervisor.quarantined().await, []);
     abort([a, b, c]).await;
 }
 
 #[tokio::test]
-async fn repeated_start_with_one_key_returns_same_child() {
+async fn repeated_start_with_one_name_returns_same_child() {
     let [a, b, c] = three_nodes().await;
-    let spec = || ChildSpec::new::<Till>(&Behavior::Normal);
-    let till = a.supervisor("default").start_child(spec()).once("order/17").await.unwrap();
-    let again = b.supervisor("default").start_child(spec()).once("order/17").await.unwrap();
-    assert_eq!((again.id(), again.process()), (till.id(), till.process()));
-    let other = spec().named("other");
-    let other = c.supervisor("default").start_child(other).once("order/17").await;
-    assert!(matches!(other, Err(StartChildError::RequestReused { .. })), "{other:?}");
+    let till = a.supervisor("default").ensure::<Till>("order/17", Behavior::Normal).await.unwrap();
+    let again = b.supervisor("default").ensure::<Till>("order/17", Behavior::Normal).await.unwrap();
+    assert_eq!(
+        (again.child_id().unwrap(), again.process_id().unwrap()),
+        (till.child_id().unwrap(), till.process_id().unwrap())
+    );
 
-    let before = till.process();
-    assert_eq!(till.call(&()).await.unwrap().1, 1);
-    assert_eq!(till.call(&()).await.unwrap().1, 2);
-    let after = c.supervisor("default").restart_child(till.id()).await.unwrap();
+    let before = till.process_id().unwrap();
+    assert_eq!(till.visit().await.unwrap().1, 1);
+    assert_eq!(till.visit().await.unwrap().1, 2);
+    let after = c.supervisor("default").child(till.child_id().unwrap()).restart().await.unwrap();
     assert_ne!(after, before);
     a.wait_converged().await.unwrap();
-    assert_eq!((till.process(), till.call(&()).await.unwrap().1), (after, 1));
+    assert_eq!((till.process_id().unwrap(), till.visit().await.unwrap().1), (after, 1));
 
-    let ignored =
-        b.supervisor("default").start_child(ChildSpec::new::<Till>(&Behavior::Ignored)).await;
+    let ignored = b.supervisor("default").start::<Till>(Behavior::Ignored).await;
     assert_eq!(ignored.unwrap_err(), StartChildError::Ignored);
     assert_eq!(b.supervisor("default").count(), 1);
     abort([a, b, c]).await;
@@ -191,11 +184,11 @@ async fn children_wait_for_min_members() {
     };
     let a = started(node_builder("a")).await;
     let supervisor = a.supervisor("default");
-    let spec = || ChildSpec::new::<Till>(&Behavior::Normal);
-    let early = supervisor.start_child(spec()).once("early").timeout(Duration::from_millis(200));
+    let early =
+        supervisor.ensure::<Till>("early", Behavior::Normal).timeout(Duration::from_millis(200));
     assert!(matches!(early.await, Err(StartChildError::TimedOut { .. })));
     let b = started(node_builder("b").seeds([a.local_addr()])).await;
-    supervisor.start_child(spec()).once("early").await.unwrap();
+    supervisor.ensure::<Till>("early", Behavior::Normal).await.unwrap();
     assert_eq!(supervisor.count(), 1);
     a.abort().await;
     b.abort().await;
@@ -207,12 +200,12 @@ async fn children_move_to_a_new_node() {
     let node_builder = |id| node_builder(id).rebalance(moving);
     let a = started(node_builder("a")).await;
     let supervisor = a.supervisor("default");
-    let specs = (0..20).map(|number| {
-        let spec = ChildSpec::new::<Till>(&Behavior::Normal);
-        if number < 10 { spec.stays() } else { spec }
+    let starts = (0..20).map(|number| {
+        let start = supervisor.start::<Till>(Behavior::Normal);
+        if number < 10 { start.stays() } else { start }
     });
     let mut children = Vec::new();
-    for child in supervisor.start_children(specs).await {
+    for child in join_all(starts.map(IntoFuture::into_future)).await {
         children.push(child.unwrap());
     }
     let b = started(node_builder("b").seeds([a.local_addr()])).await;

@@ -2,64 +2,63 @@
 
 use std::time::Duration;
 
+use ordu::config::Role;
+use ordu::inspect::MemberStatus;
+use ordu::registry::{NameEvent, ValueChange};
 use ordu::{
-    CallError, CallFailure, ChildSpec, Context, Event, ExitReason, Incoming, LeaveError,
-    MemberStatus, NameEvent, Node, NodeBuilder, Process, Replicas, RequestError, Restart, Role,
-    StartChildError, StartError, StartReason, State, ValueChange, WriteError,
+    CallError, CallFailure, Context, Event, ExitReason, LeaveError, Node, NodeBuilder, Replicas,
+    RequestError, Restart, StartChildError, StartError, StartReason, WriteError,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A counter that fails on request, and hands its total over to its next process.
+#[derive(serde::Serialize, serde::Deserialize)]
 struct Counter {
     total: u64,
-    reason: StartReason,
 }
 
-#[derive(serde::Serialize, serde::Deserialize)]
-enum CounterMessage {
-    Add(u64),
-    StartCause,
-    Panic,
-    Exit,
-    Hang,
-}
-
-#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-enum CounterReply {
-    Total(u64),
-    StartCause(StartReason),
-}
-
-impl Process for Counter {
-    const KIND: &'static str = "counter";
-    type Args = Option<u64>;
-    type Message = CounterMessage;
-    type Reply = CounterReply;
-
-    async fn start(first: Option<u64>, context: &mut Context<Self>) -> Result<Self, StartError> {
-        let total = first.ok_or_else(|| StartError::new("missing initial value"))?;
-        Ok(Self { total, reason: context.start_reason() })
+#[ordu::process(kind = "counter")]
+impl Counter {
+    fn new(first: Option<u64>) -> Result<Self, StartError> {
+        Ok(Self { total: first.ok_or_else(|| StartError::new("missing initial value"))? })
     }
 
-    async fn handle(&mut self, ask: CounterMessage, context: &mut Context<Self>) -> CounterReply {
-        match ask {
-            CounterMessage::Add(more) => self.total += more,
-            CounterMessage::StartCause => return CounterReply::StartCause(self.reason),
-            CounterMessage::Panic => panic!("on demand"),
-            CounterMessage::Exit => context.stop(),
-            CounterMessage::Hang => context.sleep(Duration::from_secs(3_600)).await,
-        }
-        CounterReply::Total(self.total)
+    fn add(&mut self, more: u64) -> u64 {
+        self.total += more;
+        self.total
     }
 
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.total, |total, other| *total += other)
+    fn start_reason(&self, cx: &mut Context<Self>) -> StartReason {
+        cx.start_reason()
+    }
+
+    fn panic(&self) {
+        panic!("on demand")
+    }
+
+    fn exit(&self, cx: &mut Context<Self>) -> u64 {
+        cx.stop();
+        self.total
+    }
+
+    async fn hang(&self, cx: &mut Context<Self>) {
+        cx.sleep(Duration::from_secs(3_600)).await;
+    }
+
+    #[ordu(receive)]
+    fn receive(&mut self, more: u64) {
+        self.total += more;
+    }
+
+    #[ordu(merge)]
+    fn merge(&mut self, other: Self) {
+        self.total += other.total;
     }
 }
 
 fn node_builder(id: &str) -> NodeBuilder {
-    Node::builder(id).kind::<Counter>().registry("tools").groups("rooms")
+    Node::builder(id).kind::<Counter>(()).registry("tools").groups("rooms")
 }
 
 pub(crate) async fn started(builder: NodeBuilder) -> Node {
@@ -101,49 +100,44 @@ async fn named_child_can_be_called_from_every_node() {
     let mut names = c.registry("default").subscribe().unwrap();
     assert_eq!(names.next().await, Some(NameEvent::Snapshot { names: vec![], missed: 0 }));
 
-    let spec = ChildSpec::new::<Counter>(&Some(40)).named("cart/7");
-    let cart = a.supervisor("default").start_child(spec.clone()).await.unwrap();
+    let cart = a.supervisor("default").ensure::<Counter>("cart/7", Some(40)).await.unwrap();
+    a.registry("default").register("alias", &cart).await.unwrap();
     let Some(NameEvent::Registered { found, .. }) = names.next().await else {
         panic!("expected the name to be registered")
     };
-    assert_eq!((found.process, found.child), (cart.process(), Some(cart.id())));
+    assert_eq!(Some(found.process), cart.process_id());
 
     for (node, total) in [(&c, 41), (&b, 42), (&a, 43)] {
         wait_until("the name on every node", async || {
-            node.registry("default").lookup("cart/7").is_some()
+            node.supervisor("default").lookup("cart/7").is_some()
+                && node.registry("default").lookup("alias").is_some()
         })
         .await;
-        let told =
-            node.registry("default").call::<Counter>("cart/7", &CounterMessage::Add(1)).await;
-        assert_eq!(told, Ok(CounterReply::Total(total)));
+        let told = node.supervisor("default").get::<Counter>("cart/7").add(1).await;
+        assert_eq!(told, Ok(total));
     }
-    assert_eq!(cart.call(&CounterMessage::Add(0)).await, Ok(CounterReply::Total(43)));
-    assert_eq!(
-        b.call::<Counter>(&cart.process(), &CounterMessage::Add(0)).await,
-        Ok(CounterReply::Total(43))
-    );
-    cart.send(&CounterMessage::Add(7)).await.unwrap();
+    assert_eq!(cart.add(0).await, Ok(43));
+    assert_eq!(b.handle::<Counter>(cart.process_id().unwrap()).add(0).await, Ok(43));
+    cart.add(7).send().await.unwrap();
 
-    // The name stays taken until the child ends.
-    let again = b.supervisor("default").start_child(spec).await;
-    assert!(matches!(again, Err(StartChildError::NameTaken { .. })), "{again:?}");
-    let taken = b.registry("default").register("cart/7", cart.process()).await;
+    // Both names stay taken until the child ends.
+    let again = b.supervisor("default").ensure::<Counter>("cart/7", Some(40)).await.unwrap();
+    assert_eq!(again.process_id().unwrap(), cart.process_id().unwrap());
+    let other = b.spawn::<Counter>((), Some(0)).await.unwrap();
+    let taken = b.registry("default").register("alias", &other).await;
     assert!(matches!(taken, Err(WriteError::NameTaken { .. })), "{taken:?}");
 
     // Other nodes see the same child, and can terminate it.
-    let same = b.supervisor("default").child(cart.id()).unwrap().typed::<Counter>();
-    wait_until("the message from a", async || {
-        same.call(&CounterMessage::Add(0)).await == Ok(CounterReply::Total(50))
-    })
-    .await;
+    let same = b.handle::<Counter>(&b.supervisor("default").child(cart.child_id().unwrap()));
+    wait_until("the message from a", async || same.add(0).await == Ok(50)).await;
     assert_eq!((b.supervisor("default").count(), b.registry("default").count()), (1, 1));
     same.terminate().await.unwrap();
     for node in [&a, &b, &c] {
         wait_until("the child to be removed", async || node.supervisor("default").count() == 0)
             .await;
         let names = node.registry("default");
-        wait_until("the name to be removed", async || names.lookup("cart/7").is_none()).await;
-        let call = names.call::<Counter>("cart/7", &CounterMessage::StartCause);
+        wait_until("the name to be removed", async || names.lookup("alias").is_none()).await;
+        let call = node.supervisor("default").get::<Counter>("cart/7").start_reason();
         assert_eq!(call.await, Err(CallError::NotFound));
     }
     leave_all([a, b, c]).await;
@@ -157,30 +151,31 @@ async fn panicked_child_restarts_but_finished_child_does_not() {
     let supervisor = a.supervisor("default");
     let mut events = a.events();
 
-    let child = supervisor.start_child(ChildSpec::new::<Counter>(&Some(1))).await.unwrap();
-    let first = child.process();
-    let lost = child.call(&CounterMessage::Panic).await;
+    let child = supervisor.start::<Counter>(Some(1)).await.unwrap();
+    let first = child.process_id().unwrap();
+    let lost = child.panic().await;
     assert_eq!(lost, Err(CallFailure::Ended.at(first.clone())));
     wait_until("the child to run again", async || {
-        child.call(&CounterMessage::StartCause).await
-            == Ok(CounterReply::StartCause(StartReason::Restarted))
+        child.start_reason().await == Ok(StartReason::Restarted)
     })
     .await;
-    assert_ne!(child.process(), first);
+    assert_ne!(child.process_id().unwrap(), first);
     let failed = events.next().await.unwrap().unwrap();
     assert!(
         matches!(&failed, Event::ChildFailed { reason, .. } if reason == "it panicked: on demand"),
         "{failed:?}"
     );
-    let stale = a.call::<Counter>(&first, &CounterMessage::StartCause).await;
+    let stale = a.handle::<Counter>(&first).start_reason().await;
     assert_eq!(stale, Err(CallFailure::NoProcess.at(first)));
 
-    let spec = ChildSpec::new::<Counter>(&Some(1)).restart(Restart::Transient);
-    let once = supervisor.start_child(spec).await.unwrap();
-    assert_eq!(once.call(&CounterMessage::Exit).await, Ok(CounterReply::Total(1)));
-    wait_until("the child to end", async || supervisor.child(once.id()).is_none()).await;
+    let once = supervisor.start::<Counter>(Some(1)).restart(Restart::Transient).await.unwrap();
+    assert_eq!(once.exit().await, Ok(1));
+    wait_until("the child to end", async || {
+        supervisor.children().iter().all(|child| Some(child.id) != once.child_id())
+    })
+    .await;
 
-    let error = supervisor.start_child(ChildSpec::new::<Counter>(&None)).await.map(|_| ());
+    let error = supervisor.start::<Counter>(None).await.map(|_| ());
     let reason = "missing initial value".to_owned();
     assert_eq!(error, Err(StartChildError::Failed { reason }));
     leave_all([a]).await;
@@ -190,11 +185,11 @@ async fn panicked_child_restarts_but_finished_child_does_not() {
 #[tokio::test]
 async fn call_to_hanging_process_times_out() {
     let a = started(node_builder("a")).await;
-    let spec = ChildSpec::new::<Counter>(&Some(1)).grace(Duration::from_millis(200));
-    let child = a.supervisor("default").start_child(spec).await.unwrap();
+    let start = a.supervisor("default").start::<Counter>(Some(1));
+    let child = start.grace(Duration::from_millis(200)).await.unwrap();
     let timeout = Duration::from_millis(300);
     let begin = tokio::time::Instant::now();
-    let call = child.call(&CounterMessage::Hang).timeout(timeout);
+    let call = child.hang().timeout(timeout);
     let hung = tokio::time::timeout(TIMEOUT, call).await.expect("the call times out");
     assert_eq!(hung, Err(CallError::TimedOut { timeout }));
     assert!(timeout <= begin.elapsed());
@@ -210,20 +205,17 @@ async fn children_of_departed_node_start_elsewhere() {
     let supervisor = a.supervisor("default");
     let mut children = Vec::new();
     for first in 0..30 {
-        let spec = ChildSpec::new::<Counter>(&Some(first)).named(format!("n/{first}"));
-        children.push(supervisor.start_child(spec).await.unwrap());
+        children
+            .push(supervisor.ensure::<Counter>(format!("n/{first}"), Some(first)).await.unwrap());
     }
-    let on_c = children.iter().filter(|child| child.process().node() == c.id()).count();
+    let on_c = children.iter().filter(|child| child.process_id().unwrap().node() == c.id()).count();
     assert!(0 < on_c, "no child runs on c; choose other names");
 
     c.leave().await.unwrap();
-    assert_eq!(c.wait_stopped().await, Ok(Some(ExitReason::Left)));
+    assert_eq!(c.wait_stopped().await, Some(ExitReason::Left));
     for (first, child) in (0_u64..).zip(&children) {
-        wait_until("the child to run again", async || {
-            child.call(&CounterMessage::Add(0)).await == Ok(CounterReply::Total(first))
-        })
-        .await;
-        assert_ne!(child.process().node(), c.id());
+        wait_until("the child to run again", async || child.add(0).await == Ok(first)).await;
+        assert_ne!(child.process_id().unwrap().node(), c.id());
     }
     a.wait_converged().timeout(TIMEOUT).await.unwrap();
     assert_eq!(supervisor.count(), 30);
@@ -236,18 +228,18 @@ async fn children_of_crashed_node_start_elsewhere() {
     let supervisor = a.supervisor("default");
     let mut children = Vec::new();
     for first in 0..30 {
-        let spec = ChildSpec::new::<Counter>(&Some(first)).named(format!("n/{first}"));
-        children.push(supervisor.start_child(spec).await.unwrap());
+        children
+            .push(supervisor.ensure::<Counter>(format!("n/{first}"), Some(first)).await.unwrap());
     }
-    assert!(children.iter().any(|child| child.process().node() == c.id()));
+    assert!(children.iter().any(|child| child.process_id().unwrap().node() == c.id()));
 
     c.abort().await;
     for child in &children {
         wait_until("the child to run again", async || {
-            child.call(&CounterMessage::Add(0)).timeout(Duration::from_secs(1)).await.is_ok()
+            child.add(0).timeout(Duration::from_secs(1)).await.is_ok()
         })
         .await;
-        assert_ne!(child.process().node(), c.id());
+        assert_ne!(child.process_id().unwrap().node(), c.id());
     }
     let down = a.members().into_iter().find(|member| member.node == *c.id()).unwrap();
     assert_eq!(down.status, MemberStatus::Down);
@@ -257,15 +249,7 @@ async fn children_of_crashed_node_start_elsewhere() {
 #[tokio::test]
 async fn names_of_unsupervised_process_end_with_it() {
     let [a, b, c] = three_nodes().await;
-    let echo = a
-        .spawn(async |mut context: Context| {
-            while let Incoming::Message(letter) = context.next().await {
-                let Ok(CounterMessage::Add(number)) = letter.message() else { return };
-                letter.reply(&CounterReply::Total(number)).await;
-            }
-        })
-        .await
-        .unwrap();
+    let echo = a.spawn::<Counter>((), Some(0)).await.unwrap().process_id().unwrap();
 
     // Another node registers the name, with a value. Once all members have it, all can read it.
     let registry = b.registry("tools");
@@ -275,15 +259,15 @@ async fn names_of_unsupervised_process_end_with_it() {
     let found = c.registry("tools").lookup("echo").unwrap();
     assert_eq!((found.process, &*found.value), (echo.clone(), b"v1".as_slice()));
     assert_eq!(c.registry("default").lookup("echo"), None);
-    let told = c.registry("tools").call::<Counter>("echo", &CounterMessage::Add(5)).await;
-    assert_eq!(told, Ok(CounterReply::Total(5)));
+    let told = c.registry("tools").get::<Counter>("echo").add(5).await;
+    assert_eq!(told, Ok(5));
     wait_until("both names", async || c.registry("tools").names_of(&echo).len() == 2).await;
 
     registry.unregister("echo/2", echo.clone()).await.unwrap();
     wait_until("one name", async || c.registry("tools").names_of(&echo).len() == 1).await;
 
     // When the process ends, its names are released.
-    a.send::<Counter>(&echo, &CounterMessage::Exit).await.unwrap();
+    a.handle::<Counter>(&echo).exit().send().await.unwrap();
     for node in [&a, &b, &c] {
         wait_until("the names to be released", async || node.registry("tools").count() == 0).await;
         assert_eq!(node.registry("tools").lookup("echo"), None);
@@ -295,18 +279,17 @@ async fn names_of_unsupervised_process_end_with_it() {
 #[tokio::test]
 async fn causal_token_makes_writes_visible_elsewhere() {
     let [a, b, c] = three_nodes().await;
-    let spec = ChildSpec::new::<Counter>(&Some(0)).named("cart/1");
-    let cart = a.supervisor("default").start_child(spec).await.unwrap();
+    let cart = a.supervisor("default").ensure::<Counter>("cart/1", Some(0)).await.unwrap();
     for number in 0..20 {
         let name = format!("alias/{number}");
         let mut token = a.registry("default").register(&*name, &cart).await.unwrap();
-        token.join(cart.causal_token());
+        token.join(&cart.causal_token());
         for node in [&b, &c] {
             node.wait_for(&token).timeout(TIMEOUT).await.unwrap();
-            for name in [&*name, "cart/1"] {
-                let found = node.registry("default").lookup(name).unwrap();
-                assert_eq!(found.process, cart.process());
-            }
+            let found = node.registry("default").lookup(&name).unwrap();
+            assert_eq!(found.process, cart.process_id().unwrap());
+            let child = node.supervisor("default").lookup("cart/1").unwrap();
+            assert_eq!(child.process, Some(found.process));
         }
     }
     leave_all([a, b, c]).await;
@@ -319,7 +302,7 @@ async fn causal_token_makes_writes_visible_elsewhere() {
 #[tokio::test]
 async fn names_and_groups_are_equal_on_every_node() {
     let [a, b, c] = three_nodes().await;
-    let idle = a.spawn(async |context: Context| context.stopped().await).await.unwrap();
+    let idle = a.spawn_fn(async |cx: Context| drop(cx.stopped().await)).await.unwrap();
     for (node, name) in [(&a, "cart/1"), (&b, "cart/2"), (&c, "other")] {
         let register = node.registry("tools").register(name, &idle).value("0");
         register.replicated(Replicas::All).await.unwrap();
@@ -342,31 +325,29 @@ async fn names_and_groups_are_equal_on_every_node() {
     wait_until("the name to be released", async || c.registry("tools").lookup("cart/2").is_none())
         .await;
 
-    let spec = ChildSpec::new::<Counter>(&Some(0));
     let mut counters = Vec::new();
     for node in [&a, &b, &c] {
-        let counter = node.spawn_process::<Counter>(&Some(0)).await.unwrap();
+        let counter = node.spawn::<Counter>((), Some(0)).await.unwrap().process_id().unwrap();
         node.groups("rooms").join("lobby", &counter).await.unwrap();
         counters.push(counter);
     }
-    let child = a.supervisor("default").start_child(spec).await.unwrap();
-    let shows_child = async || b.supervisor("default").child(child.id()).is_some();
+    let child = a.supervisor("default").start::<Counter>(Some(0)).await.unwrap();
+    let shows_child =
+        async || b.supervisor("default").child(child.child_id().unwrap()).process_id().is_some();
     wait_until("the child on b", shows_child).await;
     b.groups("rooms").join("lobby", &child).metadata("a child").await.unwrap();
     let everywhere = async || [&a, &b, &c].iter().all(|n| n.groups("rooms").count("lobby") == 4);
     wait_until("four members", everywhere).await;
-    let sent =
-        c.groups("rooms").publish::<Counter>("lobby", &CounterMessage::Add(7)).await.unwrap();
+    let sent = c.groups("rooms").publish("lobby", &7).await.unwrap();
     assert_eq!((sent.nodes, sent.members, sent.unreachable), (3, 4, 0));
-    counters.push(child.process());
+    counters.push(child.process_id().unwrap());
     for counter in &counters {
-        let heard = async || {
-            c.call::<Counter>(counter, &CounterMessage::Add(0)).await == Ok(CounterReply::Total(7))
-        };
+        let heard = async || c.handle::<Counter>(counter).add(0).await == Ok(7);
         wait_until("the published message", heard).await;
     }
     let members = c.groups("rooms").members("lobby").unwrap();
-    let of_child = members.iter().find(|member| member.process == child.process()).unwrap();
+    let of_child =
+        members.iter().find(|member| member.process == child.process_id().unwrap()).unwrap();
     assert_eq!(&*of_child.metadata, b"a child");
     leave_all([a, b, c]).await;
 }
@@ -378,10 +359,9 @@ async fn client_can_start_and_call_children() {
     let shell = started(shell.seeds([a.local_addr()])).await;
     shell.wait_converged().timeout(TIMEOUT).await.unwrap();
 
-    let spec = ChildSpec::new::<Counter>(&Some(40)).named("cart/7");
-    let cart = shell.supervisor("default").start_child(spec).await.unwrap();
-    assert_eq!(cart.process().node(), a.id());
-    assert_eq!(cart.call(&CounterMessage::Add(2)).await, Ok(CounterReply::Total(42)));
+    let cart = shell.supervisor("default").ensure::<Counter>("cart/7", Some(40)).await.unwrap();
+    assert_eq!(cart.process_id().unwrap().node(), a.id());
+    assert_eq!(cart.add(2).await, Ok(42));
     for node in [&a, &shell] {
         let members = node.members();
         let roles: Vec<Role> = members.iter().map(|member| member.role).collect();
@@ -393,9 +373,10 @@ async fn client_can_start_and_call_children() {
 
     // The client leaves, and the child continues to run.
     shell.leave().await.unwrap();
-    assert_eq!(cart.process().node(), a.id());
-    let total = a.registry("default").call::<Counter>("cart/7", &CounterMessage::Add(0)).await;
-    assert_eq!(total, Ok(CounterReply::Total(42)));
+    let cart = a.supervisor("default").get::<Counter>("cart/7");
+    assert_eq!(cart.process_id().unwrap().node(), a.id());
+    let total = cart.add(0).await;
+    assert_eq!(total, Ok(42));
     leave_all([a]).await;
 }
 
@@ -403,24 +384,22 @@ async fn client_can_start_and_call_children() {
 #[tokio::test]
 async fn ensure_returns_the_existing_child() {
     let [a, b, c] = three_nodes().await;
-    let spec = |total| ChildSpec::new::<Counter>(&Some(total));
-    let cart = a.supervisor("default").ensure("cart/7", spec(40)).await.unwrap();
+    let cart = a.supervisor("default").ensure::<Counter>("cart/7", Some(40)).await.unwrap();
     assert_eq!(cart.was_replicated(), Some(true), "this call started the child");
     for node in [&a, &b, &c] {
-        let found = node.supervisor("default").ensure("cart/7", spec(0)).await.unwrap();
-        assert_eq!((found.id(), found.was_replicated()), (cart.id(), None));
-        let total = found.call(&CounterMessage::Add(1)).await.unwrap();
-        assert!(matches!(total, CounterReply::Total(41..=43)), "{total:?}");
+        let found = node.supervisor("default").ensure::<Counter>("cart/7", Some(0)).await.unwrap();
+        assert_eq!(
+            (found.child_id().unwrap(), found.was_replicated()),
+            (cart.child_id().unwrap(), None)
+        );
+        let total = found.add(1).await.unwrap();
+        assert!(matches!(total, 41..=43), "{total:?}");
     }
-    // The name is free in another registry. In the same one it is taken, also for other
-    // supervisors.
-    let tool = spec(1).named_in("tools", "any");
-    let tool = b.supervisor("default").ensure("cart/7", tool).await.unwrap();
-    assert_ne!(tool.id(), cart.id());
-    wait_until("the tool on c", async || c.registry("tools").lookup("cart/7").is_some()).await;
-    let other = c.supervisor("other").ensure("cart/7", spec(1)).await;
-    assert!(matches!(other, Err(StartChildError::NameTaken { .. })), "{other:?}");
-    let error = c.supervisor("default").ensure("", spec(1)).await.unwrap_err();
+    // The name is free in another supervisor.
+    let other = c.supervisor("other").ensure::<Counter>("cart/7", Some(1)).await.unwrap();
+    assert_ne!(other.process_id(), cart.process_id());
+    assert_eq!(other.add(0).await, Ok(1));
+    let error = c.supervisor("default").ensure::<Counter>("", Some(1)).await.unwrap_err();
     assert!(matches!(error, StartChildError::Request(RequestError::BadName(_))), "{error}");
     for node in [a, b, c] {
         node.abort().await;

@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
 
-use ordu::{
-    Credentials, CredentialsError, FlightRecorder, Node, SetCredentialsError, StartNodeError,
-};
+use ordu::admin::SetCredentialsError;
+use ordu::config::{Credentials, CredentialsError, FlightRecorder};
+use ordu::{Node, StartNodeError};
 use ordu_core::transport::RejectionKind;
 use rcgen::{CertificateParams, date_time_ymd};
 
@@ -96,7 +96,7 @@ async fn certificate_is_reported_in_the_last_tenth_of_its_validity() {
         "the certificate of this node expires within 9 h; renew it"
     );
     for (age, left, count) in [(2, 1, 0), (89, 11, 0), (50_000, 719, 1), (50_000, 721, 0)] {
-        node.set_credentials(credentials(age, left)).unwrap();
+        node.admin().set_credentials(credentials(age, left)).unwrap();
         assert_eq!(codes(&node).await, vec!["certificate-expires"; count], "{left} h left");
     }
     node.abort().await;
@@ -150,17 +150,20 @@ async fn method_replaces_the_credentials_if_they_fit() {
 
     let of_other_node = authorities.credentials("b", &[OLD]);
     let error = CredentialsError::OtherName { node: node.id().clone(), names: vec!["b".into()] };
-    assert_eq!(node.set_credentials(of_other_node.clone()), Err(error.into()));
+    assert_eq!(node.admin().set_credentials(of_other_node.clone()), Err(error.into()));
     assert_eq!(with_secret().await, None);
     Node::builder("a").credentials(of_other_node.clone()).start().await.unwrap_err();
 
-    node.set_credentials(authorities.credentials("a", &[OLD])).unwrap();
+    node.admin().set_credentials(authorities.credentials("a", &[OLD])).unwrap();
     assert_eq!(with_secret().await, Some(RejectionKind::WrongCertificate));
     assert_eq!(probe(&node, authorities.credentials("probe", &[OLD])).await, None);
     node.abort().await;
 
     let custom = Network::new().node_at("b", "b", Default::default()).start().await.unwrap();
-    assert_eq!(custom.set_credentials(of_other_node), Err(SetCredentialsError::NoTransport));
+    assert_eq!(
+        custom.admin().set_credentials(of_other_node),
+        Err(SetCredentialsError::NoTransport)
+    );
 }
 
 /// Runs itself in another process, which logs everything, and searches the output of that process.
@@ -219,7 +222,7 @@ async fn show_everything(paths: &[PathBuf]) {
     fs::rename(&next, private).unwrap();
     wait_until("the problem", async || codes(&a).await == ["invalid-credentials"]).await;
     let error = watching("a", of_a).start().await.unwrap_err();
-    let dump = fs::read(a.dump_flight().await.unwrap()).unwrap();
+    let dump = fs::read(a.admin().dump_flight().await.unwrap()).unwrap();
     println!("{a:?} {:?} {:?} {error:?} {dump:?}", a.health().await, a.stats());
 
     // Secrets change places, and a key only gets an empty line.

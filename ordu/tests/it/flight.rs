@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{
-    Address, Context, DumpFlightError, FlightRecorder, Incoming, Node, NodeId, Payloads, ProcessId,
-};
+use ordu::admin::DumpFlightError;
+use ordu::config::{FlightRecorder, Payloads};
+use ordu::{Address, Node, NodeId};
 use ordu_core::flight::{Dump, DumpReason};
 use ordu_transport_mem::{Config, Hub, Mem};
 
 use crate::isolated::{isolated_node, runtime};
+use crate::names::idle;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -49,14 +50,6 @@ async fn two_nodes(directory: &Path, payloads: Payloads) -> (Hub, [Node; 2]) {
     (hub, nodes.try_into().unwrap())
 }
 
-/// Starts a process that ignores all messages until it is stopped.
-async fn idle(node: &Node) -> ProcessId {
-    let process = async |mut context: Context| {
-        while let Incoming::Message(_) | Incoming::Merge(_) = context.next().await {}
-    };
-    node.spawn(process).await.unwrap()
-}
-
 #[tokio::test]
 async fn replay_of_requested_dump_restores_the_state() {
     let directory = directory("demand");
@@ -67,18 +60,18 @@ async fn replay_of_requested_dump_restores_the_state() {
     }
     b.wait_converged().timeout(TIMEOUT).await.unwrap();
     for (node, name) in [(&a, "a.000001.demand.flight"), (&b, "b.000001.demand.flight")] {
-        let path = node.dump_flight().await.unwrap();
+        let path = node.admin().dump_flight().await.unwrap();
         assert_eq!(path, directory.join(name));
         let dump = Dump::decode(&fs::read(path).unwrap()).unwrap();
         assert_eq!((&dump.config.id, dump.reason), (node.id(), DumpReason::Demand));
         let replayed = dump.replay().unwrap();
         assert_eq!(Some(replayed.state_hash()), dump.state_hash);
     }
-    let second = a.dump_flight().await.unwrap();
+    let second = a.admin().dump_flight().await.unwrap();
     assert_eq!(second, directory.join("a.000002.demand.flight"));
 
     a.abort().await;
-    assert!(matches!(a.dump_flight().await, Err(DumpFlightError::Stopped)));
+    assert!(matches!(a.admin().dump_flight().await, Err(DumpFlightError::Stopped)));
     b.abort().await;
     fs::remove_dir_all(&directory).unwrap();
 }
@@ -126,13 +119,13 @@ async fn conflict_is_dumped_on_both_nodes() {
 #[tokio::test]
 async fn dump_fails_without_recorded_inputs() {
     let node = isolated_node().start().await.unwrap();
-    assert!(matches!(node.dump_flight().await, Err(DumpFlightError::NoRecorder)));
+    assert!(matches!(node.admin().dump_flight().await, Err(DumpFlightError::NoRecorder)));
     node.abort().await;
 
     // A recorder without space has nothing to dump.
     let recorder = FlightRecorder::new(directory("nothing")).bytes_max(0);
     let node = isolated_node().flight_recorder(recorder).start().await.unwrap();
-    let error = node.dump_flight().await.unwrap_err();
+    let error = node.admin().dump_flight().await.unwrap_err();
     assert!(matches!(error, DumpFlightError::NothingRecorded { .. }), "{error:?}");
     node.abort().await;
 }

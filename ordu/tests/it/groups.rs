@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use ordu::{Blob, Context, Groups, Incoming, Name, Node, ProcessId, RequestError, WriteError};
+use ordu::{Blob, Context, Groups, Name, Node, ProcessId, RequestError, WriteError};
 use tokio::sync::mpsc;
 
 use crate::isolated::isolated_node;
 use crate::names::{idle, ready};
-use crate::not_ready::{Echo, some_process};
+use crate::not_ready::some_process;
 
 fn member(process: &ProcessId, metadata: &str) -> (ProcessId, Blob) {
     (process.clone(), Blob::from(metadata))
@@ -23,18 +23,27 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// Starts a process that forwards each message to `tell`, and ends after the message 0.
-async fn listener(node: &Node, tell: mpsc::UnboundedSender<u64>) -> ProcessId {
-    let listen = async move |mut context: Context| {
-        while let Incoming::Message(letter) = context.next().await {
-            let number = letter.message::<u64>().unwrap();
-            tell.send(number).unwrap();
-            if number == 0 {
-                return;
-            }
+/// Forwards each number to its environment, and ends after a published 0.
+#[derive(Default)]
+struct Listener;
+
+#[ordu::process(kind = "listener", env = mpsc::UnboundedSender<u64>, stateless)]
+impl Listener {
+    fn tell(&self, number: u64, cx: &mut Context<Self>) {
+        cx.env().send(number).unwrap();
+    }
+
+    #[ordu(receive)]
+    fn receive(&mut self, number: u64, cx: &mut Context<Self>) {
+        self.tell(number, cx);
+        if number == 0 {
+            cx.stop();
         }
-    };
-    node.spawn(listen).await.unwrap()
+    }
+}
+
+async fn listener(node: &Node, tell: mpsc::UnboundedSender<u64>) -> ProcessId {
+    node.spawn::<Listener>(tell, ()).await.unwrap().process_id().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,7 +88,7 @@ async fn published_message_reaches_all_group_members() {
     let (tell, mut told) = mpsc::unbounded_channel();
     let (here, there) = (listener(&node, tell.clone()).await, listener(&node, tell).await);
     let publish = async |group: &str, number: u64| {
-        let sent = rooms.publish::<Echo>(group, &number).await.unwrap();
+        let sent = rooms.publish(group, &number).await.unwrap();
         assert_eq!(sent.unreachable, 0);
         (sent.nodes, sent.members)
     };
@@ -90,7 +99,7 @@ async fn published_message_reaches_all_group_members() {
 
     for number in [1, 2] {
         assert_eq!(publish("lobby", number).await, (1, 2));
-        node.send::<Echo>(&here, &(number + 10)).await.unwrap();
+        node.handle::<Listener>(&here).tell(number + 10).send().await.unwrap();
     }
     assert_eq!(publish("bar", 0).await, (1, 1));
     let mut heard = Vec::new();
@@ -114,68 +123,53 @@ async fn published_message_reaches_all_group_members() {
 async fn oversized_message_is_not_published() {
     let node = ready().await;
     let long = "x".repeat(1 << 20);
-    let refused = node.groups("rooms").publish::<Text>("lobby", &long).await.unwrap_err();
+    let refused = node.groups("rooms").publish("lobby", &long).await.unwrap_err();
     assert!(matches!(refused, RequestError::TooLarge { max: 1_044_480, .. }), "{refused}");
     node.abort().await;
 }
 
-struct Text;
-
-impl ordu::Process for Text {
-    const KIND: &'static str = "text";
-    type Args = ();
-    type Message = String;
-    type Reply = ();
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, ordu::StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, _: String, _: &mut Context<Self>) {}
-}
-
 /// Joins a group while it starts, and adds up the numbers that it receives.
+#[derive(Default)]
 struct Guest(u64);
 
-impl ordu::Process for Guest {
-    const KIND: &'static str = "guest";
-    type Args = ();
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start((): (), context: &mut Context<Self>) -> Result<Self, ordu::StartError> {
-        let rooms = context.node().groups("rooms");
-        let joined = rooms.join("lobby", context.process_id()).await;
-        joined.map_err(|error| ordu::StartError::new(error.to_string()))?;
-        Ok(Self(0))
+#[ordu::process(kind = "guest", stateless)]
+impl Guest {
+    #[ordu(start)]
+    async fn start(&mut self, cx: &mut Context<Self>) -> Result<(), ordu::StartError> {
+        cx.node().groups("rooms").join("lobby", cx.process_id()).await?;
+        Ok(())
     }
 
-    async fn handle(&mut self, more: u64, context: &mut Context<Self>) -> u64 {
-        if more == 13 {
-            context.fail("on demand");
-        }
+    #[ordu(receive)]
+    fn receive(&mut self, more: u64) {
         self.0 += more;
+    }
+
+    fn total(&self) -> u64 {
         self.0
+    }
+
+    fn fail(&self, cx: &mut Context<Self>) {
+        cx.fail("on demand");
     }
 }
 
 /// A child that joins a group in its start function rejoins after each restart.
 #[tokio::test(start_paused = true)]
 async fn restarted_child_rejoins_its_groups() {
-    let node = isolated_node().kind::<Guest>().groups("rooms").start().await.unwrap();
+    let node = isolated_node().kind::<Guest>(()).groups("rooms").start().await.unwrap();
     node.wait_ready().timeout(Duration::from_secs(10)).await.unwrap();
     let rooms = node.groups("rooms");
-    let guest = ordu::ChildSpec::new::<Guest>(&());
-    let guest = node.supervisor("default").start_child(guest).await.unwrap();
-    let first = guest.process();
+    let guest = node.supervisor("default").start::<Guest>(()).await.unwrap();
+    let first = guest.process_id().unwrap();
     assert_eq!(lobby(&rooms), [member(&first, "")]);
-    rooms.publish::<Guest>("lobby", &5).await.unwrap();
-    assert_eq!(guest.call(&1).await, Ok(6));
+    rooms.publish("lobby", &5).await.unwrap();
+    assert_eq!(guest.total().await, Ok(5));
 
-    guest.send(&13).await.unwrap();
-    while guest.call(&0).await != Ok(0) || guest.process() == first {
+    guest.fail().send().await.unwrap();
+    while guest.total().await != Ok(0) || guest.process_id().unwrap() == first {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(lobby(&rooms), [member(&guest.process(), "")]);
+    assert_eq!(lobby(&rooms), [member(&guest.process_id().unwrap(), "")]);
     node.abort().await;
 }

@@ -5,14 +5,13 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ordu::{
-    Budget, Copies, ExitReason, LeaveError, Node, NodeBuilder, Problem, Quorum, Rule, Secret,
-    SeedFailure, SeedFile, SupervisorConfig,
-};
+use ordu::config::{Quorum, Rule, SeedFile};
+use ordu::inspect::{Problem, SeedFailure};
+use ordu::{Budget, Copies, ExitReason, LeaveError, Node, NodeBuilder, Secret, SupervisorConfig};
 
 use crate::cluster::{started, wait_until};
 use crate::rotation::{Generations, NEW, OLD};
-use crate::virtual_cluster::{Network, Order, Puppet, pass};
+use crate::virtual_cluster::{Network, Puppet, pass};
 
 const HEALTHY: [&str; 0] = [];
 
@@ -199,9 +198,9 @@ async fn split_lacks_quorums_and_copies() {
         node.voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay")).supervisor(tills)
     };
     let [a, b] = network.pair(configure).await;
-    a.cordon(b.id()).await.unwrap();
-    let spec = Puppet::spec().copies(Copies::BEFORE_EACH_REPLY).stays();
-    a.supervisor("default").start_child(spec).await.unwrap();
+    a.admin().cordon(b.id()).await.unwrap();
+    let start = a.supervisor("default").start::<Puppet>(());
+    start.copies(Copies::BEFORE_EACH_REPLY).stays().await.unwrap();
     assert_eq!(codes(&a).await, HEALTHY);
 
     network.hub.cut(a.id(), b.id());
@@ -223,12 +222,12 @@ async fn split_lacks_quorums_and_copies() {
 async fn children_are_reported_while_they_cannot_run() {
     let network = Network::new();
     let a = started(network.node("a")).await;
-    let b = started(network.node("b").kind::<Puppet>().seeds(["a"])).await;
-    let spec = Puppet::spec().budget(Budget { failures: 0, nodes: 1, ..Budget::default() });
-    let child = a.supervisor("toys").start_child(spec).await.unwrap();
-    child.send(&Order::Fail).await.unwrap();
+    let b = started(network.node("b").kind::<Puppet>(()).seeds(["a"])).await;
+    let start = a.supervisor("toys").start::<Puppet>(());
+    let child = start.budget(Budget { failures: 0, nodes: 1, ..Budget::default() }).await.unwrap();
+    child.fail().send().await.unwrap();
     pass(2).await;
-    let (supervisor, children) = ("toys".to_owned(), vec![child.id()]);
+    let (supervisor, children) = ("toys".to_owned(), vec![child.child_id().unwrap()]);
     let quarantined = Problem::Quarantined {
         supervisor: supervisor.clone(),
         count: 1,
@@ -238,7 +237,7 @@ async fn children_are_reported_while_they_cannot_run() {
     assert_eq!(problems(&a).await, [quarantined]);
     let (machine, totals) = (a.fresh_stats().await.machine, b.stats().totals);
     assert_eq!((machine.quarantined, totals.quarantines, totals.failures), (1, 1, 1));
-    a.supervisor("toys").release(child.id()).await.unwrap();
+    a.supervisor("toys").release(child.child_id().unwrap()).await.unwrap();
     pass(2).await;
     assert_eq!(codes(&a).await, HEALTHY);
 
@@ -253,7 +252,7 @@ async fn children_are_reported_while_they_cannot_run() {
     assert_eq!(problems(&b).await, [Problem::Stopped { reason: Some(ExitReason::Left) }]);
     assert!(!b.health().await.is_alive);
 
-    started(network.node("c").kind::<Puppet>().seeds(["a"])).await;
+    started(network.node("c").kind::<Puppet>(()).seeds(["a"])).await;
     pass(1).await;
     assert_eq!(codes(&a).await, HEALTHY);
 }
@@ -261,12 +260,13 @@ async fn children_are_reported_while_they_cannot_run() {
 #[tokio::test(start_paused = true)]
 async fn children_are_reported_while_too_few_members_are_up() {
     let network = Network::new();
-    let node = |name| network.node(name).kind::<Puppet>().configure(|of| of.min_members = 2);
+    let node = |name| network.node(name).kind::<Puppet>(()).configure(|of| of.min_members = 2);
     let a = started(node("a")).await;
-    let start = a.supervisor("default").start_child(Puppet::spec());
+    let start = a.supervisor("default").start::<Puppet>(());
     assert!(start.timeout(std::time::Duration::from_secs(1)).await.is_err());
     let found = problems(&a).await;
-    let [Problem::Delayed { count: 1, delay: ordu::Delay::TooFewMembers, .. }] = found[..] else {
+    let [Problem::Delayed { count: 1, delay: ordu::inspect::Delay::TooFewMembers, .. }] = found[..]
+    else {
         panic!("{found:?}")
     };
 
@@ -294,18 +294,18 @@ async fn full_journal_is_reported_until_it_has_room() {
 #[tokio::test(start_paused = true)]
 async fn crashing_child_is_reported_until_it_recovers() {
     let network = Network::new();
-    let a = started(network.node("a").kind::<Puppet>()).await;
-    let child = a.supervisor("toys").start_child(Puppet::spec()).await.unwrap();
+    let a = started(network.node("a").kind::<Puppet>(())).await;
+    let child = a.supervisor("toys").start::<Puppet>(()).await.unwrap();
     for _ in 0..3 {
         assert_eq!(codes(&a).await, HEALTHY);
-        child.send(&Order::Fail).await.unwrap();
+        child.fail().send().await.unwrap();
         pass(20).await;
     }
     let failing = Problem::Failing {
         supervisor: "toys".into(),
         kind: <Puppet as ordu::Process>::KIND.into(),
         count: 1,
-        children: vec![child.id()],
+        children: vec![child.child_id().unwrap()],
         reason: "as ordered".into(),
     };
     assert_eq!(problems(&a).await, [failing]);

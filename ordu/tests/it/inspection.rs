@@ -2,54 +2,59 @@
 
 use std::time::Duration;
 
-use ordu::{CallFailure, Context, Mode, NoState, NodeBuilder};
+use ordu::inspect::NoState;
+use ordu::{CallFailure, Mode, NodeBuilder};
 
-use crate::virtual_cluster::{Network, Order, Puppet, pass};
+use crate::names::idle;
+use crate::virtual_cluster::{Network, Puppet, pass};
 
 #[tokio::test(start_paused = true)]
 async fn state_is_shown_only_within_its_rules() {
     let [a, b] = Network::new().pair(|node| node).await;
-    let puppet = a.spawn_process::<Puppet>(&()).await.unwrap();
-    assert_eq!(b.inspect_process(&puppet).await.unwrap().no_state, Some(NoState::Hidden));
+    let puppet = a.spawn::<Puppet>((), ()).await.unwrap().process_id().unwrap();
+    assert_eq!(b.admin().inspect_process(&puppet).await.unwrap().no_state, Some(NoState::Hidden));
     let cases = [
         ("panic".to_owned(), Some(NoState::Panicked)),
         ("1".repeat(65_537), Some(NoState::TooLarge { bytes: 65_537 })),
         ("[1]".to_owned(), None),
     ];
     for (text, no_state) in cases {
-        a.call::<Puppet>(&puppet, &Order::Show(text.clone())).await.unwrap();
+        a.handle::<Puppet>(&puppet).show(text.clone()).await.unwrap();
         let expected = (no_state.is_none().then_some(text), no_state);
         for node in [&a, &b] {
-            let seen = node.inspect_process(&puppet).await.unwrap();
+            let seen = node.admin().inspect_process(&puppet).await.unwrap();
             assert_eq!((seen.state, seen.no_state), expected);
         }
     }
     assert_eq!(b.stats().calls, 0, "an inspection is no call");
 
-    a.send::<Puppet>(&puppet, &Order::Fail).await.unwrap();
+    a.handle::<Puppet>(&puppet).fail().send().await.unwrap();
     pass(1).await;
-    assert_eq!(b.inspect_process(&puppet).await, Err(CallFailure::NoProcess.at(puppet)));
+    assert_eq!(b.admin().inspect_process(&puppet).await, Err(CallFailure::NoProcess.at(puppet)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn function_never_receives_an_inspection() {
     let [a, b] = Network::new().pair(|node| node).await;
-    let function = a.spawn(async |mut context: Context| drop(context.next().await)).await.unwrap();
+    let function = idle(&a).await;
     for node in [&b, &a, &b] {
-        assert_eq!(node.inspect_process(&function).await.unwrap().no_state, Some(NoState::Hidden));
+        assert_eq!(
+            node.admin().inspect_process(&function).await.unwrap().no_state,
+            Some(NoState::Hidden)
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn stuck_process_shows_its_mailbox() {
     let [a, b] = Network::new().pair(|node| node.messages_max(2)).await;
-    let puppet = a.spawn_process::<Puppet>(&()).await.unwrap();
-    a.call::<Puppet>(&puppet, &Order::Show("7".into())).await.unwrap();
+    let puppet = a.spawn::<Puppet>((), ()).await.unwrap().process_id().unwrap();
+    a.handle::<Puppet>(&puppet).show("7".into()).await.unwrap();
     for _ in 0..3 {
-        b.send::<Puppet>(&puppet, &Order::Sleep { seconds: 10 }).await.unwrap();
+        b.handle::<Puppet>(&puppet).sleep(10).send().await.unwrap();
         pass(2).await;
     }
-    let seen = b.inspect_process(&puppet).await.unwrap();
+    let seen = b.admin().inspect_process(&puppet).await.unwrap();
     assert_eq!((seen.mailbox_len, seen.no_state), (2, Some(NoState::Busy)));
     assert_eq!(seen.mailbox_age.as_secs_f64().round(), 4.0);
     let stats = a.stats().processes["puppet"];
@@ -58,7 +63,7 @@ async fn stuck_process_shows_its_mailbox() {
 
     // The question overtakes the unread messages when the current one ends.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    assert_eq!(b.inspect_process(&puppet).await.unwrap().state.as_deref(), Some("7"));
+    assert_eq!(b.admin().inspect_process(&puppet).await.unwrap().state.as_deref(), Some("7"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,18 +72,18 @@ async fn every_supervisor_with_children_can_be_addressed() {
     let [a, b] = Network::new().pair(configure).await;
     let eventual = |name: &str| (name.to_owned(), Mode::Eventual);
     assert_eq!(b.cluster(), "shop");
-    assert_eq!(b.registries(), ["default", "tills"]);
+    assert_eq!(b.admin().registries(), ["default", "tills"]);
 
     pass(2).await;
-    let version = b.view_version();
+    let version = b.admin().view_version();
     pass(5).await;
-    assert_eq!(b.view_version(), version, "heartbeats change nothing");
-    a.supervisor("toys").start_child(Puppet::spec()).await.unwrap();
+    assert_eq!(b.admin().view_version(), version, "heartbeats change nothing");
+    a.supervisor("toys").start::<Puppet>(()).await.unwrap();
     b.wait_converged().await.unwrap();
-    assert!(version < b.view_version());
+    assert!(version < b.admin().view_version());
 
-    assert_eq!(a.supervisors(), [eventual("default"), eventual("toys")]);
-    let (hash, _) = b.supervisors().remove(0);
+    assert_eq!(a.admin().supervisors(), [eventual("default"), eventual("toys")]);
+    let (hash, _) = b.admin().supervisors().remove(0);
     assert!(hash.starts_with('#'), "{hash}");
     assert_eq!(b.supervisor(&hash).count(), 1);
 }

@@ -3,10 +3,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use ordu::{
-    ConfigError, Context, IdError, LabelError, Node, NodeId, Quorum, Role, StartNodeError,
-    SupervisorConfig, Voters, VotersError,
-};
+use ordu::config::{ConfigError, IdError, LabelError, Quorum, Role, Voters, VotersError};
+use ordu::{Context, Node, NodeId, StartNodeError, SupervisorConfig};
 
 use crate::isolated::isolated_node;
 

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ordu::{
-    Address, Blob, BoxFuture, Node, NodeBuilder, NodeId, Runtime, Time, Transport, WallTime,
-};
+use ordu::config::{BoxFuture, Runtime, Transport};
+use ordu::{Address, Blob, Node, NodeBuilder, NodeId, Time, WallTime};
 use ordu_core::transport::{Lane, SendError, TransportEvent};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::{Link, Node, NodeBuilder};
+use ordu::inspect::Link;
+use ordu::{Node, NodeBuilder};
 
 use crate::cluster::{started, wait_until};
 
@@ -23,18 +24,21 @@ async fn every_node_reports_all_links() {
     let c = started(node_builder("c").seeds([a.local_addr()])).await;
     for node in [&a, &b, &c] {
         wait_until("all six links", async || {
-            let links = node.links().await.unwrap();
+            let links = node.admin().links().await.unwrap();
             links.len() == 6 && !links.iter().any(|link| link.broken)
         })
         .await;
     }
-    for link in a.links().await.unwrap() {
+    for link in a.admin().links().await.unwrap() {
         assert_eq!(link.session, Link::Open, "{link}");
     }
 
     c.leave().await.unwrap();
-    wait_until("the links of c to be removed", async || a.links().await.unwrap().len() == 2).await;
+    wait_until("the links of c to be removed", async || {
+        a.admin().links().await.unwrap().len() == 2
+    })
+    .await;
     b.abort().await;
     a.abort().await;
-    assert!(a.links().await.is_none(), "a stopped node reports nothing");
+    assert!(a.admin().links().await.is_none(), "a stopped node reports nothing");
 }

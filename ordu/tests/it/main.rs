@@ -24,6 +24,7 @@ mod links;
 mod membership;
 mod messages;
 mod metadata;
+mod methods;
 mod minority;
 mod names;
 mod nested;
@@ -36,6 +37,7 @@ mod rotation;
 #[cfg(unix)]
 mod signals;
 mod stats;
+mod subscriptions;
 mod threads;
 mod upgrades;
 mod virtual_cluster;

@@ -21,9 +21,9 @@ fn members(node: &Node) -> Vec<String> {
 async fn member_list_can_be_configured_at_start() {
     let listed = |node: &str| Node::builder(node).members(["a", "b"]);
     let a = started(listed("a")).await;
-    assert_eq!(a.member_list(), Some(BTreeSet::from(["a", "b"].map(id))));
+    assert_eq!(a.admin().member_list(), Some(BTreeSet::from(["a", "b"].map(id))));
     let c = Node::builder("c").seeds([a.local_addr()]).start().await.unwrap();
-    assert_eq!(c.wait_stopped().await, Ok(Some(ExitReason::NotListed)));
+    assert_eq!(c.wait_stopped().await, Some(ExitReason::NotListed));
     let b = started(listed("b").seeds([a.local_addr()])).await;
     wait_until("both nodes to join", async || {
         members(&a) == ["a", "b"] && members(&b) == ["a", "b"]
@@ -44,16 +44,16 @@ async fn member_list_can_be_configured_at_start() {
 #[tokio::test(start_paused = true)]
 async fn invalid_member_list_is_refused() {
     let node = ready().await;
-    assert_eq!(node.set_members([]).await, Err(WriteError::NoMembers));
+    assert_eq!(node.admin().set_members([]).await, Err(WriteError::NoMembers));
     let many = (0..1_025).map(|number| id(&format!("n{number}")));
     let too_many = WriteError::TooManyMembers { count: 1_025, max: 1_024 };
-    assert_eq!(node.set_members(many).await, Err(too_many));
-    node.open_membership().await.unwrap();
-    assert_eq!(node.member_list(), None);
+    assert_eq!(node.admin().set_members(many).await, Err(too_many));
+    node.admin().open_membership().await.unwrap();
+    assert_eq!(node.admin().member_list(), None);
 
-    node.set_members([node.id().clone()]).await.unwrap();
-    assert_eq!(node.member_list(), Some(BTreeSet::from([node.id().clone()])));
+    node.admin().set_members([node.id().clone()]).await.unwrap();
+    assert_eq!(node.admin().member_list(), Some(BTreeSet::from([node.id().clone()])));
     node.abort().await;
-    assert_eq!(node.member_list(), None, "the view of a stopped node is empty");
-    assert_eq!(node.set_members([id("a")]).await, Err(RequestError::NotReady.into()));
+    assert_eq!(node.admin().member_list(), None, "the view of a stopped node is empty");
+    assert_eq!(node.admin().set_members([id("a")]).await, Err(RequestError::NotReady.into()));
 }

@@ -4,72 +4,71 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ordu::{
-    CallError, CallFailure, ChildSpec, Context, EndReason, Incoming, Node, Process, ProcessId,
-    StartError,
-};
+use ordu::{CallError, CallFailure, Context, EndReason, Node, ProcessId};
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
-use ordu_core::wire::encode;
 
 use crate::cluster::{started, wait_until};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A process that answers each message in another way.
+#[derive(Default)]
 struct Tester;
 
-#[derive(Debug, serde::Serialize, serde::Deserialize)]
-enum Ask {
-    Greet,
-    Huge,
-    Panic,
-    Finish,
-    Hang,
-}
-
-impl Process for Tester {
-    const KIND: &'static str = "tester";
-    type Args = ();
-    type Message = Ask;
-    type Reply = String;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
+#[ordu::process(kind = "tester", stateless)]
+impl Tester {
+    fn greet(&self) -> String {
+        "hello".to_owned()
     }
 
-    async fn handle(&mut self, ask: Ask, context: &mut Context<Self>) -> String {
-        match ask {
-            Ask::Greet => return "hello".to_owned(),
-            Ask::Huge => return "x".repeat(PAYLOAD_BYTES_MAX),
-            Ask::Panic => panic!("on demand"),
-            Ask::Finish => context.stop(),
-            Ask::Hang => context.sleep(Duration::from_secs(3_600)).await,
-        }
-        String::new()
+    fn text(&self, bytes: usize) -> String {
+        "x".repeat(bytes)
+    }
+
+    fn panic(&self) {
+        panic!("on demand")
+    }
+
+    fn finish(&self, cx: &mut Context<Self>) {
+        cx.stop();
+    }
+
+    async fn hang(&self, cx: &mut Context<Self>) {
+        cx.sleep(Duration::from_secs(3_600)).await;
     }
 }
 
-/// Code that has other messages and replies than [`Tester`], or even another kind.
-enum Changed<const IS_OTHER_KIND: bool> {}
+/// Code that has other parameters, replies and methods than [`Tester`].
+#[derive(Default)]
+struct Changed;
 
-impl<const IS_OTHER_KIND: bool> Process for Changed<IS_OTHER_KIND> {
-    const KIND: &'static str = if IS_OTHER_KIND { "stranger" } else { "tester" };
-    type Args = ();
-    type Message = u64;
-    type Reply = bool;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Err(StartError::new("only its types are used"))
+#[ordu::process(kind = "tester", stateless)]
+impl Changed {
+    fn greet(&self) -> bool {
+        true
     }
 
-    async fn handle(&mut self, _: u64, _: &mut Context<Self>) -> bool {
-        match *self {}
+    fn text(&self, bytes: String) -> String {
+        bytes
+    }
+
+    fn wave(&self) {}
+}
+
+/// Counts its messages in its environment.
+#[derive(Default)]
+struct Reader;
+
+#[ordu::process(kind = "reader", env = Arc<AtomicUsize>, stateless)]
+impl Reader {
+    fn greet(&self, cx: &mut Context<Self>) {
+        cx.env().fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// Starts two nodes. Only the second one can run children.
 async fn two_nodes() -> [Node; 2] {
-    let b = started(Node::builder("b").kind::<Tester>().messages_max(4)).await;
+    let b = started(Node::builder("b").kind::<Tester>(()).messages_max(4)).await;
     let a = started(Node::builder("a").seeds([b.local_addr()])).await;
     a.wait_converged().timeout(TIMEOUT).await.unwrap();
     [a, b]
@@ -79,30 +78,31 @@ async fn two_nodes() -> [Node; 2] {
 async fn callers_on_all_nodes_learn_why_a_call_fails() {
     let [a, b] = two_nodes().await;
     for caller in [&b, &a] {
-        let process = b.spawn_process::<Tester>(&()).await.unwrap();
-        let call = async |ask: Ask| caller.call::<Tester>(&process, &ask).await;
-        let failed = |failure: CallFailure| Err(failure.at(process.clone()));
-        assert_eq!(call(Ask::Greet).await, Ok("hello".to_owned()));
-        let bytes = encode(&"x".repeat(PAYLOAD_BYTES_MAX)).len();
-        assert_eq!(call(Ask::Huge).await, failed(CallFailure::ReplyTooLarge { bytes }));
+        let process = b.spawn::<Tester>((), ()).await.unwrap().process_id().unwrap();
+        let tester = caller.handle::<Tester>(&process);
+        let failed = |failure: CallFailure| failure.at(process.clone());
+        assert_eq!(tester.greet().await, Ok("hello".to_owned()));
+        // The header of a long string has 5 bytes.
+        let too_large = CallFailure::ReplyTooLarge { bytes: PAYLOAD_BYTES_MAX + 5 };
+        assert_eq!(tester.text(PAYLOAD_BYTES_MAX).await, Err(failed(too_large)));
 
-        let changed = caller.call::<Changed<false>>(&process, &99).await;
-        assert_eq!(changed, Err(CallFailure::Malformed.at(process.clone())));
-        let changed = caller.call::<Changed<false>>(&process, &0).await;
-        assert_eq!(changed, Err(CallError::MalformedReply), "0 is decoded as a greeting");
-        let (kind, expected) = ("tester".to_owned(), "stranger".to_owned());
-        let other = caller.call::<Changed<true>>(&process, &0).await;
-        assert_eq!(other, Err(CallFailure::OtherKind { kind, expected }.at(process.clone())));
-
-        assert_eq!(call(Ask::Panic).await, failed(CallFailure::Ended));
-        assert_eq!(call(Ask::Greet).await, failed(CallFailure::NoProcess));
-
-        let silent = async |mut context: Context| {
-            while let Incoming::Message(_) = context.next().await {}
+        let changed = caller.handle::<Changed>(&process);
+        let error = changed.text("many".into()).await.unwrap_err();
+        let CallError::Failed { process: at, failure: CallFailure::Malformed { .. } } = error
+        else {
+            panic!("{error}")
         };
-        let silent = b.spawn(silent).await.unwrap();
-        let dropped = caller.call::<Tester>(&silent, &Ask::Greet).await;
-        assert_eq!(dropped, Err(CallFailure::NoReply.at(silent)));
+        assert_eq!(at, process);
+        let error = changed.greet().await.unwrap_err();
+        assert!(matches!(error, CallError::MalformedReply { .. }), "{error}");
+        let unknown = CallFailure::UnknownMethod { method: "wave".into() };
+        assert_eq!(changed.wave().await, Err(failed(unknown)));
+        let (kind, expected) = ("tester".to_owned(), "reader".to_owned());
+        let other = caller.handle::<Reader>(&process).greet().await;
+        assert_eq!(other, Err(failed(CallFailure::OtherKind { kind, expected })));
+
+        assert_eq!(tester.panic().await, Err(failed(CallFailure::Ended)));
+        assert_eq!(tester.greet().await, Err(failed(CallFailure::NoProcess)));
     }
     for node in [a, b] {
         node.abort().await;
@@ -113,13 +113,13 @@ async fn callers_on_all_nodes_learn_why_a_call_fails() {
 async fn callers_on_all_nodes_notice_a_slow_process() {
     let [a, b] = two_nodes().await;
     for caller in [&b, &a] {
-        let slow = b.spawn_process::<Tester>(&()).await.unwrap();
+        let slow = b.spawn::<Tester>((), ()).await.unwrap().process_id().unwrap();
         let timeout = Duration::from_millis(50);
-        let late = caller.call::<Tester>(&slow, &Ask::Hang).timeout(timeout).await;
+        let late = caller.handle::<Tester>(&slow).hang().timeout(timeout).await;
         assert_eq!(late, Err(CallError::TimedOut { timeout }));
         wait_until("a full mailbox", async || {
-            while b.send::<Tester>(&slow, &Ask::Hang).await.is_ok() {}
-            let call = caller.call::<Tester>(&slow, &Ask::Hang).timeout(timeout);
+            while b.handle::<Tester>(&slow).hang().send().await.is_ok() {}
+            let call = caller.handle::<Tester>(&slow).hang().timeout(timeout);
             call.await == Err(CallFailure::Overloaded.at(slow.clone()))
         })
         .await;
@@ -133,62 +133,51 @@ async fn callers_on_all_nodes_notice_a_slow_process() {
 #[tokio::test]
 async fn monitors_on_all_nodes_report_why_a_process_ends() {
     let [a, b] = two_nodes().await;
-    for ask in [Ask::Finish, Ask::Panic] {
-        let process = b.spawn_process::<Tester>(&()).await.unwrap();
+    for panics in [false, true] {
+        let process = b.spawn::<Tester>((), ()).await.unwrap().process_id().unwrap();
+        let tester = a.handle::<Tester>(&process);
         // The message leaves after the monitor, over the same session.
-        let end = async { drop(a.call::<Tester>(&process, &ask).await) };
+        let end = async { drop(if panics { tester.panic() } else { tester.finish() }.await) };
         let (there, here, ()) = tokio::join!(a.monitor(&process), b.monitor(&process), end);
         assert_eq!((&there, &here.process), (&here, &process));
-        match (ask, here.reason) {
-            (Ask::Finish, reason) => assert_eq!(reason, EndReason::Finished),
+        match (panics, here.reason) {
+            (false, reason) => assert_eq!(reason, EndReason::Finished),
             (_, EndReason::Failed(reason)) => assert!(reason.contains("on demand"), "{reason}"),
-            (ask, reason) => panic!("{ask:?} ended the process: {reason:?}"),
+            (_, reason) => panic!("a panic ended the process: {reason:?}"),
         }
         for node in [&a, &b] {
             assert_eq!(node.monitor(&process).await.reason, EndReason::Unknown);
         }
     }
 
-    let child = a.supervisor("default").start_child(ChildSpec::new::<Tester>(&())).await.unwrap();
-    let process = child.process();
+    let child = a.supervisor("default").start::<Tester>(()).await.unwrap();
+    let process = child.process_id().unwrap();
     let end = async {
         // The replies prove that the monitors have arrived, because they left earlier.
         for node in [&a, &b] {
-            node.call::<Tester>(&process, &Ask::Greet).await.unwrap();
+            node.handle::<Tester>(&process).greet().await.unwrap();
         }
         child.terminate().await.unwrap()
     };
     let (there, here, _) = tokio::join!(a.monitor(&process), b.monitor(&process), end);
     assert_eq!((there.reason, here.reason), (EndReason::Stopped, EndReason::Stopped));
 
-    let process = b.spawn_process::<Tester>(&()).await.unwrap();
+    let process = b.spawn::<Tester>((), ()).await.unwrap().process_id().unwrap();
     let (there, here, ()) = tokio::join!(a.monitor(&process), b.monitor(&process), b.abort());
     assert_eq!((there.reason, here.reason), (EndReason::NodeDown, EndReason::Stopped));
     a.abort().await;
 }
 
 /// A process that passes a message on, and waits for the reply.
+#[derive(Default)]
 struct Relay;
 
-impl Process for Relay {
-    const KIND: &'static str = "relay";
-    type Args = ();
-    /// The next processes.
-    type Message = Vec<ProcessId>;
-    /// The process that would have waited for itself, if there was one.
-    type Reply = Option<ProcessId>;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(
-        &mut self,
-        mut next: Vec<ProcessId>,
-        context: &mut Context<Self>,
-    ) -> Option<ProcessId> {
-        let process = next.pop()?;
-        match context.node().call::<Self>(&process, &next).await {
+#[ordu::process(kind = "relay", stateless)]
+impl Relay {
+    /// Returns the process that would have waited for itself, if there was one.
+    async fn pass(&self, next: Vec<ProcessId>, cx: &mut Context<Self>) -> Option<ProcessId> {
+        let (process, rest) = next.split_last()?;
+        match cx.node().handle::<Self>(process).pass(rest.to_vec()).await {
             Err(CallError::WouldDeadlock { process }) => Some(process),
             result => result.unwrap(),
         }
@@ -200,7 +189,7 @@ async fn calls_in_a_circle_fail_at_once() {
     let [a, b] = two_nodes().await;
     let mut processes = Vec::new();
     for node in [&a, &b, &a] {
-        processes.push(node.spawn_process::<Relay>(&()).await.unwrap());
+        processes.push(node.spawn::<Relay>((), ()).await.unwrap().process_id().unwrap());
     }
     let [first, second, third] = &processes[..] else { unreachable!() };
     for (next, found) in [
@@ -212,7 +201,7 @@ async fn calls_in_a_circle_fail_at_once() {
         (vec![first, third, second], Some(first)),
     ] {
         let next: Vec<ProcessId> = next.into_iter().cloned().collect();
-        let reply = a.call::<Relay>(first, &next).await;
+        let reply = a.handle::<Relay>(first).pass(next.clone()).await;
         assert_eq!(reply, Ok(found.cloned()), "{next:?}");
     }
     for node in [a, b] {
@@ -226,23 +215,17 @@ async fn calls_in_a_circle_fail_at_once() {
 async fn no_message_is_lost_in_a_burst() {
     const COUNT: usize = 5_000;
     let [a, b] = two_nodes().await;
-    let c = started(Node::builder("c").seeds([b.local_addr()]).kind::<Tester>()).await;
+    let c = started(Node::builder("c").seeds([b.local_addr()]).kind::<Tester>(())).await;
     a.wait_converged().timeout(TIMEOUT).await.unwrap();
     let received = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&received);
-    let reader = async move |mut context: Context| {
-        while let Incoming::Message(_) = context.next().await {
-            counter.fetch_add(1, Ordering::Relaxed);
-        }
-    };
-    let reader = c.spawn(reader).await.unwrap();
+    let reader = c.spawn::<Reader>(Arc::clone(&received), ()).await.unwrap();
     for node in [&a, &b] {
-        let is_connected = async || node.send::<Tester>(&reader, &Ask::Greet).await.is_ok();
+        let is_connected = async || node.handle::<Reader>(&reader).greet().send().await.is_ok();
         wait_until("a connection", is_connected).await;
     }
     for _ in 0..COUNT {
         for node in [&a, &b] {
-            node.send::<Tester>(&reader, &Ask::Greet).await.unwrap();
+            node.handle::<Reader>(&reader).greet().send().await.unwrap();
         }
     }
     wait_until("all messages", async || {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::{Blob, NameError, Replicas, RequestError, UnknownRegistry, WriteError};
+use ordu::registry::{NameError, UnknownRegistry};
+use ordu::{Blob, Replicas, RequestError, WriteError};
 
 use crate::names::ready;
 

@@ -2,29 +2,21 @@
 
 use std::time::Duration;
 
-use ordu::{
-    ChildSpec, Context, Mode, Node, NodeBuilder, Process, Quorum, StartChildError, StartError,
-    StopReason, SupervisorConfig,
-};
+use ordu::config::Quorum;
+use ordu::{Mode, Node, NodeBuilder, StartChildError, StopReason, SupervisorConfig};
 
 use crate::cluster::{started, wait_until};
 
 /// Panics if it is stopped for an unexpected reason.
+#[derive(Default)]
 struct Cart;
 
-impl Process for Cart {
-    const KIND: &'static str = "cart";
-    type Args = ();
-    type Message = ();
-    type Reply = ();
+#[ordu::process(kind = "cart", stateless)]
+impl Cart {
+    fn ping(&self) {}
 
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, (): (), _: &mut Context<Self>) {}
-
-    async fn stop(&mut self, reason: StopReason, _: &mut Context<Self>) {
+    #[ordu(stop)]
+    fn stop(&mut self, reason: StopReason) {
         let is_expected = matches!(reason, StopReason::NoQuorum | StopReason::NodeDown);
         assert!(is_expected, "unexpected stop reason: {reason:?}");
     }
@@ -34,7 +26,7 @@ fn node_builder(node: &str) -> NodeBuilder {
     let node = Node::builder(node)
         .voters(["a", "b"])
         .supervisor(SupervisorConfig::stopping("carts", Quorum::Voters))
-        .kind::<Cart>();
+        .kind::<Cart>(());
     node.configure(|config| {
         config.failure_timeout = Duration::from_millis(600);
         config.heartbeat_interval = Duration::from_millis(100);
@@ -46,27 +38,26 @@ fn node_builder(node: &str) -> NodeBuilder {
 #[tokio::test]
 async fn children_run_while_enough_nodes_are_up() {
     let a = started(node_builder("a")).await;
-    let (carts, spec) = (a.supervisor("carts"), || ChildSpec::new::<Cart>(&()).named("cart"));
-    let refused = carts.start_child(spec()).await;
+    let carts = a.supervisor("carts");
+    let refused = carts.ensure::<Cart>("cart", ()).await;
     let refusal = StartChildError::NoQuorum { up: 1, of: 2, child: None };
-    assert_eq!(refused.map(|child| child.id()), Err(refusal));
+    assert_eq!(refused.map(drop), Err(refusal));
     let view = carts.quorum().await.unwrap();
     assert_eq!((view.mode, view.may_run), (Mode::Stopping(Quorum::Voters), false));
 
     let b = started(node_builder("b").seeds([a.local_addr()])).await;
     wait_until("two nodes to be up", async || carts.quorum().await.unwrap().may_run).await;
-    let cart = carts.start_child(spec()).await.unwrap();
-    assert_eq!(cart.call(&()).await, Ok(()));
+    let cart = carts.ensure::<Cart>("cart", ()).await.unwrap();
+    assert_eq!(cart.ping().await, Ok(()));
 
     b.abort().await;
     wait_until("one node to remain", async || !carts.quorum().await.unwrap().may_run).await;
-    wait_until("the child to stop", async || a.registry("default").lookup("cart").is_none()).await;
-    let refused = carts.start_child(spec()).await;
+    wait_until("the child to stop", async || cart.process_id().is_none()).await;
+    let refused = carts.ensure::<Cart>("cart", ()).await;
     assert!(matches!(refused, Err(StartChildError::NoQuorum { up: 1, of: 2, .. })));
 
     let b = started(node_builder("b").seeds([a.local_addr()])).await;
-    wait_until("the child to run again", async || a.registry("default").lookup("cart").is_some())
-        .await;
+    wait_until("the child to run again", async || cart.process_id().is_some()).await;
     assert_eq!(carts.children().len(), 1, "the same child");
     b.abort().await;
     a.abort().await;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::{ChildSpec, Context, NameError, Node, ProcessId, RequestError, UnknownRegistry};
+use ordu::registry::{NameError, UnknownRegistry};
+use ordu::{Context, Node, ProcessId, RequestError};
 
 use crate::isolated::isolated_node;
 use crate::not_ready::Echo;
@@ -10,14 +11,14 @@ use crate::not_ready::Echo;
 /// Starts a node with the registries `default` and `carts`, and waits until it is ready.
 pub(crate) async fn ready() -> Node {
     let node =
-        isolated_node().kind::<Echo>().registry("carts").groups("rooms").start().await.unwrap();
+        isolated_node().kind::<Echo>(()).registry("carts").groups("rooms").start().await.unwrap();
     node.wait_ready().timeout(Duration::from_secs(10)).await.unwrap();
     node
 }
 
 /// Starts a process that runs until its node stops.
 pub(crate) async fn idle(node: &Node) -> ProcessId {
-    node.spawn(async |context: Context| context.stopped().await).await.unwrap()
+    node.spawn_fn(async |cx: Context| drop(cx.stopped().await)).await.unwrap()
 }
 
 /// B3. A name can consist of any bytes. A name that is given as text must not contain control
@@ -35,11 +36,12 @@ async fn every_operation_refuses_invalid_names() {
     for (name, source) in refusals {
         let (name, source) = (name.as_str(), || source.clone());
         assert_eq!(registry.lookup(name), None);
-        let called = registry.call::<Echo>(name, &1).await;
+        let called = registry.get::<Echo>(name).echo(1).await;
         assert_eq!(called, Err(RequestError::BadName(source()).into()));
-        let sent = registry.send::<Echo>(name, &1).await;
+        let sent = registry.get::<Echo>(name).echo(1).send().await;
         assert_eq!(sent, Err(RequestError::BadName(source()).into()));
-        assert_eq!(registry.recipient(name), Err(source()));
+        let called = node.supervisor("default").get::<Echo>(name).echo(1).await;
+        assert_eq!(called, Err(RequestError::BadName(source()).into()));
         let registered = registry.register(name, &process).await;
         assert_eq!(registered, Err(RequestError::BadName(source()).into()));
         let unregistered = registry.unregister(name, &process).await;
@@ -50,8 +52,7 @@ async fn every_operation_refuses_invalid_names() {
         assert_eq!(joined, Err(RequestError::BadName(source()).into()));
         assert_eq!(groups.members(name), Ok(vec![]));
 
-        let spec = ChildSpec::new::<Echo>(&()).named(name);
-        let error = node.supervisor("default").start_child(spec).await.unwrap_err();
+        let error = node.supervisor("default").ensure::<Echo>(name, ()).await.unwrap_err();
         assert_eq!(error, RequestError::BadName(source()).into());
         assert_eq!(error.to_string(), source().to_string());
     }
@@ -82,15 +83,12 @@ async fn operations_on_undeclared_registry_fail() {
     assert_eq!(freed, Err(RequestError::UnknownRegistry(known.clone()).into()));
     let updated = registry.update("x", &process, |_| "").await;
     assert_eq!(updated, Err(RequestError::UnknownRegistry(known.clone()).into()));
-    let called = registry.call::<Echo>("x", &1).await;
+    let called = registry.get::<Echo>("x").echo(1).await;
     assert_eq!(called, Err(RequestError::UnknownRegistry(known.clone()).into()));
-    let sent = node.send::<Echo>(registry.recipient("x").unwrap(), &1).await;
+    let sent = registry.get::<Echo>("x").echo(1).send().await;
     assert_eq!(sent, Err(RequestError::UnknownRegistry(known.clone()).into()));
-    let alias = node.registry("carts").register("x", registry.recipient("x").unwrap()).await;
+    let alias = node.registry("carts").register("x", &registry.get::<Echo>("x")).await;
     assert_eq!(alias, Err(RequestError::UnknownRegistry(known.clone()).into()));
-    let spec = ChildSpec::new::<Echo>(&()).named_in("crats", "x");
-    let error = node.supervisor("default").start_child(spec).await.unwrap_err();
-    assert_eq!(error, RequestError::UnknownRegistry(known.clone()).into());
     assert_eq!(registry.select().entries(), Err(known.clone()));
     assert_eq!(registry.select().count(), Err(known.clone()));
     assert_eq!(registry.snapshot(), Err(known.clone()));
@@ -99,7 +97,7 @@ async fn operations_on_undeclared_registry_fail() {
     // Methods that cannot fail return nothing, because another node may have declared the registry.
     assert_eq!((registry.lookup("x"), registry.count()), (None, 0));
     assert_eq!(registry.names_of(&process), []);
-    assert_eq!(node.resolve(registry.recipient("x").unwrap()), None);
+    assert_eq!(registry.get::<Echo>("x").process_id(), None);
 
     let (groups, known) = (node.groups("crats"), unknown(["default", "rooms"]));
     let joined = groups.join("x", &process).await;

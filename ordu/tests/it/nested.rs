@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::{ChildId, ChildSpec, Context, Node, Process, Restart, StartChildError, StartError};
+use ordu::{ChildId, Context, Node, Restart, StartChildError, StartError};
 
 use crate::cluster::started;
 
@@ -12,43 +12,28 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 struct Team;
 
 /// Ends after the first message.
+#[derive(Default)]
 struct Worker;
 
-impl Process for Team {
-    const KIND: &'static str = "team";
-    type Args = usize;
-    type Message = ();
-    type Reply = ();
-
-    async fn start(workers: usize, context: &mut Context<Self>) -> Result<Self, StartError> {
-        let own =
-            context.child_id().ok_or_else(|| StartError::new("a team must run as a child"))?;
-        let supervisor = context.node().supervisor("default");
-        context.spawn(async move {
+#[ordu::process(kind = "team", stateless)]
+impl Team {
+    fn new(workers: usize, cx: &mut Context<Self>) -> Result<Self, StartError> {
+        let own = cx.child_id().ok_or_else(|| StartError::new("a team must run as a child"))?;
+        let supervisor = cx.node().supervisor("default");
+        cx.spawn(async move {
             for number in 0..workers {
-                let worker = ChildSpec::new::<Worker>(&()).parent(own);
-                let found = supervisor.ensure(format!("{own}/{number}"), worker).await;
-                drop(found.expect("cannot start a worker"));
+                let worker = supervisor.ensure::<Worker>(format!("{own}/{number}"), ());
+                worker.parent(own).await.expect("cannot start a worker");
             }
         });
         Ok(Self)
     }
-
-    async fn handle(&mut self, (): (), _: &mut Context<Self>) {}
 }
 
-impl Process for Worker {
-    const KIND: &'static str = "worker";
-    type Args = ();
-    type Message = ();
-    type Reply = ();
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, (): (), context: &mut Context<Self>) {
-        context.stop();
+#[ordu::process(kind = "worker", stateless)]
+impl Worker {
+    fn finish(&self, cx: &mut Context<Self>) {
+        cx.stop();
     }
 }
 
@@ -70,31 +55,33 @@ async fn wait_until(node: &Node, team: ChildId, count: usize) {
 /// them again. They end with the team.
 #[tokio::test]
 async fn nested_children_end_with_their_parent() {
-    let node_builder = |id: &str| Node::builder(id).kind::<Team>().kind::<Worker>();
+    let node_builder = |id: &str| Node::builder(id).kind::<Team>(()).kind::<Worker>(());
     let a = started(node_builder("a")).await;
     let b = started(node_builder("b").seeds([a.local_addr()])).await;
     let supervisor = a.supervisor("default");
-    let team = supervisor.start_child(ChildSpec::new::<Team>(&4)).await.unwrap();
-    wait_until(&b, team.id(), 4).await;
+    let team = supervisor.start::<Team>(4).await.unwrap();
+    let id = team.child_id().unwrap();
+    wait_until(&b, id, 4).await;
 
-    let workers = supervisor.children_of(team.id());
-    let worker = supervisor.child(workers[0].id).unwrap();
-    worker.typed::<Worker>().call(&()).await.unwrap();
-    wait_until(&b, team.id(), 4).await;
+    let workers = supervisor.children_of(id);
+    let worker = supervisor.child(workers[0].id);
+    a.handle::<Worker>(&worker).finish().await.unwrap();
+    wait_until(&b, id, 4).await;
     team.restart().await.unwrap();
-    wait_until(&a, team.id(), 4).await;
-    let ids = |workers: Vec<ordu::ChildView>| workers.iter().map(|w| w.id).collect::<Vec<_>>();
+    wait_until(&a, id, 4).await;
+    let ids =
+        |workers: Vec<ordu::inspect::ChildView>| workers.iter().map(|w| w.id).collect::<Vec<_>>();
     assert_eq!(
-        ids(supervisor.children_of(team.id())),
+        ids(supervisor.children_of(id)),
         ids(workers),
         "the team found the existing workers"
     );
 
-    b.supervisor("default").terminate_child(team.id()).await.unwrap();
-    wait_until(&a, team.id(), 0).await;
-    let late = ChildSpec::new::<Worker>(&()).restart(Restart::Transient).parent(team.id());
-    let late = supervisor.start_child(late).await;
-    assert_eq!(late.unwrap_err(), StartChildError::NoParent { parent: team.id() });
+    b.supervisor("default").child(id).terminate().await.unwrap();
+    wait_until(&a, id, 0).await;
+    let start = supervisor.start::<Worker>(());
+    let late = start.restart(Restart::Transient).parent(id).await;
+    assert_eq!(late.unwrap_err(), StartChildError::NoParent { parent: id });
     a.abort().await;
     b.abort().await;
 }

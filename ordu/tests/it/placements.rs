@@ -3,26 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
+use ordu::inspect::DeletionReason;
 use ordu::placement::{Candidate, Choice, Exclusion, Placement, PlacementStrategy, Weight};
-use ordu::{Child, ChildSpec, Context, DeletionReason, Node, NodeBuilder, Process, StartError};
+use ordu::{Context, Node, NodeBuilder};
 
 use crate::cluster::started;
 
 /// Replies with the node on which it runs.
+#[derive(Default)]
 struct Scout;
 
-impl Process for Scout {
-    const KIND: &'static str = "scout";
-    type Args = ();
-    type Message = ();
-    type Reply = String;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, (): (), context: &mut Context<Self>) -> String {
-        context.process_id().node().to_string()
+#[ordu::process(kind = "scout", stateless)]
+impl Scout {
+    fn location(&self, cx: &mut Context<Self>) -> String {
+        cx.process_id().node().to_string()
     }
 }
 
@@ -40,7 +35,7 @@ impl PlacementStrategy for Idlest {
 }
 
 fn node_builder(id: &str) -> NodeBuilder {
-    Node::builder(id).kind::<Scout>()
+    Node::builder(id).kind::<Scout>(())
 }
 
 async fn three_nodes(node_builder: impl Fn(&str) -> NodeBuilder) -> [Node; 3] {
@@ -51,11 +46,11 @@ async fn three_nodes(node_builder: impl Fn(&str) -> NodeBuilder) -> [Node; 3] {
     [a, b, c]
 }
 
-async fn hosting_node(child: &Child<Scout>) -> String {
-    child.call(&()).await.unwrap()
+async fn hosting_node(child: &ScoutHandle) -> String {
+    child.location().await.unwrap()
 }
 
-async fn children_per_node(children: &[Child<Scout>]) -> BTreeMap<String, usize> {
+async fn children_per_node(children: &[ScoutHandle]) -> BTreeMap<String, usize> {
     let mut children_per_node = BTreeMap::new();
     for child in children {
         *children_per_node.entry(hosting_node(child).await).or_default() += 1;
@@ -63,12 +58,9 @@ async fn children_per_node(children: &[Child<Scout>]) -> BTreeMap<String, usize>
     children_per_node
 }
 
-async fn start(
-    node: &Node,
-    specs: impl IntoIterator<Item = ChildSpec<Scout>>,
-) -> Vec<Child<Scout>> {
-    let started = node.supervisor("default").start_children(specs).await;
-    started.into_iter().map(Result::unwrap).collect()
+async fn start(node: &Node, count: usize, placement: Placement) -> Vec<ScoutHandle> {
+    let start = || node.supervisor("default").start::<Scout>(()).placement(placement.clone());
+    try_join_all((0..count).map(|_| start().into_future())).await.unwrap()
 }
 
 /// B34, B39. 200 children with random placement are started at once, and all of them run.
@@ -79,25 +71,23 @@ async fn built_in_and_custom_strategies_place_children() {
         _ => node_builder(id).placement_strategy(Idlest),
     })
     .await;
-    let random = ChildSpec::new::<Scout>(&()).placement(Placement::Random);
-    let random = start(&a, (0..200).map(|_| random.clone())).await;
+    let random = start(&a, 200, Placement::Random).await;
     let counts = children_per_node(&random).await;
     assert!(counts.values().all(|count| 30 < *count) && counts.len() == 3, "{counts:?}");
     assert!(b.members().iter().any(|member| member.weight.points() == 512));
 
-    let copies =
-        ChildSpec::new::<Scout>(&()).placement_key("copies").placement(Placement::spread());
     let mut spread = Vec::new();
     for _ in 0..3 {
-        spread.push(c.supervisor("default").start_child(copies.clone()).await.unwrap());
+        let copy = c.supervisor("default").start::<Scout>(()).placement_key("copies");
+        spread.push(copy.placement(Placement::spread()).await.unwrap());
     }
     assert_eq!(children_per_node(&spread).await.len(), 3, "each copy runs on another node");
 
-    let idlest = ChildSpec::new::<Scout>(&()).placement(Placement::User("idlest/1".into()));
-    let idlest = c.supervisor("default").start_child(idlest).await.unwrap();
+    let start = c.supervisor("default").start::<Scout>(());
+    let idlest = start.placement(Placement::User("idlest/1".into())).await.unwrap();
     assert_ne!(hosting_node(&idlest).await, "c");
     a.wait_converged().await.unwrap();
-    let explained = a.supervisor("default").explain(idlest.id()).await.unwrap();
+    let explained = a.supervisor("default").explain(idlest.child_id().unwrap()).await.unwrap();
     assert_eq!(explained.strategy, "idlest/1");
     let without: Vec<_> = explained.candidates.iter().filter(|by| by.exclusion.is_some()).collect();
     assert_eq!(
@@ -119,7 +109,7 @@ async fn moves_can_be_paused_and_are_recorded() {
     let node_builder = |id: &str| node_builder(id).rebalance(rebalance);
     let a = started(node_builder("a")).await;
     let supervisor = a.supervisor("default");
-    let children = start(&a, (0..20).map(|_| ChildSpec::new::<Scout>(&()))).await;
+    let children = start(&a, 20, Placement::Ring).await;
     supervisor.pause_moves().await.unwrap();
     let b = started(node_builder("b").seeds([a.local_addr()])).await;
     let plan = b.supervisor("default").plan_moves().await;

@@ -3,7 +3,8 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use ordu::{ExitReason, Node, NodeBuilder, ReadyError, Rule, Secret};
+use ordu::config::Rule;
+use ordu::{ExitReason, Node, NodeBuilder, Secret, WaitError};
 
 const WAIT: Duration = Duration::from_secs(20);
 
@@ -17,7 +18,7 @@ fn node_builder(cluster: &str, id: &str, secret: u8) -> NodeBuilder {
 async fn refusal(node: NodeBuilder, seed: &Node) -> String {
     let node = node.seeds([seed.local_addr()]).start().await.unwrap();
     match node.wait_ready().timeout(WAIT).await {
-        Err(ReadyError::Stopped { reason: Some(ExitReason::Refused { reason }) }) => reason,
+        Err(WaitError::Stopped { reason: Some(ExitReason::Refused { reason }) }) => reason,
         other => panic!("{other:?}"),
     }
 }

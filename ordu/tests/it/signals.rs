@@ -1,6 +1,6 @@
 //! A node leaves when its program receives a signal.
 
-use ordu::{ExitError, ExitReason, Node};
+use ordu::{ExitReason, LeaveError, Node};
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::cluster::started;
@@ -12,7 +12,7 @@ async fn node_leaves_on_sigterm() {
     // The signal arrives before the first poll, and must not end the program.
     kill_process(getpid(), Signal::TERM).unwrap();
     assert_eq!(leave.await, Ok(()));
-    assert_eq!(node.wait_stopped().await, Ok(Some(ExitReason::Left)));
+    assert_eq!(node.wait_stopped().await, Some(ExitReason::Left));
 }
 
 #[tokio::test]
@@ -21,10 +21,11 @@ async fn other_stop_is_an_error() {
     let guest = Node::builder("b").cluster("bank").seeds([host.local_addr()]);
     let guest = guest.start().await.unwrap();
     // The signal of the other test must not make the node leave.
-    guest.wait_stopped().await.unwrap();
+    guest.wait_stopped().await;
     let error = guest.leave_on_signal().unwrap().await.unwrap_err();
-    assert!(error.to_string().starts_with("the node has stopped: it could not join"), "{error}");
+    assert!(matches!(error, LeaveError::Stopped { reason: Some(_) }), "{error}");
+    assert!(error.to_string().contains(": it could not join"), "{error}");
 
     host.abort().await;
-    assert_eq!(host.leave_on_signal().unwrap().await, Err(ExitError::Stopped { reason: None }));
+    assert_eq!(host.leave_on_signal().unwrap().await, Err(LeaveError::Stopped { reason: None }));
 }

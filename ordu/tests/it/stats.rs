@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Recorder, SharedString, Unit};
+use ordu::inspect::Problem;
 use ordu::placement::{Candidate, Choice, Placement, PlacementStrategy};
-use ordu::{Copies, Node, NodeBuilder, Problem, SupervisorConfig};
+use ordu::{Copies, Node, NodeBuilder, SupervisorConfig};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tracing::field::Field;
@@ -16,7 +17,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Dispatch, Event, Metadata, Subscriber};
 
 use crate::cluster::started;
-use crate::virtual_cluster::{Network, Order, Puppet, pass};
+use crate::virtual_cluster::{Network, Puppet, pass};
 
 /// Returns the value of a series, given as its name without `ordu_` and the values of its labels.
 async fn value(node: &Node, series: &str) -> f64 {
@@ -50,12 +51,12 @@ async fn guide_lists_all_metrics() {
 #[tokio::test(start_paused = true)]
 async fn calls_and_frames_are_counted() {
     let [a, b] = Network::new().pair(|node| node).await;
-    let puppet = b.spawn_process::<Puppet>(&()).await.unwrap();
-    a.call::<Puppet>(&puppet, &Order::Sleep { seconds: 2 }).await.unwrap();
+    let puppet = b.spawn::<Puppet>((), ()).await.unwrap().process_id().unwrap();
+    a.handle::<Puppet>(&puppet).sleep(2).await.unwrap();
     let before = value(&a, "peer_bytes_total b sent").await;
-    a.call::<Puppet>(&puppet, &Order::Show("x".repeat(50_000))).await.unwrap();
-    a.call::<Puppet>(&puppet, &Order::Sleep { seconds: 9 }).await.unwrap_err();
-    a.registry("default").call::<Puppet>("none", &Order::Fail).await.unwrap_err();
+    a.handle::<Puppet>(&puppet).show("x".repeat(50_000)).await.unwrap();
+    a.handle::<Puppet>(&puppet).sleep(9).await.unwrap_err();
+    a.registry("default").get::<Puppet>("none").fail().await.unwrap_err();
     check(&a, &[("calls_total", 4), ("call_errors_total ended", 0)]).await;
     check(&a, &[("call_errors_total timed_out", 1), ("call_errors_total not_found", 1)]).await;
     check(&a, &[("call_duration_seconds_bucket 1", 0), ("call_duration_seconds_bucket 2.5", 1)])
@@ -74,12 +75,14 @@ async fn calls_and_frames_are_counted() {
 async fn life_of_a_child_is_counted() {
     let network = Network::new();
     let [a, b] = network.pair(|node| node).await;
-    a.cordon(a.id()).await.unwrap();
+    a.admin().cordon(a.id()).await.unwrap();
     pass(1).await;
-    let spec = Puppet::spec().named("p").copies(Copies::BEFORE_EACH_REPLY).stays();
-    let child = a.supervisor("default").start_child(spec).await.unwrap();
-    child.call(&Order::Fail).await.unwrap();
+    let start = a.supervisor("default").ensure::<Puppet>("p", ());
+    let child = start.copies(Copies::BEFORE_EACH_REPLY).stays().await.unwrap();
+    child.fail().await.unwrap();
     pass(2).await;
+    a.registry("default").register("alias", &child).await.unwrap();
+    pass(1).await;
     check(&b, &[("starts_total first", 1), ("failures_total", 1), ("starts_total restart", 1)])
         .await;
     check(&a, &[("ready", 1), ("members alive", 2), ("children puppet running", 1), ("names", 1)])
@@ -88,7 +91,7 @@ async fn life_of_a_child_is_counted() {
     assert_eq!(value(&a, "journal_entries others").await, value(&b, "journal_entries self").await);
 
     // Both sides of a split run the child. The older process wins.
-    a.uncordon(a.id()).await.unwrap();
+    a.admin().uncordon(a.id()).await.unwrap();
     pass(1).await;
     network.hub.cut(a.id(), b.id());
     pass(30).await;
@@ -110,8 +113,8 @@ async fn leases_are_counted() {
         |node: NodeBuilder| node.voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay"));
     let [a, b] = network.pair(configure).await;
     pass(10).await;
-    let child = a.supervisor("pay").start_child(Puppet::spec()).await.unwrap();
-    let holder = if child.process().node() == a.id() { &a } else { &b };
+    let child = a.supervisor("pay").start::<Puppet>(()).await.unwrap();
+    let holder = if child.process_id().unwrap().node() == a.id() { &a } else { &b };
     check(holder, &[("leases held", 1), ("expired_leases_total", 0)]).await;
     network.hub.cut(a.id(), b.id());
     pass(10).await;
@@ -151,10 +154,10 @@ impl PlacementStrategy for Blocking {
 async fn blocked_state_machine_is_reported_and_measured() {
     let (gate, entered) = (Arc::<tokio::sync::Mutex<()>>::default(), Arc::new(Notify::new()));
     let strategy = Blocking { gate: Arc::clone(&gate), entered: Arc::clone(&entered) };
-    let node = started(Node::builder("a").kind::<Puppet>().placement_strategy(strategy)).await;
+    let node = started(Node::builder("a").kind::<Puppet>(()).placement_strategy(strategy)).await;
     let closed = gate.lock().await;
-    let spec = Puppet::spec().placement(Placement::User("blocking".into()));
-    let (start, runtime) = (node.supervisor("default").start_child(spec), Handle::current());
+    let start = node.supervisor("default").start::<Puppet>(());
+    let (start, runtime) = (start.placement(Placement::User("blocking".into())), Handle::current());
     let start = tokio::task::spawn_blocking(move || runtime.block_on(start.into_future()));
     entered.notified().await;
 
@@ -208,9 +211,9 @@ async fn facade_follows_the_node() {
     let cells = Cells::default();
     let _recorder = metrics::set_default_local_recorder(&cells);
     let gauge = |series| f64::from_bits(cells.get(series));
-    let node = started(Network::new().node("a").kind::<Puppet>()).await;
+    let node = started(Network::new().node("a").kind::<Puppet>(())).await;
     node.record_metrics(Duration::from_secs(1));
-    let child = node.supervisor("default").start_child(Puppet::spec()).await.unwrap();
+    let child = node.supervisor("default").start::<Puppet>(()).await.unwrap();
     pass(3).await;
     assert_eq!(gauge("ordu_children a puppet running"), 1.0);
     assert_eq!(cells.get("ordu_starts_total a first"), 1);
@@ -223,9 +226,9 @@ async fn facade_follows_the_node() {
     assert_eq!(gauge("ordu_ready a"), 0.0);
 
     // A counter continues if its source starts again at zero.
-    let node = started(Network::new().node("a").kind::<Puppet>()).await;
+    let node = started(Network::new().node("a").kind::<Puppet>(())).await;
     node.record_metrics(Duration::from_secs(1));
-    node.supervisor("default").start_child(Puppet::spec()).await.unwrap();
+    node.supervisor("default").start::<Puppet>(()).await.unwrap();
     pass(3).await;
     assert_eq!(cells.get("ordu_starts_total a first"), 2);
 }
@@ -270,11 +273,11 @@ async fn requests_starts_and_moves_have_spans() {
     let spans = Spans::default();
     let _subscriber = tracing::subscriber::set_default(spans.clone());
     let network = Network::new();
-    let a = started(network.node("a").kind::<Puppet>()).await;
-    a.supervisor("default").start_child(Puppet::spec().stays()).await.unwrap();
-    started(network.node("b").kind::<Puppet>().seeds(["a"])).await;
+    let a = started(network.node("a").kind::<Puppet>(())).await;
+    a.supervisor("default").start::<Puppet>(()).stays().await.unwrap();
+    started(network.node("b").kind::<Puppet>(()).seeds(["a"])).await;
     pass(1).await;
-    a.drain(a.id()).await.unwrap();
+    a.admin().drain(a.id()).await.unwrap();
     pass(1).await;
     let expected = [
         "request a start_child closed",

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use ordu::{CallError, ChildSpec, Context, Node, NodeBuilder, Replicas};
+use ordu::{CallError, Context, Node, NodeBuilder, Replicas};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
@@ -18,7 +18,7 @@ const WORKERS: usize = 2;
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn node_builder(node: &str) -> NodeBuilder {
-    let node = Node::builder(node).kind::<Echo>().failure_timeout(FAILURE_TIMEOUT);
+    let node = Node::builder(node).kind::<Echo>(()).failure_timeout(FAILURE_TIMEOUT);
     node.configure(|config| config.heartbeat_interval = FAILURE_TIMEOUT / 10)
 }
 
@@ -41,12 +41,12 @@ async fn blocked_threads_delay_only_calls_to_processes() {
     let b = started(node_builder("b").seeds([a.local_addr()])).await;
     let mut children = Vec::new();
     for number in 0..20 {
-        let spec = ChildSpec::new::<Echo>(&()).named(format!("n/{number}"));
-        children.push(b.supervisor("default").start_child(spec).await.unwrap());
+        children
+            .push(b.supervisor("default").ensure::<Echo>(format!("n/{number}"), ()).await.unwrap());
     }
-    let before: Vec<_> = children.iter().map(|child| child.process()).collect();
+    let before: Vec<_> = children.iter().map(|child| child.process_id().unwrap()).collect();
     let on_a = before.iter().find(|process| process.node() == a.id()).expect("a runs a child");
-    assert_eq!(b.call::<Echo>(on_a, &1).await, Ok(1));
+    assert_eq!(b.handle::<Echo>(on_a).echo(1).await, Ok(1));
 
     // Each process blocks a thread until the test sets the counter to zero.
     let blocked = Arc::new(AtomicUsize::new(0));
@@ -58,21 +58,21 @@ async fn blocked_threads_delay_only_calls_to_processes() {
                 std::thread::sleep(Duration::from_millis(1));
             }
         };
-        a.spawn(block).await.unwrap();
+        a.spawn_fn(block).await.unwrap();
     }
     wait_until("blocked threads", async || blocked.load(Ordering::SeqCst) == WORKERS).await;
 
     let timeout = 3 * FAILURE_TIMEOUT;
-    let call = b.call::<Echo>(on_a, &2).timeout(timeout).await;
+    let call = b.handle::<Echo>(on_a).echo(2).timeout(timeout).await;
     assert_eq!(call, Err(CallError::TimedOut { timeout }));
     let register = a.registry("default").register("alias", on_a);
     register.replicated(Replicas::All).await.unwrap();
     assert!(b.registry("default").lookup("alias").is_some());
-    let after: Vec<_> = children.iter().map(|child| child.process()).collect();
+    let after: Vec<_> = children.iter().map(|child| child.process_id().unwrap()).collect();
     assert_eq!(after, before);
 
     blocked.store(0, Ordering::SeqCst);
-    assert_eq!(b.call::<Echo>(on_a, &3).await, Ok(3));
+    assert_eq!(b.handle::<Echo>(on_a).echo(3).await, Ok(3));
     for node in [a, b] {
         node.abort().await;
     }
@@ -82,7 +82,7 @@ async fn blocked_threads_delay_only_calls_to_processes() {
 async fn node_ends_with_the_runtime_of_its_processes() {
     let (a, runtime) = node_with_runtime().await;
     runtime.shutdown_background();
-    assert_eq!(a.wait_stopped().await, Ok(None));
+    assert_eq!(a.wait_stopped().await, None);
 }
 
 /// The timers of a runtime panic once it has ended.
@@ -91,12 +91,12 @@ async fn callers_can_wait_after_the_end_of_the_runtime() {
     let (a, runtime) = node_with_runtime().await;
     let (sender, clock) = oneshot::channel();
     let process = move |context: Context| async move { drop(sender.send(context.clock())) };
-    a.spawn(process).await.unwrap();
+    a.spawn_fn(process).await.unwrap();
     let clock = clock.await.unwrap();
-    let stopped = tokio::spawn(a.wait_stopped().timeout(Duration::from_secs(60)).into_future());
+    let stopped = tokio::spawn(async move { a.wait_stopped().await });
     // The runtime has ended when `drop` returns, and a task must not wait for that.
     tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
-    assert_eq!(stopped.await.unwrap(), Ok(None));
+    assert_eq!(stopped.await.unwrap(), None);
     clock.sleep(Duration::from_millis(10)).await;
 }
 
@@ -112,17 +112,17 @@ async fn destructor_can_call_while_the_runtime_shuts_down() {
     }
 
     let (a, runtime) = node_with_runtime().await;
-    let child = a.supervisor("default").start_child(ChildSpec::new::<Echo>(&())).await.unwrap();
+    let child = a.supervisor("default").start::<Echo>(()).await.unwrap();
     let ((sender, polled), handle) = (oneshot::channel(), child.clone());
     let guard =
-        OnDrop(Some(move || drop(sender.send(handle.call(&1).into_future().now_or_never()))));
+        OnDrop(Some(move || drop(sender.send(handle.echo(1).into_future().now_or_never()))));
     runtime.spawn(async move {
         std::future::pending::<()>().await;
         drop(guard);
     });
     tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
     polled.await.expect("the destructor does not panic");
-    assert_eq!(a.wait_stopped().await, Ok(None));
-    let late = child.call(&2).await;
+    assert_eq!(a.wait_stopped().await, None);
+    let late = child.echo(2).await;
     assert!(!matches!(late, Ok(_) | Err(CallError::TimedOut { .. })), "{late:?}");
 }

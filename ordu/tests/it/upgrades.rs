@@ -1,121 +1,175 @@
-//! Children that move between two versions of their code, with callers of both versions.
+//! Children that move between releases of their code, with callers of each release.
 
-use ordu::{
-    CallError, CallFailure, ChildSpec, Context, Node, Process, Replaces, StartError,
-    StartNodeError, State,
-};
+use ordu::{CallError, CallFailure, Copies, Node, Process, Upgrade};
+use serde::{Deserialize, Serialize};
 
-use crate::cluster::{started, wait_until};
+use crate::cluster::started;
+use crate::virtual_cluster::{Network, pass};
 
-/// Adds numbers, each multiplied by its argument.
+#[derive(Default, Serialize, Deserialize)]
+enum Status {
+    #[default]
+    Open,
+    Paid,
+}
+
+#[derive(Default, Serialize, Deserialize)]
 struct Old {
-    factor: u8,
-    total: u32,
+    euros: u64,
+    status: Status,
 }
 
-impl Process for Old {
-    const KIND: &'static str = "sum";
-    type Args = u8;
-    type Message = u32;
-    type Reply = u32;
-
-    async fn start(factor: u8, _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self { factor, total: 0 })
-    }
-
-    async fn handle(&mut self, more: u32, _: &mut Context<Self>) -> u32 {
-        self.total += more * u32::from(self.factor);
-        self.total
-    }
-
-    fn state(&mut self) -> State<'_> {
-        State::new(&mut self.total)
+#[ordu::process(kind = "order", copies = Copies::BEFORE_EACH_REPLY)]
+impl Old {
+    fn add(&mut self, euros: u64) -> u64 {
+        self.euros += euros;
+        self.euros
     }
 }
 
-/// Like [`Old`], but all numbers are texts, and a message can be any text.
-struct New {
-    factor: u32,
-    total: String,
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+enum SortedStatus {
+    #[default]
+    Cancelled,
+    Open,
+    Paid,
 }
 
-fn number(text: String) -> u32 {
-    text.parse().unwrap_or(0)
+/// Has one more field, variant and method, and no declaration.
+#[derive(Default, Serialize, Deserialize)]
+struct Extended {
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    coupons: Vec<u8>,
+    euros: u64,
+    status: SortedStatus,
 }
 
-impl Process for New {
-    const KIND: &'static str = "sum/2";
-    type Args = String;
-    type Message = String;
-    type Reply = String;
-
-    async fn start(factor: String, _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self { factor: number(factor), total: String::new() })
+#[ordu::process(kind = "order")]
+impl Extended {
+    #[ordu(name = "add")]
+    fn pay(&mut self, #[serde(default)] tip: u64, euros: u64) -> u64 {
+        self.euros += euros + tip;
+        self.euros
     }
 
-    async fn handle(&mut self, more: String, _: &mut Context<Self>) -> String {
-        self.total = (number(self.total.clone()) + number(more) * self.factor).to_string();
-        self.total.clone()
+    fn redeem(&mut self, coupon: u8) -> (Vec<u8>, SortedStatus) {
+        self.coupons.push(coupon);
+        (self.coupons.clone(), self.status.clone())
     }
 
-    fn state(&mut self) -> State<'_> {
-        State::new(&mut self.total)
-    }
-
-    fn replaces() -> Vec<Replaces<Self>> {
-        let text = |number: u32| number.to_string();
-        let old = Replaces::kind("sum").args(|factor: u8| factor.to_string());
-        vec![
-            old.state(text, number)
-                .messages(text, |text: String| text.parse().ok())
-                .replies(text, number),
-        ]
+    fn cancel(&mut self) {
+        self.status = SortedStatus::Cancelled;
     }
 }
 
-#[tokio::test]
-async fn callers_of_both_versions_reach_a_child_that_moves_between_them() {
-    let old = started(Node::builder("old").kind::<Old>()).await;
-    let child = old.supervisor("default").ensure("sum", ChildSpec::new::<Old>(&10)).await.unwrap();
-    let new = started(Node::builder("new").kind::<New>().seeds([old.local_addr()])).await;
-    wait_until("the new code", async || old.set_rollout("sum", 100).await.is_ok()).await;
-    let (registry, mut total) = (new.registry("default"), 0);
-    for (percent, node) in [(100, &new), (0, &old), (100, &new)] {
-        old.set_rollout("sum", percent).await.unwrap();
-        wait_until("the move", async || child.process().node() == node.id()).await;
-        registry.send::<New>("sum", &"1".into()).await.unwrap();
-        assert_eq!(registry.call::<New>("sum", &"2".into()).await, Ok((total + 30).to_string()));
-        assert_eq!(child.call(&3).await, Ok(total + 60));
-        total += 60;
+#[derive(Default, Serialize, Deserialize)]
+struct InCents {
+    cents: u64,
+}
 
-        let result = registry.call::<New>("sum", &"only for new code".into()).await;
-        let is_refused =
-            matches!(result, Err(CallError::Failed { failure: CallFailure::OtherKind { .. }, .. }));
-        assert_eq!(is_refused, percent == 0, "{result:?}");
-        let spec = ChildSpec::new::<New>(&"1".into());
-        assert_eq!(new.supervisor("default").ensure("sum", spec).await.unwrap().id(), child.id());
+#[ordu::process(kind = "order", version = 2)]
+impl InCents {
+    fn add(&mut self, euros: u64) -> u64 {
+        self.add_cents(100 * euros) / 100
     }
-    old.leave().await.unwrap();
-    assert_eq!(registry.call::<New>("sum", &"0".into()).await, Ok(total.to_string()));
+
+    fn add_cents(&mut self, cents: u64) -> u64 {
+        self.cents += cents;
+        self.cents
+    }
 }
 
-#[tokio::test]
-async fn group_message_reaches_a_process_of_the_old_kind() {
-    let old = started(Node::builder("old").kind::<Old>()).await;
-    let spec = ChildSpec::new::<Old>(&10).stays();
-    let child = old.supervisor("default").ensure("sum", spec).await.unwrap();
-    let joined = old.groups("default").join("sums", &child.process()).await.unwrap();
-    let new = started(Node::builder("new").kind::<New>().seeds([old.local_addr()])).await;
-    new.wait_for(&joined).await.unwrap();
-    new.registry("default").call::<New>("sum", &"0".into()).await.unwrap();
-    let groups = new.groups("default");
-    assert_eq!(groups.publish::<New>("sums", &"new".into()).await.unwrap().unreachable, 1);
-    assert_eq!(groups.publish::<New>("sums", &"2".into()).await.unwrap().members, 1);
-    wait_until("the message", async || child.call(&0).await == Ok(20)).await;
+impl Upgrade for InCents {
+    type Previous = Old;
+
+    fn upgrade(old: Old) -> Self {
+        Self { cents: 100 * old.euros }
+    }
+
+    fn downgrade(&self) -> Option<Old> {
+        Some(Old { euros: self.cents / 100, status: Status::Open })
+    }
 }
 
-#[tokio::test]
-async fn node_cannot_have_a_kind_and_its_replacement() {
-    let started = Node::builder("a").kind::<Old>().kind::<New>().start().await;
-    assert!(matches!(started, Err(StartNodeError::DuplicateKind { kind }) if kind == "sum"));
+/// Starts the node `old` with an order of one euro.
+async fn old_node(network: &Network) -> (Node, OldHandle) {
+    let node = started(network.node("old").kind::<Old>(())).await;
+    let order = node.supervisor("default").ensure::<Old>("order/7", ()).await.unwrap();
+    assert_eq!(order.add(1).await, Ok(1));
+    (node, order)
+}
+
+async fn join<P: Process<Env = ()>>(network: &Network, name: &str) -> (Node, P::Handle) {
+    let node = started(network.node(name).kind::<P>(()).seeds(["old"])).await;
+    pass(2).await;
+    let order = node.supervisor("default").get::<P>("order/7");
+    (node, order)
+}
+
+async fn empty(node: &Node) {
+    node.admin().drain(node.id()).await.unwrap();
+    node.admin().uncordon(node.id()).await.unwrap();
+}
+
+async fn undecodable(node: &Node) -> String {
+    let problems = node.health().await.problems;
+    problems.iter().find(|problem| problem.code() == "undecodable").unwrap().to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_code_keeps_a_new_field_after_a_failover() {
+    let network = Network::new();
+    let (old, by_old) = old_node(&network).await;
+    let (new, by_new) = join::<Extended>(&network, "new").await;
+    let error = by_new.redeem(1).await.unwrap_err();
+    assert!(matches!(error, CallError::Failed { failure: CallFailure::UnknownMethod { .. }, .. }));
+    assert_eq!(by_new.pay(0, 1).await, Ok(2));
+    empty(&old).await;
+    assert_eq!(by_old.add(1).await, Ok(3));
+    assert_eq!(by_new.redeem(2).await, Ok((vec![2], SortedStatus::Open)));
+    new.abort().await;
+    pass(10).await;
+    assert_eq!(by_old.add(1).await, Ok(4));
+    let (_next, by_new) = join::<Extended>(&network, "next").await;
+    empty(&old).await;
+    assert_eq!(by_new.redeem(3).await, Ok((vec![2, 3], SortedStatus::Open)));
+    assert_eq!(by_new.pay(0, 0).await, Ok(4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreadable_state_is_kept_and_reported() {
+    let network = Network::new();
+    let (old, by_old) = old_node(&network).await;
+    let (new, by_new) = join::<Extended>(&network, "new").await;
+    empty(&old).await;
+    by_new.cancel().await.unwrap();
+    new.abort().await;
+    pass(30).await;
+    assert!(by_old.add(1).await.unwrap_err().is_safe_to_retry());
+    let text = undecodable(&old).await;
+    for part in ["kind \"order\"", "order/7", "Old", "status", "Cancelled"] {
+        assert!(text.contains(part), "{text}");
+    }
+    let (_next, by_new) = join::<Extended>(&network, "next").await;
+    assert_eq!(by_new.pay(0, 0).await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn higher_version_rolls_out_and_back_but_never_with_a_loss() {
+    let network = Network::new();
+    let (old, by_old) = old_node(&network).await;
+    let (new, by_new) = join::<InCents>(&network, "new").await;
+    for (percent, node, euros) in [(100, &new, 3), (0, &old, 5), (100, &new, 7)] {
+        old.admin().set_rollout("order", percent).await.unwrap();
+        pass(5).await;
+        assert_eq!(by_old.process_id().unwrap().node(), node.id());
+        by_new.add(1).deliver().await.unwrap();
+        assert_eq!(by_old.add(1).await, Ok(euros));
+    }
+    assert_eq!(by_new.add_cents(50).await, Ok(750));
+    new.abort().await;
+    pass(30).await;
+    assert!(undecodable(&old).await.contains("version 2"));
+    let (_next, by_new) = join::<InCents>(&network, "next").await;
+    assert_eq!(by_new.add_cents(0).await, Ok(750));
 }

@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu::{
-    Address, BoxFuture, ChildSpec, Context, Node, NodeBuilder, NodeId, Process, Runtime,
-    StartError, State, Time, WallTime,
-};
+use ordu::config::{BoxFuture, Runtime};
+use ordu::{Address, Context, Node, NodeBuilder, NodeId, Time, WallTime};
 use ordu_transport_mem::{Config, Hub, Mem};
 use serde::{Deserialize, Serialize};
 
@@ -41,8 +39,8 @@ impl Network {
 
     /// Starts the nodes `a` and `b`, which can run a [`Puppet`].
     pub(crate) async fn pair(&self, configure: fn(NodeBuilder) -> NodeBuilder) -> [Node; 2] {
-        let a = started(configure(self.node("a").kind::<Puppet>())).await;
-        let b = started(configure(self.node("b").kind::<Puppet>().seeds(["a"]))).await;
+        let a = started(configure(self.node("a").kind::<Puppet>(()))).await;
+        let b = started(configure(self.node("b").kind::<Puppet>(()).seeds(["a"]))).await;
         b.wait_converged().await.unwrap();
         [a, b]
     }
@@ -82,43 +80,30 @@ pub(crate) async fn pass(seconds: u64) {
 }
 
 /// A process that shows the text that it has last received.
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Puppet(Option<String>);
 
-#[derive(Serialize, Deserialize)]
-pub(crate) enum Order {
-    Show(String),
-    Sleep { seconds: u64 },
-    Fail,
-}
-
+#[ordu::process(kind = "puppet")]
 impl Puppet {
-    pub(crate) fn spec() -> ChildSpec<Self> {
-        ChildSpec::new::<Self>(&())
-    }
-}
-
-impl Process for Puppet {
-    const KIND: &'static str = "puppet";
-    type Args = ();
-    type Message = Order;
-    type Reply = ();
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(None))
+    pub(crate) fn show(&mut self, text: String) {
+        self.0 = Some(text);
     }
 
-    async fn handle(&mut self, order: Order, context: &mut Context<Self>) {
-        match order {
-            Order::Show(text) => self.0 = Some(text),
-            Order::Sleep { seconds } => context.sleep(Duration::from_secs(seconds)).await,
-            Order::Fail => context.fail("as ordered"),
-        }
+    pub(crate) async fn sleep(&self, seconds: u64, cx: &mut Context<Self>) {
+        cx.sleep(Duration::from_secs(seconds)).await;
     }
 
-    fn state(&mut self) -> State<'_> {
-        State::new(&mut self.0)
+    pub(crate) fn fail(&self, cx: &mut Context<Self>) {
+        cx.fail("as ordered");
     }
 
+    /// Keeps the text of the winner, if it has one.
+    #[ordu(merge)]
+    fn merge(&mut self, other: Self) {
+        self.0 = self.0.take().or(other.0);
+    }
+
+    #[ordu(inspect)]
     fn inspect(&self) -> Option<String> {
         assert_ne!(self.0.as_deref(), Some("panic"));
         self.0.clone()

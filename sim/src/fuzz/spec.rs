@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::limits::{FRAME_BYTES_MAX, NAME_BYTES_MAX, SPEC_BYTES_MAX, VALUE_BYTES_MAX};
+use ordu_core::limits::{FRAME_BYTES_MAX, NAME_BYTES_MAX, SPEC_BYTES_MAX};
 use ordu_core::placement::{Placement, Requirement};
 use ordu_core::wire::{WireError, decode, encode};
 use ordu_core::{
@@ -37,7 +37,7 @@ pub enum SpecRun {
 ///
 /// A decoded specification must survive another round trip. The node must refuse a specification
 /// over the size limit, with a missing parent or of an unknown kind, and keep its state. It must
-/// accept any other one, start it with the given kind and arguments if it can run it, and refuse a
+/// accept any other one, start it with the given kind and arguments if it can run it, and start no
 /// second child of the same name.
 ///
 /// Creating a node is slow. Of the specifications that pass the checks of size and parent, only one
@@ -61,12 +61,9 @@ pub fn spec(bytes: &[u8], one_in: u64) -> SpecRun {
     if wire.len() <= FRAME_BYTES_MAX {
         assert_eq!(decode(&wire).as_ref(), Ok(&spec), "an encoded value changed after decoding");
     }
-    let sizes = [
-        ("specification", wire.len(), SPEC_BYTES_MAX),
-        ("value", spec.value.len(), VALUE_BYTES_MAX),
-    ];
-    if let Some((what, bytes, max)) = sizes.into_iter().find(|(_, bytes, max)| bytes > max) {
-        let error = RequestError::TooLarge { what: what.into(), bytes, max };
+    let (bytes, max) = (wire.len(), SPEC_BYTES_MAX);
+    if max < bytes {
+        let error = RequestError::TooLarge { what: "specification".into(), bytes, max };
         SingleNode::new().check_refused(&spec, error.into());
         return SpecRun::TooLarge;
     }
@@ -118,7 +115,6 @@ fn build_spec(mode: u8, bytes: &mut Bytes<'_>) -> ChildSpec {
     };
     let placement_key = bytes.byte().is_multiple_of(2).then(|| Blob::from(text(bytes)));
     let grace = bytes.duration(Duration::from_secs(1));
-    let name = name.map(|name| (Scope::named("default"), name));
     let args = Blob::from(text(bytes));
     // The other fields derive from the values above, so they vary, too.
     let label = placement_key.as_ref().map(|key| key.to_string());
@@ -245,7 +241,7 @@ impl SingleNode {
         let can_run = has_code && spec.needs.iter().all(is_met);
         assert_eq!(starts == 1, can_run, "the child starts exactly if the node can run it");
         if spec.name.is_some() {
-            self.check_name_is_taken(spec);
+            self.check_is_found(spec);
         }
         run
     }
@@ -264,7 +260,7 @@ impl SingleNode {
                 seen += 1;
             }
             if let Output::View(ViewChange::Child { view: Some(view), .. }) = output {
-                let name = spec.name.as_ref().map(|(_, name)| name);
+                let name = spec.name.as_ref();
                 assert_eq!((&view.kind, view.name.as_ref()), (&spec.kind, name));
             }
             assert!(!matches!(output, Output::Stop { .. }), "unexpected stop: {output:?}");
@@ -272,15 +268,15 @@ impl SingleNode {
         assert_eq!(seen, 1, "a start gets exactly one reply: {outputs:?}");
     }
 
-    fn check_name_is_taken(&mut self, spec: &ChildSpec) {
-        self.handle_input(Input::Flush);
-        let before = self.node.state_hash();
+    fn check_is_found(&mut self, spec: &ChildSpec) {
         let (_, outputs) = self.request_start(spec);
-        let [Output::Reply { reply: Reply::Start(Err(error)), .. }] = outputs.as_slice() else {
-            panic!("expected a refusal of the second child: {outputs:?}");
+        let is_found = |output: &Output| {
+            let Output::Reply { reply: Reply::Start(Ok(started)), .. } = output else {
+                return false;
+            };
+            started.found
         };
-        let is_taken = matches!(error, StartChildError::NameTaken { .. });
-        assert!(is_taken, "expected `NameTaken`: {error}");
-        assert_eq!(self.node.state_hash(), before, "a refusal changes nothing");
+        assert!(outputs.iter().all(is_found), "the second start finds the child: {outputs:?}");
+        assert_eq!(self.node.children().count(), 1);
     }
 }

@@ -35,6 +35,7 @@ mod s39_restart_budgets_are_kept;
 mod s40_max_children_is_respected;
 pub(crate) mod s45_messages_arrive_once_in_order;
 mod s48_moved_states_arrive;
+mod s51_lives_stay_apart;
 mod visible_incarnations;
 
 pub(crate) mod convergence;
@@ -400,5 +401,6 @@ fn all_invariants() -> Vec<Box<dyn Invariant>> {
         Box::new(s40_max_children_is_respected::MaxChildrenIsRespected::default()),
         Box::new(s45_messages_arrive_once_in_order::MessagesArriveOnceInOrder::default()),
         Box::new(s48_moved_states_arrive::MovedStatesArrive::default()),
+        Box::new(s51_lives_stay_apart::LivesStayApart::default()),
     ]
 }

@@ -107,10 +107,7 @@ impl Invariant for CallersReadTheirWrites {
             });
             self.removals.insert(request, removal);
         }
-        if let Command::Start { scope, .. }
-        | Command::StartOnce { scope, .. }
-        | Command::Ensure { scope, .. } = command
-        {
+        if let Command::Start { scope, .. } = command {
             self.starts.insert(request, *scope);
         }
         Ok(())
@@ -143,8 +140,8 @@ impl Invariant for CallersReadTheirWrites {
         let view = context.view.children.get(&(scope, started.child));
         let process = view.and_then(|view| view.process.as_ref());
         // The input that reported the start may also have ended the child.
-        let has_ended = || context.node.has_ended(scope, started.child);
-        if process == Some(&started.process) || view.is_none() && has_ended() {
+        let has_ended = || context.node.has_ended(scope, started.child, started.life);
+        if process == Some(&started.process) || has_ended() {
             return Ok(());
         }
         let (child, by) = (started.child, &started.process);

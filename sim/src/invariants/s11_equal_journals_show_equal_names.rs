@@ -1,4 +1,4 @@
-//! S11. The holder of a name depends on the visible journals alone.
+//! S11. The holder of a name and the process of a child depend on the visible journals alone.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -20,7 +20,7 @@ impl Invariant for EqualJournalsShowEqualNames {
     fn promise(&self) -> Promise {
         Promise {
             id: "S11",
-            statement: "nodes with equal visible journals show the same holders of names",
+            statement: "nodes with equal visible journals show the same holders and processes",
             documented_in: "ordu_core::Rank",
             class: Class::Safety,
         }
@@ -31,6 +31,7 @@ impl Invariant for EqualJournalsShowEqualNames {
         for (host, _, node) in world.nodes() {
             if let Some(&twin) = shown.get(&visible_journals(node)) {
                 compare_names(&world.view(twin).names, &world.view(host).names)
+                    .and_then(|()| compare_children(world, twin, host))
                     .map_err(|name| format!("equal journals of {twin} and {host} give {name}"))?;
             } else {
                 shown.insert(visible_journals(node), host);
@@ -38,6 +39,21 @@ impl Invariant for EqualJournalsShowEqualNames {
         }
         Ok(())
     }
+}
+
+/// Compares the processes of the children that have the same lives on both nodes. The journal of a
+/// member that is down can add or end a life.
+fn compare_children(world: &World, twin: Host, host: Host) -> CheckResult {
+    for (&(scope, child), ours) in &world.view(twin).children {
+        let lives = |host| world.node(host).map(|node| node.lives(scope, child));
+        if let Some(theirs) = world.view(host).children.get(&(scope, child))
+            && ours.process != theirs.process
+            && lives(twin) == lives(host)
+        {
+            return Err(format!("child {child}: {:?} and {:?}", ours.process, theirs.process));
+        }
+    }
+    Ok(())
 }
 
 fn visible_journals(node: &Node) -> VisibleJournals {

@@ -77,7 +77,8 @@ impl Invariant for MessagesAreBounded {
             let mut running = BTreeMap::new();
             for run in world.processes.running() {
                 let Some(child) = run.child else { continue };
-                if let Some(twin) = running.insert(child, run.host) {
+                let has_met = |twin: &Host| world.members(*twin).contains_key(&run.host.id());
+                if let Some(twin) = running.insert(child, run.host).filter(has_met) {
                     let host = run.host;
                     return Err(format!("child {child} runs on {twin} and {host} without a fault"));
                 }

@@ -87,7 +87,7 @@ impl Invariant for RingDecidesPlacement {
         if !is_placed || !seen.eq(context.node.members()) {
             return Ok(());
         }
-        if context.node.has_ended(start.scope, start.child) {
+        if context.node.has_ended(start.scope, start.child, start.life) {
             // The child ended within the same input, together with its parent.
             return Ok(());
         }

@@ -82,7 +82,7 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
             return Ok(());
         };
         let seen = self.seen.get(&started.child).into_iter().flatten();
-        // A node that knows of the child's end does not show a later start with the same key.
+        // A node that knows of the child's end does not show a specification that arrives later.
         if !started.replicated
             || self.ended.contains(&started.child)
             || seen.into_iter().any(|host| *host != context.host)

@@ -2,39 +2,35 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::{
-    ChildId, Command, Input, Output, ProcessEvent, Reply, Restart, StartChildError, StartReason,
-    StopReason,
-};
+use ordu_core::{Input, Life, Output, ProcessEvent, Restart, StartReason, StopReason};
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext, Promise};
 use crate::verdict::Class;
 
-/// Records the restart policy of each child and how its processes ended.
+/// Records the restart policy of each life of a child, and how its processes ended.
 #[derive(Default)]
 pub(crate) struct RestartsFollowThePolicy {
-    start_requests: BTreeMap<(HostIncarnation, u64), Restart>,
-    restarts: BTreeMap<ChildId, Restart>,
+    restarts: BTreeMap<Life, Restart>,
     /// Every process id ever used.
     process_ids: BTreeSet<(HostIncarnation, u64)>,
     /// The children of the processes that were not told to stop.
-    children: BTreeMap<(HostIncarnation, u64), ChildId>,
+    children: BTreeMap<(HostIncarnation, u64), Life>,
     /// Children with a process that exited normally, and children with a process that failed.
-    succeeded: BTreeSet<(HostIncarnation, ChildId)>,
-    failed: BTreeSet<(HostIncarnation, ChildId)>,
+    succeeded: BTreeSet<(HostIncarnation, Life)>,
+    failed: BTreeSet<(HostIncarnation, Life)>,
     /// Children with a process that was stopped for a restart.
-    restarting: BTreeSet<(HostIncarnation, ChildId)>,
+    restarting: BTreeSet<(HostIncarnation, Life)>,
 }
 
 impl RestartsFollowThePolicy {
-    fn may_start(&self, incarnation: HostIncarnation, child: ChildId, reason: StartReason) -> bool {
-        let has_succeeded = self.succeeded.contains(&(incarnation, child));
+    fn may_start(&self, incarnation: HostIncarnation, life: Life, reason: StartReason) -> bool {
+        let has_succeeded = self.succeeded.contains(&(incarnation, life));
         let is_again = matches!(reason, StartReason::FailedOver | StartReason::Restarted);
-        match self.restarts.get(&child) {
+        match self.restarts.get(&life) {
             None | Some(Restart::Permanent) => true,
             Some(Restart::Transient) => !has_succeeded,
             Some(Restart::Temporary) => {
-                !is_again && !has_succeeded && !self.failed.contains(&(incarnation, child))
+                !is_again && !has_succeeded && !self.failed.contains(&(incarnation, life))
             }
         }
     }
@@ -52,18 +48,15 @@ impl Invariant for RestartsFollowThePolicy {
 
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         let incarnation = (context.host, context.incarnation);
-        if let Input::Request { request_id, command: Command::Start { spec, .. }, .. } = input {
-            self.start_requests.insert((incarnation, *request_id), spec.restart);
-        }
         if let Input::Process { number, event } = input
-            && let Some(&child) = self.children.get(&(incarnation, *number))
+            && let Some(&life) = self.children.get(&(incarnation, *number))
         {
             match event {
                 ProcessEvent::Exited { failure: None } => {
-                    self.succeeded.insert((incarnation, child));
+                    self.succeeded.insert((incarnation, life));
                 }
                 ProcessEvent::Exited { failure: Some(_) } | ProcessEvent::StartFailed { .. } => {
-                    self.failed.insert((incarnation, child));
+                    self.failed.insert((incarnation, life));
                 }
                 ProcessEvent::Started | ProcessEvent::Ignored | ProcessEvent::Stopped { .. } => {}
             }
@@ -73,24 +66,11 @@ impl Invariant for RestartsFollowThePolicy {
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         let incarnation = (context.host, context.incarnation);
-        if let Output::Reply { request_id, reply: Reply::Start(result) } = output {
-            let child = match result {
-                Ok(started) => Some(started.child),
-                Err(
-                    StartChildError::TimedOut { child }
-                    | StartChildError::NoQuorum { child: Some(child), .. },
-                ) => Some(*child),
-                Err(_) => None,
-            };
-            if let (Some(child), Some(restart)) =
-                (child, self.start_requests.remove(&(incarnation, *request_id)))
-            {
-                self.restarts.insert(child, restart);
-            }
-        }
         if let Output::Start(start) = output {
-            let is_restarting = self.restarting.remove(&(incarnation, start.child));
-            if !is_restarting && !self.may_start(incarnation, start.child, start.reason) {
+            let lives = context.node.lives(start.scope, start.child).into_iter();
+            self.restarts.extend(lives.map(|(life, spec)| (life, spec.restart)));
+            let is_restarting = self.restarting.remove(&(incarnation, start.life));
+            if !is_restarting && !self.may_start(incarnation, start.life, start.reason) {
                 let (host, child, reason) = (context.host, start.child, start.reason);
                 return Err(format!(
                     "{host} restarts child {child} against its policy: {reason:?}"
@@ -100,16 +80,16 @@ impl Invariant for RestartsFollowThePolicy {
             if !is_new && start.reason != StartReason::Resumed {
                 return Err(format!("{} reuses process id {}", context.host, start.number));
             }
-            self.children.insert((incarnation, start.number), start.child);
+            self.children.insert((incarnation, start.number), start.life);
         }
         // A process that exits after a stop request did not exit by itself.
         if let Output::Stop { number, reason, .. } = output
-            && let Some(child) = self.children.remove(&(incarnation, *number))
+            && let Some(life) = self.children.remove(&(incarnation, *number))
         {
             if *reason == StopReason::Restarting {
-                self.restarting.insert((incarnation, child));
+                self.restarting.insert((incarnation, life));
             } else if *reason == StopReason::Escalated {
-                self.failed.insert((incarnation, child));
+                self.failed.insert((incarnation, life));
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu_core::limits::{LOSER_STATE_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::{
-    ChildId, Command, Event, Input, MemberStatus, Output, ProcessEvent, Reply, Scope, Start,
+    ChildId, Command, Event, Input, Life, MemberStatus, Output, ProcessEvent, Reply, Scope, Start,
     StateLoss, StopReason, Time, hash64,
 };
 
@@ -32,6 +32,7 @@ struct NodeRecord {
 
 struct ProcessRecord {
     child: (Scope, ChildId),
+    life: Life,
     /// Whether the process was told to stop for a move.
     is_moving: bool,
     /// The hash and the length of the state that the process has left, or else has started from.
@@ -47,8 +48,9 @@ impl MovedStatesArrive {
     /// The state need not arrive if the child has ended, or if the node has it on its disk.
     fn is_open(&self, context: &NodeContext<'_>, run: &ProcessRecord) -> bool {
         let is_needed = || {
-            let spec = context.node.spec(run.child.0, run.child.1);
-            spec.is_some_and(|spec| spec.copies.is_none() || !context.config.has_store)
+            let mut lives = context.node.lives(run.child.0, run.child.1).into_iter();
+            let own = lives.find(|(life, _)| *life == run.life);
+            own.is_some_and(|(_, spec)| spec.copies.is_none() || !context.config.has_store)
         };
         let is_due = |(hash, _)| !self.received.contains(&(run.child.1, hash));
         run.is_moving
@@ -148,6 +150,7 @@ impl Invariant for MovedStatesArrive {
             let state = start.state.as_ref().map(|state| (hash64(state), state.len()));
             let run = ProcessRecord {
                 child,
+                life: start.life,
                 is_moving: false,
                 state,
                 has_failed: false,
@@ -165,11 +168,6 @@ impl Invariant for MovedStatesArrive {
             && let Some(run) = node.processes.get(number)
         {
             self.received.insert((run.child.1, hash64(state)));
-        } else if let Output::Event(Event::ChildReplaced { child, by }) = output {
-            // The new child takes over the states of the old one.
-            let states = self.left.range((*child, 0)..=(*child, u64::MAX));
-            self.left.extend(states.map(|(_, state)| (*by, *state)).collect::<Vec<_>>());
-            node.processes.values_mut().for_each(|run| run.is_moving &= run.child.1 != *child);
         } else if let Output::Event(Event::StateMoved { child, number, .. }) = output {
             let is_missing = |(hash, _)| !self.received.contains(&(*child, hash));
             if node.processes.get(number).is_some_and(|run| run.state.is_none_or(is_missing)) {

@@ -174,7 +174,7 @@ pub fn eventually_one(name: &str) -> Expectation {
         let [runs_on] = hosts[..] else { return Err(format!("{hosts:?} run {name:?}")) };
         let world = moment.world();
         for host in world.up() {
-            let holder = world.lookup(host, &name).map(|holder| &holder.process);
+            let holder = world.find(host, &name);
             let found = holder.and_then(|process| Host::of(process.node()));
             if found != Some(runs_on) {
                 return Err(format!("{host} finds {name:?} on {found:?}; it runs on {runs_on}"));

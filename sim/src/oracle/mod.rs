@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use ordu_core::{ChildId, Command, ProcessEvent, Reply, StopReason, Time, ViewChange};
 
 use crate::host::Host;
-use crate::processes::{Processes, Run};
+use crate::processes::Run;
 use crate::requests::Answered;
 
 pub use crate::oracle::names::NameStats;
@@ -26,6 +26,7 @@ pub(crate) struct Oracle {
 
 impl Oracle {
     pub(crate) fn handle_request(&mut self, command: &Command) {
+        self.children.handle_request(command);
         self.names.handle_request(command);
     }
 
@@ -34,7 +35,7 @@ impl Oracle {
         now: Time,
         host: Host,
         answered: &Answered,
-        (processes, up): (&Processes, &[Host]),
+        (runs, up): (bool, &[Host]),
     ) {
         if !self.is_binding(host, answered) {
             return;
@@ -43,7 +44,7 @@ impl Oracle {
         if let Command::Register { scope, name, process, .. }
         | Command::Unregister { scope, name, process } = &answered.command
         {
-            self.names.handle_answer(now, answered, processes.is_running(process));
+            self.names.handle_answer(now, answered, runs);
             let given = (*scope, name.clone(), process.clone());
             self.names.update_stability(now, &given, up.iter().copied());
         }
@@ -80,9 +81,8 @@ impl Oracle {
         (host, number): (Host, u64),
         child: Option<ChildId>,
         reason: &StopReason,
-        runs: &[Run],
     ) {
-        self.children.handle_stop(host, child, reason, runs);
+        self.children.handle_stop(child, reason);
         self.names.handle_process_end(host, number);
     }
 
@@ -111,15 +111,8 @@ impl Oracle {
     }
 
     /// Handles a change that the readers of `host` see, while the nodes of `up` run.
-    pub(crate) fn handle_view(
-        &mut self,
-        now: Time,
-        host: Host,
-        change: &ViewChange,
-        (processes, up): (&Processes, &[Host]),
-    ) {
-        let runs = |child| processes.running_child(child).next().is_some();
-        self.children.handle_view(Some(host), change, runs);
+    pub(crate) fn handle_view(&mut self, now: Time, host: Host, change: &ViewChange, up: &[Host]) {
+        self.children.handle_view(change);
         self.names.handle_view(now, host, change, up.iter().copied());
     }
 }

@@ -47,6 +47,16 @@ const KINDS: [(&str, u64); 9] = [
     ("ends-after-8s", 1),
 ];
 
+/// The named children that end and are created again, each with its kind and restart policy.
+const RECREATED: [(&str, &str, Restart); 3] = [
+    ("life-0", "counter", Restart::Permanent),
+    ("life-1", "slow-stop", Restart::Permanent),
+    ("life-2", "ends-after-8s", Restart::Transient),
+];
+/// The first number of these children, and of rival processes. Others have lower numbers.
+const RECREATED_FROM: u32 = 1_000_000;
+/// The shortest and the longest mean time between two bursts of requests for these children.
+const BURST_GAP_MS: (u64, u64) = (2_000, 30_000);
 /// The kind of the children that are started once.
 const ONCE: &str = "counter";
 
@@ -78,6 +88,8 @@ pub(super) fn draw(seed: u64, profile: Option<Profile>) -> Plan {
         drawing.draw_voter_changes();
     }
     let ending = drawing.draw_ending();
+    drawing.draw_lives();
+    drawing.draw_rivals();
     let mut steps = drawing.steps;
     steps.sort_by_key(|step| step.at_ms);
     Plan {
@@ -235,6 +247,56 @@ impl PlanBuilder {
             let client_request = clients.draw(&mut self.random);
             self.steps.push(Step { at_ms, action: Action::ClientRequest { host, client_request } });
             at_ms += 1 + self.random.below(2 * gap_ms);
+        }
+    }
+
+    /// Draws bursts in which several nodes terminate, start and call one named child.
+    fn draw_lives(&mut self) {
+        let gap_ms = log_uniform(BURST_GAP_MS, &mut self.random);
+        let (mut at_ms, mut child) = (0, RECREATED_FROM);
+        let mut started = [const { Vec::new() }; RECREATED.len()];
+        while at_ms < FAULTS_MS {
+            let place = [0, 0, 1, 2][self.random.below(4) as usize];
+            let ((name, kind, restart), started) = (RECREATED[place], &mut started[place]);
+            for _ in 0..2 + self.random.below(4) {
+                let client_request = match self.random.below(4) {
+                    0 if !started.is_empty() => ClientRequest::Terminate {
+                        child: started[self.random.below(started.len() as u64) as usize],
+                    },
+                    1 => ClientRequest::CallName { name: name.to_owned() },
+                    _ => {
+                        child += 1;
+                        started.push(child);
+                        ClientRequest::Start {
+                            child,
+                            kind: kind.to_owned(),
+                            restart,
+                            name: Some(name.to_owned()),
+                        }
+                    }
+                };
+                let action = Action::ClientRequest { host: self.draw_host(), client_request };
+                self.steps.push(Step { at_ms: at_ms.min(FAULTS_MS - 1), action });
+                at_ms += log_uniform((1, 500), &mut self.random) - 1;
+            }
+            at_ms += self.random.below(2 * gap_ms);
+        }
+    }
+
+    /// Draws pairs of processes that register one name at almost the same moment.
+    fn draw_rivals(&mut self) {
+        for pair in 0..self.random.below(6) as u32 {
+            let began_ms = self.random.below(FAULTS_MS - 10);
+            for process in [0, 1].map(|place| RECREATED_FROM + 2 * pair + place) {
+                let (host, at_ms) = (self.draw_host(), began_ms + self.random.below(10));
+                let (name, holder) = (format!("rival-{pair}"), ProcessRef::Process(process));
+                let register =
+                    ClientRequest::Register { name, holder, replicas: Replicas::default() };
+                for client_request in [ClientRequest::Spawn { process }, register] {
+                    let action = Action::ClientRequest { host, client_request };
+                    self.steps.push(Step { at_ms, action });
+                }
+            }
         }
     }
 

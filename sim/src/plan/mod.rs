@@ -207,7 +207,7 @@ pub enum ClientRequest {
 pub enum ChildAdmin {
     /// Starts a child once, however often and on however many nodes this is requested.
     Once {
-        /// The child's number in the plan, which is also the key of the request.
+        /// The child's number in the plan, from which its name follows.
         child: u32,
         /// The kind of the child.
         kind: String,
@@ -275,9 +275,9 @@ pub(crate) fn placed_spec(kind: &str, placement: &Placement) -> ChildSpec {
     ChildSpec { placement, placement_key, ..spec(kind) }
 }
 
-/// Returns the key with which a child is started once.
-pub(crate) fn once_key(child: u32) -> Blob {
-    Blob::from(format!("child-{child}"))
+/// Returns the name of the child of a [`ChildAdmin::Once`].
+pub(crate) fn child_name(child: u32) -> String {
+    format!("child-{child}")
 }
 
 /// A write other than the registration of a name.

@@ -85,18 +85,17 @@ impl Protocol {
                 ClientRequest::Start { child, kind, restart: Restart::Permanent, name },
             )
         };
-        // A child with a request key has the same place on the ring for all seeds.
-        let kind = "counter".to_owned();
-        let once =
-            client_request(N1, ClientRequest::ChildAdmin(ChildAdmin::Once { child: 1, kind }));
-        let call = |host| client_request(host, ClientRequest::CallChild { child: 1 });
+        // A named child has the same place on the ring for all seeds.
+        let (child, kind) = (8, "counter".to_owned());
+        let once = client_request(N1, ClientRequest::ChildAdmin(ChildAdmin::Once { child, kind }));
+        let call = |host| client_request(host, ClientRequest::CallChild { child });
         let (since_ms, steps) = match self {
             Self::OneMove => {
                 let leave = client_request(OWNER, ClientRequest::Leave);
                 (7_000, vec![(6_000, once), (6_500, call(N1)), (7_000, leave)])
             }
             Self::Copy | Self::LeasedCopy => {
-                let crash = Action::Fault(Fault::CrashChild(1));
+                let crash = Action::Fault(Fault::CrashChild(child));
                 let steps = [(6_000, once), (6_500, call(N1)), (7_000, call(N2)), (7_100, crash)];
                 (7_000, steps.into_iter().chain([(7_400, call(N3))]).collect())
             }

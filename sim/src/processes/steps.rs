@@ -102,10 +102,11 @@ impl Process {
 
     fn reply(&mut self, payload: &Blob) -> Result<Blob, CallFailure> {
         match self.behaviour.replies {
-            Replies::None => Err(CallFailure::Malformed),
+            Replies::None => Err(CallFailure::Malformed { reason: "no methods".into() }),
             Replies::Echo => Ok(payload.clone()),
             Replies::Count => {
-                let number = number_in(payload).ok_or(CallFailure::Malformed)?;
+                let number = number_in(payload)
+                    .ok_or_else(|| CallFailure::Malformed { reason: "no number".into() })?;
                 self.total += number;
                 Ok(Blob::from(self.total.to_string().as_str()))
             }

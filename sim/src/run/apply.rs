@@ -6,7 +6,7 @@ use ordu_core::{Blob, ChildSpec, Command, Holder, ProcessId, Reply, Target, Vote
 
 use crate::host::Host;
 use crate::plan::{
-    Action, ChildAdmin, ClientRequest, Fault, ProcessRef, RegistryWrite, once_key, placed_spec,
+    Action, ChildAdmin, ClientRequest, Fault, ProcessRef, RegistryWrite, child_name, placed_spec,
     zone_requirement,
 };
 use crate::requests::{RequestHandle, name, named, register, scope, spec};
@@ -83,11 +83,11 @@ impl PlanRun<'_> {
                 return drop(self.world.publish(host, group, "1"));
             }
             ClientRequest::CallName { name: text } => {
-                self.call(host, Target::Name(scope(), name(text)), b"1");
+                self.call(host, self.world.target(host, text), b"1");
                 return;
             }
             ClientRequest::Message { name: text, payload } => {
-                let call = self.call(host, Target::Name(scope(), name(text)), payload);
+                let call = self.call(host, self.world.target(host, text), payload);
                 let (name, payload) = (text.clone(), payload.clone());
                 self.sent.push(SentMessage { name, payload, call });
                 return;
@@ -115,8 +115,7 @@ impl PlanRun<'_> {
         let scope = scope();
         let (child, command) = match child_admin {
             ChildAdmin::Once { child, kind } => {
-                let (key, spec) = (once_key(*child), spec(kind));
-                (*child, Command::StartOnce { scope, key, spec })
+                (*child, Command::Start { scope, spec: named(kind, &child_name(*child)) })
             }
             ChildAdmin::InZone { child, kind, zone } => {
                 let spec = ChildSpec { needs: vec![zone_requirement(*zone)], ..spec(kind) };
@@ -142,7 +141,7 @@ impl PlanRun<'_> {
     }
 
     fn start(&mut self, host: Host, child: u32, mut command: Command) {
-        if let Command::Start { spec, .. } | Command::StartOnce { spec, .. } = &mut command {
+        if let Command::Start { spec, .. } = &mut command {
             spec.copies = self.plan.setup.tuning.copies;
         }
         let request_id = self.world.request(host, command);
@@ -166,7 +165,13 @@ impl PlanRun<'_> {
             RegistryWrite::JoinGroup { group, holder, metadata } => {
                 let (group, metadata) = (name(group), Blob::from(metadata.as_str()));
                 let process = self.process(host, *holder)?;
-                Command::JoinGroup { scope, group, process, metadata }
+                Command::JoinGroup {
+                    scope,
+                    group,
+                    process,
+                    metadata,
+                    replicas: ordu_core::Replicas::One,
+                }
             }
             RegistryWrite::LeaveGroup { group, holder } => {
                 let process = self.process(host, *holder)?;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::{Context, Messages, NodeBuilder, Process, StartError, State, StopReason};
+use ordu::manual::{Handler, Method, State};
+use ordu::{Context, Handle, Later, NodeBuilder, Process, StartError, StopReason};
 use serde::{Deserialize, Serialize};
 
 use crate::Host;
@@ -25,40 +26,57 @@ const KINDS: [&str; 9] = [
 /// A counter that can also run unsupervised.
 pub(crate) type Counter = Actor<0>;
 
-/// Describes the messages of a model process of any kind.
-pub(crate) type AnyActor = Messages<Message, u64>;
+/// Addresses a model process of any kind.
+pub(crate) type AnyActor = Actor<{ KINDS.len() }>;
 
 /// The payload of a message that its receiver records twice, as if it had arrived twice. With it, a
 /// test can prove that a run detects repeated messages.
 pub const RECORDED_TWICE: &[u8] = b"recorded twice";
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Message {
-    /// Adds 1 and returns the sum. `number` grows with each message of a sender.
-    Add { sender: Host, number: u64, payload: Vec<u8> },
-    /// Stops the process, with a failure if given.
-    End(Option<String>),
+/// Adds 1 and returns the sum. `number` grows with each message of a sender.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Add {
+    pub(crate) sender: Host,
+    pub(crate) number: u64,
+    pub(crate) payload: Vec<u8>,
+}
+
+/// An [`Add`] for all members of a group.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct Publication(Add);
+
+/// Stops the process, with a failure if given.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct End {
+    pub(crate) failure: Option<String>,
 }
 
 /// A model process of the kind `KINDS[KIND]`.
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Actor<const KIND: usize> {
-    presence: ProcessRecorder,
-    behaviour: Behaviour,
+    #[serde(skip)]
+    presence: Option<ProcessRecorder>,
     total: u64,
 }
 
 impl<const KIND: usize> Process for Actor<KIND> {
-    const KIND: &'static str = KINDS[KIND];
-    type Args = u64;
-    type Message = Message;
-    type Reply = u64;
+    const KIND: &'static str = if KIND < KINDS.len() { KINDS[KIND] } else { "" };
+    const STATE: Option<State<Self>> = Some(State::new().with_merge(Self::merge));
+    const METHODS: &'static [Handler<Self>] =
+        &[Handler::of::<Add>(), Handler::of::<Publication>(), Handler::of::<End>()];
+    type Env = Ledger;
+    type Args = ();
+    type Handle = Handle<Self>;
 
-    async fn start(args: u64, context: &mut Context<Self>) -> Result<Self, StartError> {
+    async fn create((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self { presence: None, total: 0 })
+    }
+
+    async fn start(&mut self, context: &mut Context<Self>) -> Result<(), StartError> {
         let behaviour = behaviour_of(Self::KIND);
-        let process = context.process_id().clone();
-        let child = context.child_id();
-        let ledger = Ledger::current();
-        let mut presence = ledger.begin(&process, child, Self::KIND, context.start_reason());
+        let (process, child, ledger) = (context.process_id(), context.child_id(), context.env());
+        let mut presence = ledger.begin(process, child, Self::KIND, context.start_reason());
         match &behaviour.start {
             Starting::Takes(delay) => context.sleep(*delay).await,
             Starting::FailsOn(starts) => {
@@ -72,59 +90,79 @@ impl<const KIND: usize> Process for Actor<KIND> {
             Starting::Hangs => std::future::pending().await,
         }
         presence.run();
-        if let Some((lifetime, failure)) = behaviour.lifetime.clone() {
-            let (node, clock) = (context.node().clone(), context.clock());
-            context.spawn(async move {
-                clock.sleep(lifetime).await;
-                // If the node has stopped, the process has ended already.
-                let _ = node.send::<Self>(&process, &Message::End(failure)).await;
-            });
+        self.presence = Some(presence);
+        if let Some((lifetime, failure)) = behaviour.lifetime {
+            let end = context.node().handle::<Self>(process).call(End { failure });
+            context.send_after(lifetime, end);
         }
-        Ok(Self { presence, behaviour, total: args })
-    }
-
-    async fn handle(&mut self, message: Message, context: &mut Context<Self>) -> u64 {
-        match message {
-            Message::Add { sender, number, payload } => {
-                self.presence.receive(sender, number);
-                if payload == RECORDED_TWICE {
-                    self.presence.receive(sender, number);
-                }
-                self.total = self.total.saturating_add(1);
-            }
-            Message::End(failure) => {
-                self.presence.exit(failure.clone());
-                match failure {
-                    None => context.stop(),
-                    Some(reason) => context.fail(reason),
-                }
-            }
-        }
-        self.total
-    }
-
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.total, |total, other| *total = total.saturating_add(other))
+        Ok(())
     }
 
     async fn stop(&mut self, reason: StopReason, context: &mut Context<Self>) {
-        self.presence.stop(&reason);
-        context.sleep(self.behaviour.stop).await;
+        self.presence().stop(&reason);
+        context.sleep(behaviour_of(Self::KIND).stop).await;
+    }
+}
+
+impl<const KIND: usize> Actor<KIND> {
+    fn presence(&mut self) -> &mut ProcessRecorder {
+        self.presence.as_mut().expect("the process has started")
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.total = self.total.saturating_add(other.total);
+    }
+}
+
+impl<const KIND: usize> Method<Actor<KIND>> for Add {
+    const NAME: &'static str = "add";
+    type Reply = u64;
+
+    async fn run(self, actor: &mut Actor<KIND>, _: &mut Context<Actor<KIND>>) -> Later<u64> {
+        actor.presence().receive(self.sender, self.number);
+        if self.payload == RECORDED_TWICE {
+            actor.presence().receive(self.sender, self.number);
+        }
+        actor.total = actor.total.saturating_add(1);
+        Later::now(actor.total)
+    }
+}
+
+impl<const KIND: usize> Method<Actor<KIND>> for Publication {
+    const NAME: &'static str = "";
+    type Reply = u64;
+
+    async fn run(self, actor: &mut Actor<KIND>, context: &mut Context<Actor<KIND>>) -> Later<u64> {
+        self.0.run(actor, context).await
+    }
+}
+
+impl<const KIND: usize> Method<Actor<KIND>> for End {
+    const NAME: &'static str = "end";
+    type Reply = ();
+
+    async fn run(self, actor: &mut Actor<KIND>, context: &mut Context<Actor<KIND>>) -> Later<()> {
+        actor.presence().exit(self.failure.clone());
+        match self.failure {
+            None => context.stop(),
+            Some(reason) => context.fail(reason),
+        }
+        Later::now(())
     }
 }
 
 /// Registers all kinds with a node.
-pub(crate) fn add_kinds(builder: NodeBuilder) -> NodeBuilder {
+pub(crate) fn add_kinds(builder: NodeBuilder, ledger: &Ledger) -> NodeBuilder {
     builder
-        .kind::<Actor<0>>()
-        .kind::<Actor<1>>()
-        .kind::<Actor<2>>()
-        .kind::<Actor<3>>()
-        .kind::<Actor<4>>()
-        .kind::<Actor<5>>()
-        .kind::<Actor<6>>()
-        .kind::<Actor<7>>()
-        .kind::<Actor<8>>()
+        .kind::<Actor<0>>(ledger.clone())
+        .kind::<Actor<1>>(ledger.clone())
+        .kind::<Actor<2>>(ledger.clone())
+        .kind::<Actor<3>>(ledger.clone())
+        .kind::<Actor<4>>(ledger.clone())
+        .kind::<Actor<5>>(ledger.clone())
+        .kind::<Actor<6>>(ledger.clone())
+        .kind::<Actor<7>>(ledger.clone())
+        .kind::<Actor<8>>(ledger.clone())
 }
 
 /// Returns whether processes of `kind` always start, and run until they are stopped.

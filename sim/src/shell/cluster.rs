@@ -6,7 +6,10 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ordu::{Event, MemberStatus, NameEvent, Node, NodeBuilder, Runtime, Secret, Time, Transport};
+use ordu::config::{Runtime, Transport};
+use ordu::inspect::MemberStatus;
+use ordu::registry::NameEvent;
+use ordu::{Event, Node, NodeBuilder, Secret, Time};
 use ordu_core::Address;
 use ordu_transport_mem::{Config as MemConfig, Hub, Mem};
 use ordu_transport_tcp::{Config as TcpConfig, Tcp};

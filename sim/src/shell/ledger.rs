@@ -1,15 +1,16 @@
 //! Records which processes ran where, as the processes report it, and what users were promised.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use madsim::time::TimeHandle;
+use ordu::inspect::{ChildView, MemberStatus, ProcessEnd};
+use ordu::registry::{Holder, NameEvent};
 use ordu::{
-    CallError, ChildId, EndReason, Event, Holder, MemberStatus, Name, NameEvent, ProcessEnd,
-    ProcessId, StartError, StartReason, StopReason, Time,
+    CallError, ChildId, EndReason, Event, Name, ProcessId, StartError, StartReason, StopReason,
+    Time,
 };
 use ordu_core::{Command, MemberView, ProcessEvent, Reply, ViewChange};
 
@@ -25,12 +26,6 @@ use crate::{Host, Run};
 
 /// The longest time by which a reply may miss its deadline.
 const ANSWER_DELAY_MAX: Duration = Duration::from_millis(100);
-
-thread_local! {
-    /// The ledger of the simulation on this thread. Nodes create processes themselves, so no
-    /// argument can pass it to them.
-    static CURRENT: RefCell<Option<Ledger>> = const { RefCell::new(None) };
-}
 
 /// The ledger of one simulation. Clones share the records.
 #[derive(Clone)]
@@ -51,6 +46,8 @@ pub(crate) struct Records {
     /// The ids of the accepted children and processes, by their number in the plan.
     pub(crate) children: BTreeMap<u32, ChildId>,
     pub(crate) processes: BTreeMap<u32, ProcessId>,
+    /// The process of each child that began to start last.
+    pub(crate) last_processes: BTreeMap<ChildId, ProcessId>,
     pub(crate) tally: Tally,
     /// Hosts with a node that stopped by itself.
     pub(crate) stopped_nodes: BTreeSet<Host>,
@@ -87,16 +84,8 @@ struct PendingRequest {
 }
 
 impl Ledger {
-    /// Creates the ledger of this thread.
-    pub(crate) fn open(log: &Log, hosts: u16) -> Self {
-        let ledger = Self { records: Arc::default(), log: log.clone(), hosts };
-        CURRENT.with_borrow_mut(|current| *current = Some(ledger.clone()));
-        ledger
-    }
-
-    /// Returns the ledger of this thread. Panics if there is none.
-    pub(crate) fn current() -> Self {
-        CURRENT.with_borrow(Clone::clone).expect("this thread has no ledger")
+    pub(crate) fn new(log: &Log, hosts: u16) -> Self {
+        Self { records: Arc::default(), log: log.clone(), hosts }
     }
 
     /// Locks the records and updates their time. The guard must not be held across an await.
@@ -138,6 +127,10 @@ impl Ledger {
             records.record_violation(Class::Safety, "S17", reason);
         }
         records.present.insert(process.clone(), (child, None));
+        if let Some(child) = child {
+            records.last_processes.insert(child, process.clone());
+            records.record_child(ChildView::new(child, kind.to_owned(), None));
+        }
         let run = Run {
             host: Host::of(process.node()).expect("the node id is the name of a host"),
             number: process.number,
@@ -169,9 +162,6 @@ impl Ledger {
             }
             NodeReport::Event(Event::MemberRetired { member_id }) => {
                 records.suspect(member_id.node())
-            }
-            NodeReport::Event(Event::ChildReplaced { child, by }) => {
-                records.oracle.children.handle_replaced(host, *child, *by);
             }
             // No other event changes what must hold.
             NodeReport::Event(_) => {}
@@ -369,22 +359,16 @@ impl Records {
         Some(format!("{} has not answered: {}", open.host, open.description))
     }
 
-    /// Records that a reader sees `found` under `name`.
-    pub(crate) fn record_lookup(&mut self, name: &Name, found: &Holder) {
-        let (name, holder, loss) = (name.clone(), Some(found.clone()), None);
-        self.record_view_change(&ViewChange::Name { scope: scope(), name, holder, loss });
-    }
-
-    fn record_view_change(&mut self, change: &ViewChange) {
-        let runs = &self.runs;
-        let runs = |child| runs.iter().any(|run| run.ended.is_none() && run.child == Some(child));
-        self.oracle.children.handle_view(None, change, runs);
+    /// Records that a node knows the child `view`.
+    pub(crate) fn record_child(&mut self, view: ChildView) {
+        let change = ViewChange::Child { scope: scope(), child: view.id, view: Some(view) };
+        self.oracle.children.handle_view(&change);
     }
 
     /// Records that a node considers `node` down or retired.
     fn suspect(&mut self, node: &ordu::NodeId) {
         let view: Option<MemberView> = None;
-        self.record_view_change(&ViewChange::Member { node: node.clone(), view });
+        self.oracle.children.handle_view(&ViewChange::Member { node: node.clone(), view });
     }
 
     fn handle_name_event(&mut self, host: Host, event: &NameEvent) {
@@ -395,7 +379,6 @@ impl Records {
             | NameEvent::Moved { name, found, .. }
             | NameEvent::Updated { name, found } => {
                 listener_names.insert(name.clone(), found.clone());
-                self.record_lookup(name, found);
             }
             NameEvent::Freed { name, .. } => {
                 listener_names.remove(name);
@@ -479,7 +462,7 @@ impl ProcessRecorder {
         let (place, child) = (self.place(), self.run.child);
         let mut records = self.ledger.records();
         let Records { oracle, runs, present, tally, .. } = &mut *records;
-        oracle.handle_stop(place, child, reason, runs);
+        oracle.handle_stop(place, child, reason);
         tally.conflicts += u64::from(matches!(reason, StopReason::Conflict(_)));
         if let Some((_, Some(run))) = present.get(&self.process) {
             runs[*run].stop = Some(reason.clone());

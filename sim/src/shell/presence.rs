@@ -29,8 +29,8 @@ impl RunningProcesses {
 
 /// Marks a process as running under a name until it is dropped.
 ///
-/// A process keeps this value beside its state, from its start. The simulation drops everything
-/// that runs on a killed machine, so the record is exact.
+/// A process keeps this value in a `#[serde(skip)]` field, from its start hook. The simulation
+/// drops everything that runs on a killed machine, so the record is exact.
 #[derive(Debug)]
 pub struct Presence(ProcessId);
 
@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     /// Waits until exactly one process runs under `name`, and every running node finds it by that
-    /// name.
+    /// name, in the supervisor or the registry `default`.
     ///
     /// # Panics
     ///
@@ -107,9 +107,12 @@ impl Cluster {
         let is_one = async || {
             let [runs_on] = self.running(name)[..] else { return false };
             self.up().into_iter().all(|host| {
-                let holder = self.node(host).registry("default").lookup(name);
-                let found = holder.map(|holder| Host::of(holder.process.node()));
-                found == Some(Some(runs_on))
+                let node = self.node(host);
+                let process = match node.supervisor("default").lookup(name) {
+                    Some(child) => child.process,
+                    None => node.registry("default").lookup(name).map(|holder| holder.process),
+                };
+                process.is_some_and(|process| Host::of(process.node()) == Some(runs_on))
             })
         };
         self.until(&what, within, is_one).await;

@@ -69,6 +69,10 @@ impl Runtime for MadsimRuntime {
         rand::thread_rng().fill_bytes(bytes);
     }
 
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
     fn is_same_machine(&self) -> bool {
         // A destructor can run after the end of the simulation, on no machine.
         TimeHandle::try_current().is_some() && madsim::plugin::node() == self.node.id()

@@ -155,7 +155,9 @@ fn new_step_replaces_later_ones() {
     page.seek(3_000);
     page.control(json!({"control": "observe", "node": "n3"}));
     page.control(json!({"control": "cut", "from": "n2", "to": "n3", "one_way": true}));
-    let first = &page.get("names?prefix=child/0")["names"][0]["child"];
+    let snapshot = page.get("snapshot");
+    let mut children = snapshot["children"].as_array().unwrap().iter();
+    let first = &children.find(|child| child["name"] == "child/0").unwrap()["id"];
     page.control(json!({"action": "restart", "child": first}));
     let controls = &page.get("overview")["controls"];
     let script = "1.3.6.minority.3000_100.kill.n1_3000.cut-one-way.n2.n3_3000.restart.n3.0";

@@ -58,7 +58,7 @@ fn call(
     text: &str,
     message: &impl serde::Serialize,
 ) -> Result<Blob, CallError> {
-    let target = Target::Name(scope(), name(text));
+    let target = Target::Child(scope(), ordu_core::ChildId::of_name(&name(text)));
     let call = world.begin_call(host, target, Blob::from(encode(message)));
     assert!(world.run_until(REQUEST_TIMEOUT * 2, |world| world.result(call).is_some()));
     let Some(MessageResult::Reply(reply)) = world.result(call) else {
@@ -85,7 +85,10 @@ fn model_answers_calls_from_every_node() {
     assert_eq!(sums(&world, "a"), [43]);
     assert!(world.models::<Sum>("b").is_empty());
     let text = call(&mut world, N1, "a", &"no number");
-    assert!(fails_with(&text, &CallFailure::Malformed), "{text:?}");
+    assert!(
+        fails_with(&text, &CallFailure::Malformed { reason: "the model refuses it".into() }),
+        "{text:?}"
+    );
 }
 
 #[test]

@@ -152,18 +152,18 @@ fn winning_seats_after_split(builder: WorldBuilder) -> u8 {
         ChildSpec { precedence, ..named("ok", NAME) }
     };
     world.run_for(LONG);
-    let small = world.start_child(N3, game(2)).expect("the name is free on this side").child;
+    let small = world.start_child(N3, game(2)).expect("the game starts").process;
     world.run_for(Duration::from_secs(1));
-    let large = world.start_child(N1, game(8)).expect("the name is free on this side").child;
+    let large = world.start_child(N1, game(8)).expect("the game starts").process;
     world.run_for(Duration::from_secs(1));
 
     world.heal();
     world.run_for(LONG);
     world.run_until_converged(LONG);
     game_host(&world);
-    match (world.running_child(small).len(), world.running_child(large).len()) {
-        (1, 0) => 2,
-        (0, 1) => 8,
+    match (world.runs_process(&small), world.runs_process(&large)) {
+        (true, false) => 2,
+        (false, true) => 8,
         both => panic!("expected one running game, found {both:?}; seed {}", world.seed()),
     }
 }

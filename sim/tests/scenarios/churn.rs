@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ordu_core::{Blob, Command, Outcome, StartChildError, wire};
-use ordu_sim::{Host, N1, N2, N3, World, scope, seeds, spec};
+use ordu_core::wire;
+use ordu_sim::{Host, N1, N2, N3, World, seeds, spec};
 
 /// Starts and terminates `count` children, each with a kilobyte of arguments, through all nodes in
 /// turn.
@@ -41,29 +41,5 @@ fn state_of_ended_children_is_bounded() {
                 assert!(*bytes < 10_000, "{bytes} bytes remain; seed {seed}: {sizes:?}");
             }
         }
-    }
-}
-
-/// The end of a child with an idempotency key is kept for ten minutes, since a repeated start
-/// returns the outcome.
-#[test]
-fn ends_of_keyed_children_are_kept() {
-    for seed in seeds(3) {
-        let mut world = World::new(seed, 3);
-        let child = world.start_once(N1, "order/17", spec("ok")).unwrap().child;
-        assert_eq!(world.terminate(N2, child), Ok(()));
-        let other = world.start_child(N1, spec("ok")).unwrap().child;
-        assert_eq!(world.terminate(N2, other), Ok(()));
-        world.run_for(Duration::from_secs(60));
-        for host in [N1, N2, N3] {
-            let has_ended = |child| world.node(host).unwrap().has_ended(scope(), child);
-            assert_eq!((has_ended(child), has_ended(other)), (true, false), "seed {seed}");
-        }
-        let (key, again) = (Blob::from("order/17"), spec("ok"));
-        let again = Command::StartOnce { scope: scope(), key, spec: again };
-        let again = world.request(N3, again);
-        let outcome = Outcome::Terminated;
-        let ended = StartChildError::Ended { outcome };
-        assert_eq!(world.answer(again), ordu_core::Reply::Start(Err(ended)), "seed {seed}");
     }
 }

@@ -7,7 +7,7 @@ use ordu_core::placement::Cordon;
 use ordu_core::wire::encode;
 use ordu_core::wire::message::{CallFailure, Message};
 use ordu_core::{Blob, CallError, ChildId, ChildSpec, Command, Copies, Event, StateLoss, Target};
-use ordu_sim::{Behaviour, Host, MessageResult, Model as _, N1, N2, N3, World, name, scope, seeds};
+use ordu_sim::{Behaviour, Host, MessageResult, Model as _, N1, N2, N3, World, scope, seeds};
 
 use crate::drift::run_until_voters_grant;
 use crate::dropped_messages::dropping_nodes;
@@ -86,7 +86,7 @@ fn reply_waits_until_another_member_has_the_copy() {
         let child = start_copied(&mut world, 1)[0];
         let (owner, holder) = (home(&world, child), holders(&world, child)[0]);
         world.crash_machine(holder);
-        let call = world.begin_call(owner, Target::Name(scope(), name("0")), Blob::from("4"));
+        let call = world.begin_call(owner, Target::Child(scope(), child), Blob::from("4"));
         world.run_for(SHORT);
         assert_eq!(world.result(call), None, "seed {seed}");
         world.run_for(LONG);
@@ -118,7 +118,7 @@ fn failed_process_restarts_from_its_copy() {
     for seed in seeds(4) {
         let mut world = World::new(seed, 2);
         let children = start_copied(&mut world, 1);
-        let process = world.lookup(N1, "0").unwrap().process.clone();
+        let process = world.find(N1, "0").unwrap();
         world.end_process(&process, Some("it crashed"));
         world.run_for(SHORT);
         assert_intact(&world, &children);

@@ -101,7 +101,7 @@ fn children_of_separate_clusters_merge_their_counts() {
         // The name determines which node runs the child.
         let worker = format!("worker/{seed}");
         for host in [N1, N2] {
-            world.ensure_child(host, named("counter", &worker)).expect("the name is free");
+            world.start_child(host, named("counter", &worker)).expect("the name is free");
         }
         world.run_for(Duration::from_secs(5));
         assert_eq!(world.count(N1, &worker, 1), Ok(1), "seed {seed}");

@@ -469,7 +469,7 @@ fn large_state_of_a_loser_reaches_the_winner_in_chunks() {
     for seed in seeds(2) {
         let mut world = World::builder(seed, 2).model::<Ballast>().joined();
         let bytes = LOSER_STATE_BYTES_MAX + 1;
-        let spec = ChildSpec { name: Some((scope(), name("large"))), ..ballast(bytes) };
+        let spec = ChildSpec { name: Some(name("large")), ..ballast(bytes) };
         let child = world.start_child(N1, spec).unwrap().child;
         world.partition(&[N1], &[N2]);
         world.run_for(LONG);

@@ -223,7 +223,7 @@ fn simultaneously_started_nodes_join_before_ready() {
                     ready.push(host);
                     assert!(world.members(host).len() > 1, "{host} is alone, seed {seed}");
                     let spec = named("ok", "only");
-                    world.request(host, Command::Ensure { scope: scope(), spec });
+                    world.request(host, Command::Start { scope: scope(), spec });
                 }
             }
         }

@@ -14,14 +14,13 @@ use ordu_core::{
     ChildId, ChildSpec, Command, Event, LeaveError, Node, Reply, StartReason, StopReason, Time,
 };
 use ordu_sim::{
-    Behaviour, Host, N1, N2, N3, N4, N5, Network, Topology, World, WorldBuilder, named, scope,
-    seeds, spec,
+    Behaviour, Host, N1, N2, N3, N4, N5, Network, Topology, World, WorldBuilder, seeds, spec,
 };
 
 use crate::drift::{
     ABSTENTION, LEASE, TAKEOVER, all_run, run_until_voters_grant, with_clock_drift,
 };
-use crate::{all_seeds, home, others, start_at_once};
+use crate::{home, others, start_at_once};
 
 /// Returns a cluster in which all machines are voters.
 fn builder(seed: u64, hosts: u16) -> WorldBuilder {
@@ -466,41 +465,6 @@ fn leases_of_evicted_node_must_expire() {
         assert!(world.run_until(TAKEOVER, elsewhere), "seed {seed}: {}", world.tail());
         assert!(Duration::from_millis(3_900) < world.now().since(at), "seed {seed}");
     }
-}
-
-/// Of two children with one name, one waits for the other to end. It then starts on the node that
-/// the ring selects, not on the first node that sees the free name. Another node can only start it
-/// if the selected one gets no lease in time.
-#[test]
-fn child_waiting_for_name_starts_on_ring_owner() {
-    let (mut waited, mut elsewhere) = (0, Vec::new());
-    // A child waits with about a fifth of the seeds.
-    for seed in all_seeds(80) {
-        let mut world = world(seed, 5);
-        let far = Network { delay: Duration::from_millis(70), ..Network::lan() };
-        for host in others(&world, N2) {
-            world.set_link(N2, host, &far);
-        }
-        let start = || Command::Start { scope: scope(), spec: named("slow-start", "one") };
-        world.request(N1, start());
-        world.run_for(Duration::from_millis(30));
-        // n2 has not received the other start yet.
-        world.request(N2, start());
-        world.run_for(Duration::from_secs(2));
-        let runs = world.runs().iter().filter(|run| run.host != N2);
-        let starting: Vec<_> = runs.filter_map(|run| run.child).collect();
-        let ([child], 1) = (&starting[..], world.runs().len()) else { continue };
-        assert_eq!(world.terminate(N3, *child), Ok(()), "seed {seed}");
-        world.run_for(Duration::from_secs(4));
-        if world.runs().len() == 2 {
-            waited += 1;
-            if !world.plan_moves(N4, None).is_empty() {
-                elsewhere.push(seed);
-            }
-        }
-    }
-    assert!(4 * elsewhere.len() <= waited, "most must start on the selected node: {elsewhere:?}");
-    assert!(waited >= 5, "a child waited for the name only {waited} times");
 }
 
 /// Requests to distant voters are repeated before the first answer arrives. Each answer counts for

@@ -83,7 +83,7 @@ fn join_of_a_large_cluster_disturbs_no_request_and_no_child() {
             assert!(took < Duration::from_secs(1), "round {round} took {took:?}; seed {seed}");
         }
         world.run_until_converged(CONVERGENCE);
-        assert_eq!(world.view(N4).names.len(), children.len(), "seed {seed}");
+        assert_eq!(world.children(N4).len(), children.len(), "seed {seed}");
         assert!(children.iter().all(|&child| world.runs_of(child).len() == 1), "seed {seed}");
         let moves = world.plan_moves(N1, None);
         assert!((1..children.len() / 2).contains(&moves.len()), "{}; seed {seed}", moves.len());
@@ -104,14 +104,12 @@ fn thousand_named_children_survive_a_leave() {
         world.run_until_converged(CONVERGENCE);
         for host in hosts {
             assert_eq!(world.children(host).len(), 1_000, "seed {seed}");
-            assert_eq!(world.view(host).names.len(), 1_000, "seed {seed}");
         }
 
         assert_eq!(world.leave(N1), Ok(()), "seed {seed}");
         world.run_for(Duration::from_secs(1));
         world.run_until_converged(CONVERGENCE);
         assert_eq!(world.children(N2).len(), 1_000, "seed {seed}");
-        assert_eq!(world.view(N2).names.len(), 1_000, "seed {seed}");
         for child in children {
             assert_eq!(world.running_child(child), [N2], "seed {seed}");
         }

@@ -180,12 +180,10 @@ fn minority_refuses_starts_and_keeps_reserved_names() {
 
         let refused = NoQuorum { up: 1, of: 3, child: None };
         assert_eq!(world.start_child(N3, spec("ok")), Err(refused.clone()), "seed {seed}");
-        let unknown = world.ensure_child(N3, named("ok", "till"));
-        assert_eq!(unknown, Err(refused.clone()), "seed {seed}");
-        let once = world.start_once(N3, "key", spec("ok"));
-        assert_eq!(once, Err(refused), "seed {seed}");
+        let unknown = world.start_child(N3, named("ok", "till"));
+        assert_eq!(unknown, Err(refused), "seed {seed}");
         let kept = NoQuorum { up: 1, of: 3, child: Some(cart) };
-        assert_eq!(world.ensure_child(N3, named("ok", "cart")), Err(kept), "seed {seed}");
+        assert_eq!(world.start_child(N3, named("ok", "cart")), Err(kept), "seed {seed}");
         for request_id in early {
             let Reply::Start(result) = world.answer(request_id) else {
                 panic!("unexpected reply to a start")
@@ -196,12 +194,12 @@ fn minority_refuses_starts_and_keeps_reserved_names() {
                 };
             }
         }
-        assert!(world.ensure_child(N1, named("ok", "till")).is_ok(), "seed {seed}");
+        assert!(world.start_child(N1, named("ok", "till")).is_ok(), "seed {seed}");
 
         world.heal();
         world.run_for(LONG);
         world.run_until_converged(CONVERGENCE);
-        assert!(world.ensure_child(N3, named("ok", "cart")).unwrap().found, "seed {seed}");
+        assert!(world.start_child(N3, named("ok", "cart")).unwrap().found, "seed {seed}");
     }
 }
 

@@ -301,10 +301,10 @@ fn children_avoid_a_node_that_is_often_full() {
     }
 }
 
-/// Children that lose their names after a partition do not move first. Their state would be lost,
+/// Processes that lose a conflict after a partition do not move first. Their state would be lost,
 /// because the winner merges only the state of a process that stops for the conflict.
 #[test]
-fn losers_of_name_conflicts_do_not_move() {
+fn losers_of_conflicts_do_not_move() {
     let stable_for = Duration::from_millis(100);
     for seed in seeds(5) {
         let builder = World::builder(seed, 3).configure(move |_, config| {
@@ -314,24 +314,19 @@ fn losers_of_name_conflicts_do_not_move() {
         let mut world = builder.joined();
         world.partition(&[N1], &[N2, N3]);
         world.run_for(LONG);
-        let mut children = Vec::new();
         for number in 0..10 {
-            let spec = named("ok", &format!("name/{number}"));
-            let started = [N1, N2].map(|host| world.start_child(host, spec.clone()).unwrap());
-            children.extend(started.map(|started| started.child));
+            let text = format!("name/{number}");
+            for host in [N1, N2] {
+                world.start_child(host, named("counter", &text)).unwrap();
+                assert_eq!(world.count(host, &text, 1), Ok(1));
+            }
         }
 
         world.heal();
         world.run_for(LONG);
         world.run_until_converged(CONVERGENCE);
-        let last_stop = |child: &ChildId| {
-            let mut runs = world.runs_of(*child);
-            let has_ended = runs.iter().all(|run| run.ended.is_some());
-            runs.pop().filter(|_| has_ended).and_then(|run| run.stop.clone())
-        };
-        let stops: Vec<StopReason> = children.iter().filter_map(last_stop).collect();
-        assert_eq!(stops.len(), 10, "one child keeps each name; seed {seed}");
-        let is_conflict = |stop: &StopReason| matches!(stop, StopReason::Conflict(_));
-        assert!(stops.iter().all(is_conflict), "{stops:?}; seed {seed}");
+        for number in 0..10 {
+            assert_eq!(world.count(N3, &format!("name/{number}"), 0), Ok(2), "seed {seed}");
+        }
     }
 }

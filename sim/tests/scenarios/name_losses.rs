@@ -62,15 +62,20 @@ fn name_loss_reports_death_of_node() {
     }
 }
 
-/// A restarted child holds its name as a new process. When its node dies, the process loses the
-/// name before the child moves.
+/// The process of a child loses its registered name when it fails, and when its node dies.
 #[test]
 fn name_loss_reports_restart_and_failover() {
     for seed in seeds(5) {
         let mut world = World::new(seed, 3);
         let child = world.start_child(N1, named("counter", "cart")).unwrap().child;
         world.run_until_converged(CONVERGENCE);
-        let process = world.lookup(N1, "cart").unwrap().process.clone();
+        let register = |world: &mut World| {
+            let process = world.find(N1, "cart").unwrap();
+            world.register(N1, "cart", &process).unwrap();
+            world.run_until_converged(CONVERGENCE);
+            process
+        };
+        let process = register(&mut world);
         world.end_process(&process, Some("out of milk"));
         world.run_for(Duration::from_secs(1));
         world.run_until_converged(CONVERGENCE);
@@ -78,12 +83,13 @@ fn name_loss_reports_restart_and_failover() {
             assert_eq!(loss(&world, host, "cart"), Some(DeletionReason::Ended), "seed {seed}");
         }
 
+        register(&mut world);
         let host = home(&world, child);
         world.kill(host);
         world.run_until_converged(CONVERGENCE);
         for other in [N1, N2, N3].into_iter().filter(|&other| other != host) {
             assert_eq!(loss(&world, other, "cart"), Some(DeletionReason::NodeLost), "seed {seed}");
-            assert!(world.lookup(other, "cart").is_some(), "the child lost its name; seed {seed}");
+            assert!(world.find(other, "cart").is_some(), "the child lost its name; seed {seed}");
         }
     }
 }

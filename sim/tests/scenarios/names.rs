@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use ordu_core::ClaimKey;
-use ordu_core::{
-    Command, NameConflict, NameHolder, ProcessId, Replicas, Reply, StartChildError, StopReason,
-    WriteError,
-};
+use ordu_core::{Command, NameConflict, ProcessId, Replicas, Reply, StopReason, WriteError};
 use ordu_sim::{
     Host, MessageResult, N1, N2, N3, REQUEST_TIMEOUT, World, name, named, register, scope, seeds,
 };
@@ -14,7 +11,7 @@ use ordu_sim::{
 use crate::{CONVERGENCE, LONG, home};
 
 fn name_taken(text: &str, by: &ProcessId) -> WriteError {
-    WriteError::NameTaken { name: name(text), holder: NameHolder::Process(by.clone()) }
+    WriteError::NameTaken { name: name(text), holder: by.clone() }
 }
 
 fn holder(world: &World, host: Host, text: &str) -> Option<ProcessId> {
@@ -249,25 +246,22 @@ fn late_registration_is_refused_with_the_holder() {
     }
 }
 
-/// B65. The error contains the holder.
+/// B65. The reply contains the existing child.
 #[test]
-fn child_with_held_name_is_refused() {
+fn second_start_of_a_name_starts_nothing() {
     for seed in seeds(5) {
         let mut world = World::new(seed, 3);
         let first = world.start_child(N1, named("echo", "cart")).unwrap();
         world.run_until_converged(CONVERGENCE);
         for host in [N1, N2, N3] {
-            let refused = StartChildError::NameTaken {
-                name: name("cart"),
-                holder: NameHolder::Process(first.process.clone()),
-            };
-            assert_eq!(world.start_child(host, named("echo", "cart")), Err(refused), "seed {seed}");
+            let again = world.start_child(host, named("echo", "cart")).unwrap();
+            assert_eq!((again.found, &again.process), (true, &first.process), "seed {seed}");
         }
         assert_eq!(world.running_name("cart"), [home(&world, first.child)]);
 
         // Every node can call the child by its name.
         for host in [N1, N2, N3] {
-            let target = ordu_core::Target::Name(scope(), name("cart"));
+            let target = world.target(host, "cart");
             let reply = world.call(host, target, "hello");
             assert_eq!(reply, Ok(ordu_core::Blob::from("hello")), "seed {seed}");
         }

@@ -270,12 +270,11 @@ fn start_reports_child_ended_with_its_parent() {
     for seed in seeds(5) {
         let mut world = World::new(seed, 2);
         let parent = start_known(&mut world, N1, spec("ok")).child;
-        world.start_once(N2, "key", nested_spec(parent, "ok")).unwrap();
+        let spec = nested_spec(parent, "slow-start");
+        let start = world.request(N2, ordu_core::Command::Start { scope: ordu_sim::scope(), spec });
         assert_eq!(world.terminate(N1, parent), Ok(()));
-        world.run_until_converged(CONVERGENCE);
-        let outcome = Outcome::ParentEnded { parent };
-        let ended = world.start_once(N1, "key", nested_spec(parent, "ok"));
-        assert_eq!(ended.unwrap_err(), StartChildError::Ended { outcome }, "seed {seed}");
+        let ended = StartChildError::Ended { outcome: Outcome::ParentEnded { parent } };
+        assert_eq!(world.answer(start), ordu_core::Reply::Start(Err(ended)), "seed {seed}");
     }
 }
 

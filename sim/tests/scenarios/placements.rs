@@ -131,7 +131,7 @@ fn child_of_unsupported_kind_is_reported() {
         assert_eq!(told, 1, "seed {seed}");
 
         let before = world.now();
-        let ensure = Command::Ensure { scope: scope(), spec: named("echo", "it") };
+        let ensure = Command::Start { scope: scope(), spec: named("echo", "it") };
         let ensure = world.request(N2, ensure);
         let answer = world.answer(ensure);
         let Reply::Start(Err(StartChildError::NoEligibleMember { child: found, .. })) = answer

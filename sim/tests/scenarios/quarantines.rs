@@ -4,10 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu_core::{
-    Budget, ChildError, ChildId, ChildSpec, Event, NameHolder, NodeId, StartChildError,
-};
-use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, World, name, named, seeds, spec};
+use ordu_core::{Budget, ChildError, ChildId, ChildSpec, Event, NodeId, StartChildError};
+use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, World, named, seeds, spec};
 
 use crate::{CONVERGENCE, LONG, home, others, start_children, start_known};
 
@@ -128,9 +126,8 @@ fn quarantined_child_keeps_its_name_until_terminated() {
     for seed in seeds(5) {
         let (mut world, child) = quarantined(seed, 3, named("spent", "poison"));
         let taken = world.start_child(N2, named("ok", "poison"));
-        let (name, holder) = (name("poison"), NameHolder::Child(child));
-        assert_eq!(taken.unwrap_err(), StartChildError::NameTaken { name, holder });
-        match world.ensure_child(N3, named("spent", "poison")) {
+        assert!(matches!(taken, Err(StartChildError::OtherKind { .. })), "{taken:?}");
+        match world.start_child(N3, named("spent", "poison")) {
             Err(StartChildError::Quarantined { child: found, given_up }) => {
                 assert_eq!((found, given_up.len()), (child, 3), "seed {seed}");
             }
@@ -144,6 +141,18 @@ fn quarantined_child_keeps_its_name_until_terminated() {
         assert_eq!(world.quarantined(N2), [], "seed {seed}");
         assert_eq!(world.release_child(N3, child), Err(ChildError::Unknown { child }));
         world.start_child(N2, named("ok", "poison")).unwrap();
+    }
+}
+
+/// The records of the quarantine are still in the journals when the child is created again.
+#[test]
+fn next_life_is_not_quarantined() {
+    for seed in seeds(5) {
+        let (mut world, child) = quarantined(seed, 3, named("spent", "poison"));
+        world.request(N1, ordu_core::Command::Terminate { scope: ordu_sim::scope(), child });
+        world.start_child(N1, named("spent", "poison")).unwrap();
+        assert_eq!(world.explain(N1, child).unwrap().given_up, [], "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
     }
 }
 

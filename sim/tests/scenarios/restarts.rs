@@ -5,7 +5,7 @@ use std::time::Duration;
 use ordu_core::{
     ChildError, ChildSpec, Command, ProcessId, Reply, StartReason, StopReason, Target,
 };
-use ordu_sim::{Behaviour, N1, N2, N3, World, name, named, scope, seeds, spec};
+use ordu_sim::{Behaviour, N1, N2, N3, World, named, scope, seeds, spec};
 
 use crate::{CONVERGENCE, LONG, home, others};
 
@@ -26,7 +26,7 @@ fn any_node_can_restart_a_child() {
             assert_eq!(runs.len(), asked + 1, "seed {seed}");
             assert_eq!(runs[asked - 1].stop, Some(StopReason::Restarting));
             assert_eq!((home(&world, child), runs[asked].number), (at, process.number));
-            assert_eq!(world.lookup(host, "till").map(|held| &held.process), Some(&process));
+            assert_eq!(world.find(host, "till"), Some(process));
         }
         world.run_until_converged(CONVERGENCE);
     }
@@ -67,7 +67,7 @@ fn restarted_child_starts_without_old_state() {
         let spec = ChildSpec { args: "40".into(), ..named("counter", "till") };
         let started = world.start_child(N2, spec).unwrap();
         world.run_until_converged(CONVERGENCE);
-        let target = || Target::Name(scope(), name("till"));
+        let target = || Target::Child(scope(), started.child);
         assert_eq!(world.call(N3, target(), "2").unwrap().as_bytes(), b"42");
 
         let process = world.restart_child(N3, started.child).unwrap();

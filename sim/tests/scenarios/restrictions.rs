@@ -2,7 +2,7 @@
 
 use ordu_core::placement::{Cordon, Exclusion};
 use ordu_core::{ChildId, Command, Event, Reply, StartChildError, WriteError};
-use ordu_sim::{Behaviour, Host, N1, N2, N3, World, name, named, scope, seeds};
+use ordu_sim::{Host, N1, N2, N3, World, name, named, scope, seeds};
 
 use crate::drift::run_until_voters_grant;
 use crate::handovers::{assert_intact, leave, start_counters};
@@ -63,14 +63,12 @@ fn drain_moves_all_children_that_another_member_can_run() {
     }
 }
 
-/// Returns a cluster in which only the third node has the code `counter/2`.
+/// Returns a cluster in which only the third node has version 2 of `counter`.
 fn with_new_code(seed: u64) -> World {
-    let builder = World::builder(seed, 3).kind("counter/2", Behaviour::counter());
-    let builder = builder.unsupported(N1, "counter/2").unsupported(N2, "counter/2");
-    let replace = |host, config: &mut ordu_core::Config| {
-        config.replaced_kinds.extend((host == N3).then(|| ("counter".into(), "counter/2".into())));
+    let upgrade = |host, config: &mut ordu_core::Config| {
+        config.versions.extend((host == N3).then(|| ("counter".into(), 2)));
     };
-    builder.configure(replace).joined()
+    World::builder(seed, 3).configure(upgrade).joined()
 }
 
 #[test]
@@ -92,7 +90,7 @@ fn rollout_moves_a_share_of_the_children_and_back() {
         assert_eq!(leave(&mut world, N3), Ok(()), "no member has the chosen version any more");
         assert_intact(&world, &children);
         let kind = name("counter");
-        assert_eq!(set_rollout(&mut world, Some(50)), Err(WriteError::NotReplaced { kind }));
+        assert_eq!(set_rollout(&mut world, Some(50)), Err(WriteError::NoNewVersion { kind }));
         let percent = 101;
         assert_eq!(set_rollout(&mut world, Some(101)), Err(WriteError::BadPercentage { percent }));
     }
@@ -101,9 +99,9 @@ fn rollout_moves_a_share_of_the_children_and_back() {
 #[test]
 fn child_without_a_member_is_reported_at_once() {
     for seed in seeds(4) {
-        let mut world = with_new_code(seed);
-        let child = world.start_child(N1, named("counter/2", "new")).unwrap().child;
-        assert_eq!(world.ensure_child(N1, named("counter", "new")).unwrap().child, child);
+        let mut world =
+            World::builder(seed, 3).unsupported(N1, "counter").unsupported(N2, "counter").joined();
+        let child = world.start_child(N1, named("counter", "new")).unwrap().child;
         world.kill(N3);
         world.run_for(LONG);
         let is_stranded =
@@ -111,7 +109,7 @@ fn child_without_a_member_is_reported_at_once() {
         assert_eq!(world.events().iter().filter(is_stranded).count(), 1, "seed {seed}");
         assert_eq!(world.node(N1).unwrap().stranded(scope()), [child]);
         let began = world.now();
-        let refusal = world.ensure_child(N2, named("counter/2", "new")).unwrap_err();
+        let refusal = world.start_child(N2, named("counter", "new")).unwrap_err();
         assert!(matches!(refusal, StartChildError::NoEligibleMember { .. }), "{refusal}");
         assert_eq!(world.now(), began);
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu_core::{ChildSpec, Command, Config, MemberStatus, Replicas, Reply, Restart, StopReason};
-use ordu_sim::{Host, N1, N2, N3, N4, Network, World, name, named, scope, seeds};
+use ordu_core::{ChildSpec, Config, MemberStatus, Replicas, Restart, StopReason};
+use ordu_sim::{N1, N2, N3, N4, Network, World, name, named, scope, seeds};
 
-use crate::{CONVERGENCE, LONG, SHORT, all_seeds, home, others, start_children};
+use crate::{CONVERGENCE, LONG, SHORT, home, others, start_children};
 
 /// B100, B101. Both sides of a partition start a worker of the same name. After the heal one is
 /// left, and it survives the end of either node.
@@ -40,35 +40,6 @@ fn children_of_one_name_merge_after_heal() {
         world.run_until_converged(CONVERGENCE);
         assert_eq!(world.running_name("worker"), [other], "seed {seed}");
         assert_eq!(world.children(other).len(), 1, "seed {seed}");
-    }
-}
-
-/// Three sides start a child of the same name, and meet one after the other. A child is merged into
-/// the next one, which is merged later. All nodes know the child that remains.
-#[test]
-fn merged_child_leads_to_the_remaining_one() {
-    for seed in seeds(10) {
-        let mut world = World::new(seed, 3);
-        world.partition(&[N1], &[N2]);
-        world.partition(&[N1, N2], &[N3]);
-        world.run_for(LONG);
-        // The oldest child remains. Nodes remember how a child with a key has ended.
-        let [oldest, others @ ..] = [N3, N2, N1].map(|host| {
-            let started = world.start_once(host, &host.to_string(), named("counter", "worker"));
-            world.run_for(Duration::from_secs(1));
-            started.expect("the child starts").child
-        });
-        world.heal_link(N1, N2);
-        world.run_for(LONG);
-        world.heal();
-        world.run_for(LONG);
-        world.run_until_converged(CONVERGENCE);
-        for host in [N1, N2, N3] {
-            let node = world.node(host).expect("the node is up");
-            assert_eq!(node.merged_into(scope(), oldest), None, "{host}; seed {seed}");
-            let remaining = others.map(|child| node.merged_into(scope(), child));
-            assert_eq!(remaining, [Some(oldest); 2], "{host}; seed {seed}");
-        }
     }
 }
 
@@ -112,8 +83,8 @@ fn long_partition_heals_as_union_of_clusters() {
     }
 }
 
-/// After a heal, a node can learn of a new child before it sees the node that runs the child. If
-/// the child's name is taken, the node must not conclude that the child has never started.
+/// After a heal, a node can learn of a new child before it sees the node that runs the child. The
+/// node must not end the child.
 #[test]
 fn new_child_of_a_forgotten_node_is_not_terminated() {
     for seed in seeds(10) {
@@ -135,8 +106,7 @@ fn new_child_of_a_forgotten_node_is_not_terminated() {
 }
 
 /// Two clusters meet for the first time. A node can learn of a child before it knows the node that
-/// runs the child, and end the child because its name is taken. The state must still reach the
-/// holder of the name, whatever the wall clocks show.
+/// runs the child. The states of both sides must still merge, whatever the wall clocks show.
 #[test]
 fn child_on_an_unknown_node_is_merged_despite_wrong_clocks() {
     for seed in seeds(12) {
@@ -160,14 +130,16 @@ fn child_on_an_unknown_node_is_merged_despite_wrong_clocks() {
         world.heal();
         world.run_for(LONG * 2);
         world.run_until_converged(CONVERGENCE);
+        let mut stops = world.runs().iter().filter_map(|run| run.stop.as_ref());
+        assert!(stops.all(|stop| matches!(stop, StopReason::Conflict(_))), "seed {seed}");
         for name in &names {
             assert_eq!(world.count(N2, name, 0), Ok(11), "{name}; seed {seed}");
         }
     }
 }
 
-/// A child runs on two nodes, and one of its processes loses the name to another child. That ends
-/// the child. The state of its second process must reach the winner, too.
+/// A child runs on two nodes, and one of its processes loses against an older life. The state of
+/// its second process must reach the winner, too.
 #[test]
 fn second_process_of_a_merged_child_is_merged_too() {
     for seed in seeds(10) {
@@ -176,11 +148,11 @@ fn second_process_of_a_merged_child_is_merged_too() {
         world.run_for(LONG);
         world.start_child(N1, named("counter", "cart")).unwrap();
         world.run_for(SHORT);
-        let younger = world.start_child(N2, named("counter", "cart")).unwrap().child;
+        let child = world.start_child(N2, named("counter", "cart")).unwrap().child;
         world.run_for(SHORT);
         world.partition(&[N2], &[N3]);
         world.run_for(LONG);
-        assert_eq!(world.running_child(younger), [N2, N3], "seed {seed}");
+        assert_eq!(world.running_child(child), [N1, N2, N3], "seed {seed}");
         for (host, more) in [(N1, 1), (N2, 10), (N3, 100)] {
             assert_eq!(world.count(host, "cart", more), Ok(more), "seed {seed}");
         }
@@ -217,10 +189,10 @@ fn each_partition_side_runs_all_named_children() {
         for (asked, side) in [(N1, [N1, N2]), (N3, [N3, N4])] {
             let mut processes = BTreeSet::new();
             for number in 0..NAMES {
-                let holder = world.lookup(asked, &text(number)).expect("every name resolves");
-                assert!(world.runs_process(&holder.process), "seed {seed}");
-                assert!(side.iter().any(|host| host.id() == *holder.process.node()));
-                processes.insert(holder.process.clone());
+                let process = world.find(asked, &text(number)).expect("every name resolves");
+                assert!(world.runs_process(&process), "seed {seed}");
+                assert!(side.iter().any(|host| host.id() == *process.node()));
+                processes.insert(process);
             }
             assert_eq!(processes.len(), NAMES, "seed {seed}");
         }
@@ -440,47 +412,6 @@ fn cluster_survives_a_wild_network() {
         world.run_for(LONG);
         world.run_until_converged(Duration::from_secs(30));
         home(&world, cart);
-        let holder = world.lookup(N3, "cart").map(|holder| holder.child);
-        assert_eq!(holder, Some(Some(cart)), "{}; seed {seed}", name("cart"));
+        assert!(world.find(N3, "cart").is_some(), "seed {seed}");
     }
-}
-
-/// A child that never ran on this side of a partition may run on the other. It does not end in
-/// favour of a child that holds its name here, and keeps running after that child has ended.
-#[test]
-fn remote_child_survives_local_one_of_its_name() {
-    let mut met = 0;
-    for seed in all_seeds(60) {
-        let mut world = World::new(seed, 4);
-        // The other side receives the claims of n2 through n1 alone, and so a moment later.
-        world.cut_link(N2, N3);
-        world.cut_link(N2, N4);
-        let start = |spec| Command::Start { scope: scope(), spec };
-        let theirs = world.request(N1, start(named("ok", "cart")));
-        world.run_for(Duration::from_micros(200));
-        world.request(N4, start(named("ok", "cart")));
-        world.run_for(Duration::from_millis(4));
-        world.partition(&[N1, N2], &[N3, N4]);
-        world.run_for(LONG);
-
-        let Reply::Start(Ok(theirs)) = world.answer(theirs) else { continue };
-        let theirs = theirs.child;
-        let on = |world: &World, child, hosts: &[Host]| {
-            world.running_child(child).iter().all(|host| hosts.contains(host))
-                && !world.running_child(child).is_empty()
-        };
-        let known = world.children(N3);
-        let ours = known.keys().copied().find(|child| *child != theirs);
-        let Some(ours) = ours.filter(|&ours| on(&world, ours, &[N3, N4])) else { continue };
-        if !known.contains_key(&theirs) || !on(&world, theirs, &[N1, N2]) {
-            continue;
-        }
-        met += 1;
-        world.terminate(N3, ours).expect("n3 knows the child");
-        world.heal();
-        world.run_until_converged(CONVERGENCE);
-        assert_eq!(world.running_child(theirs).len(), 1, "seed {seed}");
-        assert_eq!(world.running_child(ours), [], "seed {seed}");
-    }
-    assert!(met > 3, "only {met} of 60 seeds reached the scenario");
 }

@@ -107,8 +107,9 @@ fn outdated_store_does_not_revive_a_child_in_a_running_cluster() {
         let mut world = with_stores(seed, 3).joined();
         let child = start_copied(&mut world, 1)[0];
         assert_eq!(leave(&mut world, N3), Ok(()));
+        let life = world.node(N1).unwrap().lives(scope(), child)[0].0;
         world.terminate(N1, child).unwrap();
-        let is_forgotten = |world: &World| !world.node(N1).unwrap().has_ended(scope(), child);
+        let is_forgotten = |world: &World| !world.node(N1).unwrap().has_ended(scope(), child, life);
         assert!(world.run_until(10 * LONG, is_forgotten), "seed {seed}");
         world.start(N3);
         world.run_for(LONG);
@@ -153,5 +154,25 @@ fn node_with_a_full_disk_stops_and_acknowledges_nothing() {
         world.run_until_converged(CONVERGENCE);
         assert_eq!(others(&world, full).len(), 2);
         assert_intact(&world, &children);
+    }
+}
+
+/// The cluster has forgotten the end of the first life when a store returns with its copy.
+#[test]
+fn next_life_is_not_recovered_from_an_outdated_store() {
+    for seed in seeds(4) {
+        let mut world = with_stores(seed, 2).joined();
+        let child = start_copied(&mut world, 1)[0];
+        assert_eq!(world.count(N1, "0", 100), Ok(101));
+        let (life, spec) = world.node(N1).unwrap().lives(scope(), child).remove(0);
+        assert_eq!(leave(&mut world, N2), Ok(()));
+        world.terminate(N1, child).unwrap();
+        let is_forgotten = |world: &World| !world.node(N1).unwrap().has_ended(scope(), child, life);
+        assert!(world.run_until(10 * LONG, is_forgotten), "seed {seed}");
+
+        world.start(N2);
+        world.run_for(SHORT);
+        world.start_child(N1, spec).unwrap();
+        assert_eq!(world.count(N1, "0", 0), Ok(0), "seed {seed}");
     }
 }

@@ -68,7 +68,7 @@ fn token_of_a_start_shows_the_child() {
         world.set_network(Network::lossy());
         for host in [N2, N3] {
             assert_eq!(catch_up(&mut world, host, &started.token, LONG), Ok(()), "seed {seed}");
-            assert_eq!(holder(&world, host, "it"), Some(started.process.clone()), "seed {seed}");
+            assert_eq!(world.find(host, "it"), Some(started.process.clone()), "seed {seed}");
         }
     }
 }
@@ -93,9 +93,8 @@ fn token_of_a_removal_shows_free_name() {
         token.join(&other);
         assert_eq!(catch_up(&mut world, N3, &token, LONG), Ok(()), "seed {seed}");
         let other = world.spawn(N3);
-        for name in ["child", "process"] {
-            assert_eq!(world.register(N3, name, &other), Ok(()), "seed {seed}");
-        }
+        assert_eq!(world.register(N3, "process", &other), Ok(()), "seed {seed}");
+        assert!(world.children(N3).is_empty(), "seed {seed}");
     }
 }
 

@@ -134,9 +134,7 @@ impl Toy {
                 let process = self.process(self.last_number);
                 self.reply(request_id, Reply::Spawn(Ok(process)));
             }
-            Command::Start { scope, spec }
-            | Command::StartOnce { scope, spec, .. }
-            | Command::Ensure { scope, spec } => {
+            Command::Start { scope, spec } => {
                 self.last_number += 1;
                 let number = self.last_number;
                 let child = ChildId::of(&self.member_id, number, Stamp::default());
@@ -144,6 +142,7 @@ impl Toy {
                     number,
                     scope,
                     child,
+                    life: Default::default(),
                     parent: None,
                     kind: spec.kind.clone(),
                     args: spec.args,
@@ -202,11 +201,17 @@ impl Toy {
                     scope,
                     child,
                     view: Some(view),
-                    merged_into: None,
                 }));
             }
             let token = CausalToken::default();
-            let started = StartedChild { child, process, replicated: true, found: false, token };
+            let started = StartedChild {
+                child,
+                life: Default::default(),
+                process,
+                replicated: true,
+                found: false,
+                token,
+            };
             self.reply(request_id, Reply::Start(Ok(started)));
             if self.fault == ToyFault::Forgets {
                 let (reason, grace) = (StopReason::NodeDown, Duration::ZERO);

@@ -1,11 +1,9 @@
 //! Values of names, and the updates that change them.
 
-use std::time::Duration;
-
 use ordu_core::{ProcessId, WriteError};
-use ordu_sim::{Host, N1, N2, N3, World, name, named, seeds};
+use ordu_sim::{Host, N1, N2, N3, World, name, seeds};
 
-use crate::{CONVERGENCE, LONG, home, others};
+use crate::{CONVERGENCE, LONG};
 
 fn value(world: &World, host: Host, text: &str) -> Option<String> {
     world.lookup(host, text).map(|holder| holder.value.to_string())
@@ -44,48 +42,6 @@ fn holder_can_update_value_on_any_node() {
         world.run_until_converged(CONVERGENCE);
         for host in [N1, N2, N3] {
             assert_eq!(value(&world, host, "cart").as_deref(), Some("b"), "seed {seed}");
-        }
-    }
-}
-
-/// Each process of a named child starts with the value from the child's specification.
-#[test]
-fn restarted_child_has_initial_value() {
-    for seed in seeds(10) {
-        let mut world = World::new(seed, 3);
-        let spec = ordu_core::ChildSpec { value: "fresh".into(), ..named("ok", "cart") };
-        let first = world.start_child(N1, spec).unwrap();
-        world.run_until_converged(CONVERGENCE);
-        for host in [N1, N2, N3] {
-            assert_eq!(value(&world, host, "cart").as_deref(), Some("fresh"), "seed {seed}");
-        }
-
-        let updated = world.update(N2, "cart", &first.process, "fresh", "worn");
-        assert!(updated.is_ok(), "seed {seed}");
-        world.run_until_converged(CONVERGENCE);
-        for host in [N1, N2, N3] {
-            assert_eq!(value(&world, host, "cart").as_deref(), Some("worn"), "seed {seed}");
-        }
-
-        // A restart in place resets the value, and the stopped process cannot update it any more.
-        world.end_process(&first.process, Some("on demand"));
-        world.run_for(Duration::from_millis(100));
-        world.run_until_converged(CONVERGENCE);
-        for host in [N1, N2, N3] {
-            assert_eq!(value(&world, host, "cart").as_deref(), Some("fresh"), "seed {seed}");
-        }
-        let refused = world.update(N2, "cart", &first.process, "fresh", "worn");
-        assert_eq!(refused, Err(not_holder("cart", &first.process)), "seed {seed}");
-
-        // A failover to another node resets it too.
-        let host = home(&world, first.child);
-        let second = world.lookup(host, "cart").unwrap().process.clone();
-        world.update(host, "cart", &second, "fresh", "worn").unwrap();
-        world.run_until_converged(CONVERGENCE);
-        world.kill(host);
-        world.run_for(LONG);
-        for host in others(&world, host) {
-            assert_eq!(value(&world, host, "cart").as_deref(), Some("fresh"), "seed {seed}");
         }
     }
 }

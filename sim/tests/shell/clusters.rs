@@ -5,7 +5,8 @@ use std::future::{Future, poll_fn};
 use std::task::Poll;
 use std::time::Duration;
 
-use ordu::{ChildId, Event, ExitReason, MemberStatus, Node};
+use ordu::inspect::MemberStatus;
+use ordu::{ChildId, Event, ExitReason, Node};
 use ordu_sim::shell::{Cluster, Log, Medium, replay};
 use ordu_sim::{N1, N2, N3, N4, seeds};
 
@@ -232,14 +233,14 @@ async fn wait_until_stopped(
     node: &Node,
     holds: impl Fn() -> bool,
 ) -> Option<ExitReason> {
-    let mut stopped = node.wait_stopped().into_future();
+    let mut stopped = Box::pin(node.wait_stopped());
     let mut reason = None;
     cluster
         .until("the node to stop", CONVERGENCE_TIMEOUT, async || {
             assert!(holds());
             let look = poll_fn(|context| Poll::Ready(stopped.as_mut().poll(context)));
             if let Poll::Ready(told) = look.await {
-                reason = told.expect("the node has stopped");
+                reason = told;
                 return true;
             }
             false

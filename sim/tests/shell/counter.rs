@@ -4,11 +4,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu::{
-    CallError, ChildId, ChildSpec, Context, NodeBuilder, Process, ProcessId, StartError, State,
-};
+use ordu::{CallError, ChildId, Context, NodeBuilder, ProcessId};
 use ordu_sim::Host;
 use ordu_sim::shell::{Cluster, Log, Medium};
+use serde::{Deserialize, Serialize};
 
 /// The time in which a cluster of these tests converges, including the delay of a reconnection.
 pub(crate) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,38 +22,38 @@ thread_local! {
 }
 
 /// Adds the numbers that it receives. After a conflict the winner adds the total of the loser.
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Counter {
-    process: ProcessId,
+    #[serde(skip)]
+    process: Option<ProcessId>,
     total: u64,
 }
 
-impl Process for Counter {
-    const KIND: &'static str = "counter";
-    type Args = ();
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start((): (), context: &mut Context<Self>) -> Result<Self, StartError> {
-        let process = context.process_id().clone();
-        let child = context.child_id().expect("a counter is always a child");
-        RUNNING.with_borrow_mut(|running| running.insert(process.clone(), child));
-        Ok(Self { process, total: 0 })
+#[ordu::process(kind = "counter")]
+impl Counter {
+    #[ordu(start)]
+    fn start(&mut self, cx: &mut Context<Self>) {
+        let child = cx.child_id().expect("a counter is always a child");
+        RUNNING.with_borrow_mut(|running| running.insert(cx.process_id().clone(), child));
+        self.process = Some(cx.process_id().clone());
     }
 
-    async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
+    pub(crate) fn add(&mut self, more: u64) -> u64 {
         self.total += more;
         self.total
     }
 
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.total, |total, other| *total += other)
+    #[ordu(merge)]
+    fn merge(&mut self, other: Self) {
+        self.total += other.total;
     }
 }
 
 impl Drop for Counter {
     fn drop(&mut self) {
+        let Some(process) = &self.process else { return };
         // At the end of a simulation the thread-local variable may already be destroyed.
-        let _ = RUNNING.try_with(|running| running.borrow_mut().remove(&self.process));
+        let _ = RUNNING.try_with(|running| running.borrow_mut().remove(process));
     }
 }
 
@@ -70,7 +69,7 @@ pub(crate) fn running(child: ChildId) -> Vec<Host> {
 }
 
 pub(crate) fn add_counter_kind(_: Host, builder: NodeBuilder) -> NodeBuilder {
-    builder.kind::<Counter>()
+    builder.kind::<Counter>(())
 }
 
 /// Boots three nodes, and waits until they have converged.
@@ -85,10 +84,10 @@ pub(crate) async fn start_children(cluster: &Cluster, host: Host) -> Vec<ChildId
     let supervisor = cluster.node(host).supervisor("default");
     let mut children = Vec::new();
     for number in 0..CHILD_COUNT {
-        let spec = ChildSpec::new::<Counter>(&()).named(counter_name(number));
-        let child = supervisor.start_child(spec).await.expect("its name is free");
+        let child =
+            supervisor.ensure::<Counter>(counter_name(number), ()).await.expect("it starts");
         cluster.note(format_args!("{host} started {child:?}"));
-        children.push(child.id());
+        children.push(child.child_id().expect("a counter is always a child"));
     }
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     for &child in &children {
@@ -108,8 +107,8 @@ pub(crate) async fn add(
     number: usize,
     more: u64,
 ) -> Result<u64, CallError> {
-    let registry = cluster.node(host).registry("default");
-    let total = registry.call::<Counter>(counter_name(number), &more).await;
+    let supervisor = cluster.node(host).supervisor("default");
+    let total = supervisor.get::<Counter>(counter_name(number)).add(more).await;
     cluster.note(format_args!("{host} adds {more} to {}: {total:?}", counter_name(number)));
     total
 }
@@ -134,10 +133,10 @@ pub(crate) async fn assert_each_runs_once(
         assert_eq!(hosts.len(), 1, "{child} runs on {hosts:?}");
         assert!(cluster.up().contains(&hosts[0]), "{child} runs on {hosts:?}");
         for host in cluster.up() {
-            let found = cluster.node(host).registry("default").lookup(counter_name(number));
+            let found = cluster.node(host).supervisor("default").lookup(counter_name(number));
             assert_eq!(
-                found.and_then(|found| found.child),
-                Some(child),
+                found.and_then(|found| Some((found.id, Host::of(found.process?.node())?))),
+                Some((child, hosts[0])),
                 "{host} shows another child or none"
             );
             let told = add(cluster, host, number, 0).await;
@@ -146,6 +145,5 @@ pub(crate) async fn assert_each_runs_once(
     }
     for host in cluster.up() {
         assert_eq!(cluster.node(host).supervisor("default").count(), children.len(), "{host}");
-        assert_eq!(cluster.node(host).registry("default").count(), children.len(), "{host}");
     }
 }

@@ -18,7 +18,7 @@ async fn keep_calling(node: Node, number: usize, is_done: Arc<AtomicBool>) -> u6
     let mut calls = 0;
     while !is_done.load(Ordering::Relaxed) {
         calls += 1;
-        let total = node.registry("default").call::<Counter>(counter_name(number), &1).await;
+        let total = node.supervisor("default").get::<Counter>(counter_name(number)).add(1).await;
         assert_eq!(total, Ok(calls), "{}", counter_name(number));
         madsim::time::sleep(Duration::from_millis(5)).await;
     }
@@ -59,10 +59,10 @@ fn call_waits_for_a_failover_unless_it_fails_fast() {
             let children = start_children(&cluster, N1).await;
             let number = children.iter().position(|&child| running(child) == [N3]);
             let number = number.expect("a child runs on n3");
-            let registry = cluster.node(N1).registry("default");
+            let supervisor = cluster.node(N1).supervisor("default");
             cluster.kill(N3);
             // A call that is sent before the session has ended may have been delivered.
-            let call = || registry.call::<Counter>(counter_name(number), &1);
+            let call = || supervisor.get::<Counter>(counter_name(number)).add(1);
             let is_undelivered = async || {
                 let result = call().fail_fast().await;
                 matches!(result, Err(CallError::Unreachable { .. } | CallError::NotFound))

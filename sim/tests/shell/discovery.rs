@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ordu::{Address, DiscoverError, Discovery, Event, Node};
+use ordu::config::{DiscoverError, Discovery};
+use ordu::{Address, Event, Node};
 use ordu_sim::shell::{Cluster, Lab, Log, Medium, simulate};
 use ordu_sim::{Host, N1, N2, N3, N4, seeds};
 

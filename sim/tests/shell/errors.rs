@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu::{CallError, ChildSpec, Context, Node, Process, RequestError, StartError};
+use ordu::{CallError, Context, Node, RequestError};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{Host, N1, N2, N3, seeds};
 
@@ -26,19 +26,12 @@ thread_local! {
 }
 
 /// Records the number of each call, and replies 30 ms later.
+#[derive(Default)]
 struct Clerk;
 
-impl Process for Clerk {
-    const KIND: &'static str = "clerk";
-    type Args = ();
-    type Message = u64;
-    type Reply = ();
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, call: u64, context: &mut Context<Self>) {
+#[ordu::process(kind = "clerk", stateless)]
+impl Clerk {
+    async fn record(&self, call: u64, context: &mut Context<Self>) {
         let is_first = HISTORY.with_borrow_mut(|history| history.handled.insert(call));
         assert!(is_first, "call {call} is handled twice");
         context.sleep(30 * MILLISECOND).await;
@@ -47,12 +40,13 @@ impl Process for Clerk {
 
 /// Calls the clerk `number` until `node` refuses a call.
 async fn keep_calling(node: Node, number: u64) {
+    let clerk = node.supervisor("default").get::<Clerk>(format!("clerk/{number}"));
     loop {
         let call = HISTORY.with_borrow_mut(|history| {
             history.last_call += 1;
             history.last_call
         });
-        let result = node.registry("default").call::<Clerk>(format!("clerk/{number}"), &call).await;
+        let result = clerk.record(call).await;
         let Err(error) = result else { continue };
         HISTORY.with_borrow_mut(|history| history.errors.insert(call, error.clone()));
         if matches!(error, CallError::Request(_)) {
@@ -69,11 +63,11 @@ fn add_load(cluster: &Cluster, host: Host) {
 }
 
 async fn boot_under_load(log: &Log, medium: Medium) -> Cluster {
-    let cluster = Cluster::boot(log, medium, 3, |_, builder| builder.kind::<Clerk>());
+    let cluster = Cluster::boot(log, medium, 3, |_, builder| builder.kind::<Clerk>(()));
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     for number in 0..CHILDREN {
-        let spec = ChildSpec::new::<Clerk>(&()).named(format!("clerk/{number}"));
-        cluster.node(N1).supervisor("default").start_child(spec).await.expect("the child starts");
+        let name = format!("clerk/{number}");
+        cluster.node(N1).supervisor("default").ensure::<Clerk>(name, ()).await.expect("it starts");
     }
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     [N1, N2, N3].into_iter().for_each(|host| add_load(&cluster, host));

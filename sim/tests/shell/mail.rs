@@ -2,65 +2,63 @@
 
 use std::time::Duration;
 
-use ordu::{ChildSpec, Context, Process, Restart, StartError, State, StopReason};
+use ordu::{Context, Node, Restart, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{Host, N1, N2, seeds};
 use serde::{Deserialize, Serialize};
 
 use crate::counter::CONVERGENCE_TIMEOUT;
 
+const MESSAGE_TIME: Duration = Duration::from_millis(10);
+
 /// Lists the numbers that it receives, and needs 10 ms for each. Its stop takes a second.
+#[derive(Default, Serialize, Deserialize)]
 struct Slow(Vec<u32>);
 
-#[derive(Serialize, Deserialize)]
-enum Message {
-    /// The text only takes up space.
-    Add(u32, String),
-    /// Takes this many seconds. The text only takes up space.
-    Sleep(u64, String),
-    List,
-    End,
+#[ordu::process(kind = "slow")]
+impl Slow {
+    async fn add(&mut self, number: u32, _padding: String, cx: &mut Context<Self>) {
+        cx.sleep(MESSAGE_TIME).await;
+        self.0.push(number);
+    }
+
+    async fn sleep(&self, seconds: u64, _padding: String, cx: &mut Context<Self>) {
+        cx.sleep(MESSAGE_TIME + Duration::from_secs(seconds)).await;
+    }
+
+    async fn list(&self, cx: &mut Context<Self>) -> Vec<u32> {
+        cx.sleep(MESSAGE_TIME).await;
+        self.0.clone()
+    }
+
+    async fn end(&self, cx: &mut Context<Self>) {
+        cx.sleep(MESSAGE_TIME).await;
+        cx.stop();
+    }
+
+    #[ordu(merge)]
+    fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    #[ordu(stop)]
+    async fn stop(&mut self, _reason: StopReason, cx: &mut Context<Self>) {
+        cx.sleep(Duration::from_secs(1)).await;
+    }
 }
 
-impl Process for Slow {
-    const KIND: &'static str = "slow";
-    type Args = ();
-    type Message = Message;
-    type Reply = Vec<u32>;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(Vec::new()))
-    }
-
-    async fn handle(&mut self, message: Message, context: &mut Context<Self>) -> Vec<u32> {
-        context.sleep(Duration::from_millis(10)).await;
-        match message {
-            Message::Add(number, _) => self.0.push(number),
-            Message::Sleep(seconds, _) => context.sleep(Duration::from_secs(seconds)).await,
-            Message::List => return self.0.clone(),
-            Message::End => context.stop(),
-        }
-        Vec::new()
-    }
-
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.0, |own, other| own.extend(other))
-    }
-
-    async fn stop(&mut self, _: StopReason, context: &mut Context<Self>) {
-        context.sleep(Duration::from_secs(1)).await;
-    }
+fn slow_from(node: &Node) -> SlowHandle {
+    node.supervisor("default").get::<Slow>("slow")
 }
 
 /// Starts the child `slow` on one of two nodes. Also returns this node and the other one.
 async fn boot(log: &Log, medium: Medium) -> (Cluster, Host, Host) {
-    let cluster = Cluster::boot(log, medium, 2, |_, builder| builder.kind::<Slow>());
+    let cluster = Cluster::boot(log, medium, 2, |_, builder| builder.kind::<Slow>(()));
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-    let spec = ChildSpec::new::<Slow>(&()).named("slow").restart(Restart::Transient);
-    let child =
-        cluster.node(N1).supervisor("default").start_child(spec).await.expect("the child starts");
+    let start = cluster.node(N1).supervisor("default").ensure::<Slow>("slow", ());
+    let child = start.restart(Restart::Transient).await.expect("the child starts");
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-    let is_on_n1 = cluster.node(N1).resolve(&child).is_some_and(|of| *of.node() == N1.id());
+    let is_on_n1 = child.process_id().is_some_and(|of| *of.node() == N1.id());
     if is_on_n1 { (cluster, N1, N2) } else { (cluster, N2, N1) }
 }
 
@@ -69,21 +67,20 @@ async fn boot(log: &Log, medium: Medium) -> (Cluster, Host, Host) {
 async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: usize) {
     let (mut cluster, source, target) = boot(&log, medium).await;
     let (old, new) = (cluster.node(source), cluster.node(target));
-    let add = |number| Message::Add(number, "x".repeat(bytes));
     for number in 0..count {
-        old.registry("default").send::<Slow>("slow", &add(number)).await.expect("there is room");
+        slow_from(&old).add(number, "x".repeat(bytes)).send().await.expect("there is room");
     }
-    let registry = new.registry("default");
+    let slow = slow_from(&new);
     let sender = madsim::task::spawn(async move {
         for number in count..count + 20 {
-            let message = Message::Add(number, String::new());
-            registry.send::<Slow>("slow", &message).wait_for_room().await.expect("it arrives");
+            let message = slow.add(number, String::new());
+            message.deliver().await.expect("it arrives");
         }
     });
     cluster.leave(source).await;
     sender.await.expect("no send fails");
 
-    let list = new.registry("default").call::<Slow>("slow", &Message::List);
+    let list = slow_from(&new).list();
     assert_eq!(list.timeout(CONVERGENCE_TIMEOUT).await, Ok(Vec::from_iter(0..count + 20)));
     assert_eq!((old.dropped_messages(), new.dropped_messages()), (0, 0));
 }
@@ -109,9 +106,9 @@ fn confirmed_message_to_an_ending_child_is_counted() {
     for seed in seeds(2) {
         simulate(seed, async |log| {
             let (cluster, host, _) = boot(&log, Medium::Tcp).await;
-            let registry = cluster.node(host).registry("default");
-            for message in [Message::End, Message::Add(1, String::new())] {
-                registry.send::<Slow>("slow", &message).wait_for_room().await.unwrap();
+            let slow = slow_from(&cluster.node(host));
+            for message in [slow.end(), slow.add(1, String::new())] {
+                message.deliver().await.unwrap();
             }
             cluster.pass(Duration::from_secs(1)).await;
             assert_eq!(cluster.node(host).dropped_messages(), 1);
@@ -124,14 +121,14 @@ fn confirmed_message_to_an_ending_child_is_counted() {
 async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Duration>) -> u64 {
     let (cluster, source, target) = boot(&log, Medium::Mem).await;
     let (old, new) = (cluster.node(source), cluster.node(target));
-    let registry = old.registry("default");
-    registry.call::<Slow>("slow", &Message::Add(7, String::new())).await.expect("the child runs");
+    let slow = slow_from(&old);
+    slow.add(7, String::new()).await.expect("the child runs");
     let send = async {
         madsim::time::sleep(delay.unwrap_or_default()).await;
         for seconds in sleeps {
-            let message = Message::Sleep(seconds, "x".repeat(700_000));
+            let message = slow.sleep(seconds, "x".repeat(700_000));
             // A refused message is neither handled nor dropped.
-            drop(registry.send::<Slow>("slow", &message).fail_fast().await);
+            drop(message.fail_fast().send().await);
         }
     };
     let left = if delay.is_some() {
@@ -140,7 +137,7 @@ async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Dur
         send.await;
         old.leave().await
     };
-    let list = new.registry("default").call::<Slow>("slow", &Message::List);
+    let list = slow_from(&new).list();
     assert_eq!((left, list.timeout(Duration::from_secs(100)).await), (Ok(()), Ok(vec![7])));
     old.dropped_messages() + new.dropped_messages()
 }
@@ -182,14 +179,14 @@ fn busy_loser_has_its_whole_grace_period() {
     for seed in seeds(4) {
         simulate(seed, async |log| {
             let (cluster, first, second) = boot(&log, Medium::Mem).await;
-            let registry = cluster.node(second).registry("default");
+            let slow = slow_from(&cluster.node(second));
             cluster.pause(first);
             cluster.pass(Duration::from_secs(10)).await;
-            registry.call::<Slow>("slow", &Message::Add(7, String::new())).await.unwrap();
-            registry.send::<Slow>("slow", &Message::Sleep(4, String::new())).await.unwrap();
+            slow.add(7, String::new()).await.unwrap();
+            slow.sleep(4, String::new()).send().await.unwrap();
             cluster.thaw(first);
             cluster.pass(Duration::from_secs(10)).await;
-            assert_eq!(registry.call::<Slow>("slow", &Message::List).await, Ok(vec![7]));
+            assert_eq!(slow.list().await, Ok(vec![7]));
         });
     }
 }

@@ -3,40 +3,50 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use madsim::time::sleep;
+use ordu::admin::DrainError;
 use ordu::placement::Rebalance;
-use ordu::{ChildSpec, Context, DrainError, LeaveError, Node, Process, StartError, State};
+use ordu::{Context, LeaveError, Node, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{N1, N2, seeds};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::counter::CONVERGENCE_TIMEOUT;
 
 const MEBIBYTE: usize = 1 << 20;
 
-/// A text that grows by the number of bytes in a message. The message 1 never completes.
+#[derive(Default, Serialize, Deserialize)]
 struct Document(String);
 
-impl Process for Document {
-    const KIND: &'static str = "document";
-    type Args = ();
-    type Message = usize;
-    type Reply = usize;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(String::new()))
-    }
-
-    async fn handle(&mut self, bytes: usize, _: &mut Context<Self>) -> usize {
-        if bytes == 1 {
-            std::future::pending::<()>().await;
-        }
+#[ordu::process(kind = "document")]
+impl Document {
+    fn grow(&mut self, bytes: usize) -> usize {
         self.0.push_str(&"x".repeat(bytes));
         self.0.len()
     }
 
-    fn state(&mut self) -> State<'_> {
-        State::new(&mut self.0)
+    async fn hang(&self) {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Counts its completed stops. Each occupies one of the threads in the environment for 60 ms.
+#[derive(Default, Serialize, Deserialize)]
+struct Table {
+    stops: u64,
+}
+
+#[ordu::process(kind = "table", env = Arc<Semaphore>)]
+impl Table {
+    fn stops(&self) -> u64 {
+        self.stops
+    }
+
+    #[ordu(stop)]
+    async fn stop(&mut self, _reason: StopReason, cx: &mut Context<Self>) {
+        let _thread = cx.env().acquire().await.expect("the semaphore stays open");
+        cx.sleep(Duration::from_millis(60)).await;
+        self.stops += 1;
     }
 }
 
@@ -44,42 +54,25 @@ impl Process for Document {
 async fn boot(log: &Log) -> Cluster {
     let threads = Arc::new(Semaphore::new(2));
     let cluster = Cluster::boot(log, Medium::Mem, 2, move |_, builder| {
-        let threads = Arc::clone(&threads);
-        // Counts its runs. Encoding the state occupies one of two threads for 60 ms.
-        let table = move |context: Context| {
-            let threads = Arc::clone(&threads);
-            async move {
-                let runs =
-                    context.take_state::<u64>().expect("the state is a number").unwrap_or(0) + 1;
-                let node = context.node().clone();
-                let name = format!("{runs}/{}", context.child_id().expect("a table is a child"));
-                node.registry("default")
-                    .register(name, context.process_id().clone())
-                    .await
-                    .expect("the name is free");
-                context.stopped().await;
-                let _thread = threads.acquire().await.expect("the semaphore stays open");
-                sleep(Duration::from_millis(60)).await;
-                context.set_state(&runs);
-            }
-        };
-        builder.kind::<Document>().kind_fn("table", table).rebalance(Rebalance::ACTIVE)
+        builder
+            .kind::<Document>(())
+            .kind::<Table>(Arc::clone(&threads))
+            .rebalance(Rebalance::ACTIVE)
     });
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-    cluster.node(N1).cordon(&N2.id()).await.expect("n2 is a member");
+    cluster.node(N1).admin().cordon(&N2.id()).await.expect("n2 is a member");
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     cluster
 }
 
 async fn uncordon(cluster: &Cluster) {
-    cluster.node(N1).uncordon(&N2.id()).await.expect("n1 is ready");
+    cluster.node(N1).admin().uncordon(&N2.id()).await.expect("n1 is ready");
     cluster.pass(Duration::from_secs(1)).await;
 }
 
 async fn grow(node: &Node, name: &str, bytes: usize) -> usize {
-    let spec = ChildSpec::new::<Document>(&());
-    let document = node.supervisor("default").ensure(name, spec).await.expect("the child starts");
-    document.call(&bytes).await.expect("the child answers")
+    let document = node.supervisor("default").ensure::<Document>(name, ()).await;
+    document.expect("the child starts").grow(bytes).await.expect("the child answers")
 }
 
 /// All stops together take 9 s. That exceeds the grace period, and the timeout of the leave.
@@ -89,21 +82,26 @@ fn leave_with_many_states() {
         simulate(seed, async move |log| {
             let cluster = boot(&log).await;
             let (a, b) = (cluster.node(N1), cluster.node(N2));
-            let specs = vec![ChildSpec::of_kind("table", &()).stays(); 300];
-            let started = a.supervisor("default").start_children(specs).await;
-            assert!(started.iter().all(Result::is_ok));
+            let start = |_| a.supervisor("default").start::<Table>(()).stays().into_future();
+            let mut tables = Vec::new();
+            for started in Vec::from_iter((0..300).map(start).map(madsim::task::spawn)) {
+                tables.push(b.handle::<Table>(&started.await.unwrap().unwrap()));
+            }
             grow(&a, "last", 2).await;
             uncordon(&cluster).await;
 
             let leave =
                 madsim::task::spawn(a.leave().timeout(Duration::from_secs(4)).into_future());
             cluster.pass(Duration::from_secs(1)).await;
-            let last = b.registry("default").lookup("last").map(|found| found.process);
+            let last = b.supervisor("default").lookup("last").and_then(|found| found.process);
             assert_eq!(grow(&b, "last", 2).await, 4);
             let left = leave.await.unwrap();
             cluster.pass(Duration::from_secs(1)).await;
 
-            let continued = b.registry("default").select().prefix("2/").entries().unwrap().len();
+            let mut continued = 0;
+            for table in tables {
+                continued += usize::from(table.stops().await == Ok(1));
+            }
             assert_eq!((continued, left, a.stats().totals.lost_states), (300, Ok(()), 0));
             assert_eq!(last.unwrap().node(), a.id(), "a child runs until its turn");
         });
@@ -117,7 +115,7 @@ fn leave_reports_a_process_that_outlasts_its_grace_period() {
             let cluster = boot(&log).await;
             let a = cluster.node(N1);
             grow(&a, "busy", 2).await;
-            a.registry("default").send::<Document>("busy", &1).await.unwrap();
+            a.supervisor("default").get::<Document>("busy").hang().send().await.unwrap();
             uncordon(&cluster).await;
             assert_eq!(a.leave().await, Err(LeaveError::StateLost { children: 1 }));
             assert_eq!(a.leave().await, Err(LeaveError::StateLost { children: 1 }), "again");
@@ -139,7 +137,7 @@ fn oversized_state_rebalanced() {
             // The ring prefers `n2` for some of the children, and a drain moves the others.
             uncordon(&cluster).await;
             cluster.pass(Duration::from_secs(20)).await;
-            let drained = a.drain(a.id()).timeout(Duration::from_secs(5)).await;
+            let drained = a.admin().drain(a.id()).timeout(Duration::from_secs(5)).await;
             for name in &names {
                 assert_eq!(grow(&a, name, 0).await, 17 * MEBIBYTE);
             }

@@ -4,42 +4,42 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ordu::{Budget, ChildSpec, Context, Copies, Process, StartError, State};
+use ordu::{Budget, Copies};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{N1, N2, N3, seeds};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::counter::{CONVERGENCE_TIMEOUT, counter_name};
 
 const CHILDREN: usize = 30;
 
-/// A counter with a second field in its state. Releases differ in the type of that field.
-struct Counter<T>((u64, T));
+/// The counter of the good release.
+#[derive(Default, Serialize, Deserialize)]
+struct Good {
+    total: u64,
+}
 
-type Good = Counter<()>;
-/// It cannot read the state of the good release.
-type Bad = Counter<Option<String>>;
-
-impl<T: Default + Serialize + DeserializeOwned + Send + Sync + 'static> Process for Counter<T> {
-    const KIND: &'static str = "counter";
-    const COPIES: Option<Copies> = Some(Copies::BEFORE_EACH_REPLY);
-    type Args = ();
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(Default::default()))
+#[ordu::process(kind = "counter", copies = Copies::BEFORE_EACH_REPLY)]
+impl Good {
+    fn add(&mut self, more: u64) -> u64 {
+        self.total += more;
+        self.total
     }
+}
 
-    async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
-        self.0.0 += more;
-        self.0.0
-    }
+/// It cannot read the state of the good release, which lacks a field.
+#[derive(Default, Serialize, Deserialize)]
+struct Bad {
+    total: u64,
+    unit: String,
+}
 
-    fn state(&mut self) -> State<'_> {
-        State::new(&mut self.0)
+#[ordu::process(kind = "counter", copies = Copies::BEFORE_EACH_REPLY)]
+impl Bad {
+    fn add(&mut self, more: u64) -> u64 {
+        self.total += more;
+        self.total
     }
 }
 
@@ -56,16 +56,16 @@ impl Deployment {
         let release = Arc::clone(&is_bad);
         let cluster = Cluster::boot(log, Medium::Mem, 3, move |_, builder| {
             if release.load(Ordering::Relaxed) {
-                builder.kind::<Bad>()
+                builder.kind::<Bad>(())
             } else {
-                builder.kind::<Good>()
+                builder.kind::<Good>(())
             }
         });
         cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
         for number in 0..CHILDREN {
-            let spec = ChildSpec::new::<Good>(&()).named(counter_name(number)).budget(budget);
-            let child = cluster.node(N1).supervisor("default").start_child(spec).await;
-            assert_eq!(child.expect("the child starts").call(&1_000).await, Ok(1_000));
+            let supervisor = cluster.node(N1).supervisor("default");
+            let child = supervisor.ensure::<Good>(counter_name(number), ()).budget(budget).await;
+            assert_eq!(child.expect("the child starts").add(1_000).await, Ok(1_000));
         }
         Self { cluster, is_bad }
     }
@@ -92,9 +92,9 @@ impl Deployment {
     }
 
     async fn assert_totals_are_kept(&self) {
-        let registry = self.cluster.node(N1).registry("default");
+        let supervisor = self.cluster.node(N1).supervisor("default");
         for name in (0..CHILDREN).map(counter_name) {
-            assert_eq!(registry.call::<Good>(name.as_str(), &0).await, Ok(1_000), "{name}");
+            assert_eq!(supervisor.get::<Good>(name.as_str()).add(0).await, Ok(1_000), "{name}");
         }
     }
 }
@@ -123,7 +123,10 @@ fn children_without_a_budget_are_a_problem_while_they_keep_failing() {
             let mut deployment = Deployment::boot(&log, None).await;
             deployment.roll_out(true).await;
             for _ in 0..20 {
-                let problems = deployment.problems().await;
+                let all = deployment.problems().await.into_iter();
+                let (undecodable, problems): (Vec<_>, Vec<_>) =
+                    all.partition(|problem| problem["code"] == "undecodable");
+                assert!(!undecodable.is_empty());
                 for problem in &problems {
                     assert!(problem["code"] == "failing" && problem["kind"] == "counter");
                     let reason = problem["reason"].as_str();
@@ -157,6 +160,10 @@ fn children_return_from_a_bad_node_instead_of_going_into_quarantine() {
             // The children have not run for long since their last failure.
             let problems = deployment.problems().await;
             assert!(problems.iter().any(|problem| problem["code"] == "failing"), "{problems:?}");
+            deployment.cluster.pass(Duration::from_secs(30)).await;
+            // The bad node reports the unreadable states for a minute.
+            let problems = deployment.problems().await;
+            assert!(problems.iter().all(|of| of["code"] == "undecodable"), "{problems:?}");
             deployment.cluster.pass(Duration::from_secs(30)).await;
             assert_eq!(deployment.problems().await, [Value::Null; 0]);
         });

@@ -6,7 +6,7 @@ use ordu_sim::{N1, N2, N3, seeds};
 
 use crate::counter::{CHILD_COUNT, CONVERGENCE_TIMEOUT, add, boot_three_nodes, start_children};
 
-/// Runs a short scenario with calls, a restart and a partition.
+/// Runs a short scenario with calls, a restart, a partition and a conflict over a name.
 async fn run_scenario(log: Log, medium: Medium) {
     let mut cluster = boot_three_nodes(&log, medium).await;
     start_children(&cluster, N2).await;
@@ -18,6 +18,11 @@ async fn run_scenario(log: Log, medium: Medium) {
     cluster.restart(N3);
     cluster.partition(&[N1], &[N2, N3]);
     cluster.pass(CONVERGENCE_TIMEOUT / 10).await;
+    for node in [N2, N1].map(|host| cluster.node(host)) {
+        let holder = node.spawn_fn(async |cx| drop(cx.stopped().await)).await.expect("it starts");
+        node.registry("default").register("leader", holder).await.expect("the name is free here");
+        cluster.pass(CONVERGENCE_TIMEOUT / 100).await;
+    }
     cluster.heal();
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
 }

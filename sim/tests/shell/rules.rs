@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
-use ordu::{ClaimKey, ConflictRule, Contender, ExitReason, Process, ProcessId, Rule};
+use ordu::config::{ConflictRule, Contender, Rule};
+use ordu::inspect::ClaimKey;
+use ordu::{ExitReason, ProcessId};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{Host, N1, N2, N3, seeds};
 
@@ -22,22 +24,6 @@ impl ConflictRule for HighestPrecedence {
     }
 }
 
-/// A process that only holds names.
-struct IdleProcess;
-
-impl Process for IdleProcess {
-    const KIND: &'static str = "holder";
-    type Args = ();
-    type Message = ();
-    type Reply = ();
-
-    async fn start((): (), _: &mut ordu::Context<Self>) -> Result<Self, ordu::StartError> {
-        Ok(Self)
-    }
-
-    async fn handle(&mut self, (): (), _: &mut ordu::Context<Self>) {}
-}
-
 /// Starts a process with `precedence` on `host`, and registers it under `names`.
 async fn spawn_with_names(
     cluster: &Cluster,
@@ -47,7 +33,7 @@ async fn spawn_with_names(
 ) -> ProcessId {
     let node = cluster.node(host);
     let process = node
-        .spawn_process::<IdleProcess>(&())
+        .spawn_fn(async |cx| drop(cx.stopped().await))
         .precedence(precedence)
         .await
         .expect("the process starts");
@@ -63,7 +49,7 @@ async fn spawn_with_names(
 /// Each side of a split registers the same two names for its own process, in opposite order.
 async fn register_conflicting_names_during_split(log: Log, medium: Medium) {
     let mut cluster = Cluster::boot(&log, medium, 3, |_, builder| {
-        builder.kind::<IdleProcess>().conflict_rule(Rule::from(HighestPrecedence))
+        builder.conflict_rule(Rule::from(HighestPrecedence))
     });
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     cluster.partition(&[N1, N2], &[N3]);
@@ -85,7 +71,7 @@ async fn register_conflicting_names_during_split(log: Log, medium: Medium) {
     }
     // Both nodes report the contenders, the rule and the name of the conflict.
     for host in [N1, N3] {
-        let told = cluster.node(host).conflicts();
+        let told = cluster.node(host).admin().conflicts();
         let [conflict] = &told[..] else { panic!("expected one conflict on {host}: {told:?}") };
         let (winner, loser) = (&conflict.winner, &conflict.loser);
         assert_eq!((&winner.process, &loser.process), (&highest, &first), "{host}");
@@ -100,7 +86,7 @@ async fn register_conflicting_names_during_split(log: Log, medium: Medium) {
         assert_eq!(conflict.rule, "highest/1", "{host}");
         assert!(matches!(conflict.claim_key, ClaimKey::Name(..)), "{host}");
     }
-    assert_eq!(cluster.node(N2).conflicts(), [], "n2 reports a conflict");
+    assert_eq!(cluster.node(N2).admin().conflicts(), [], "n2 reports a conflict");
 }
 
 /// The third node has a different rule, so the others refuse it, and it stops.
@@ -113,7 +99,7 @@ async fn boot_node_with_other_rule(log: Log, medium: Medium) {
     let refused = cluster.node(N3);
     assert_eq!(cluster.members(N1).keys().collect::<Vec<_>>(), ["n1", "n2"]);
     assert!(!refused.is_ready());
-    let Ok(Some(ExitReason::Refused { reason })) = refused.wait_stopped().await else {
+    let Some(ExitReason::Refused { reason }) = refused.wait_stopped().await else {
         panic!("the node stopped for another reason")
     };
     assert!(reason.contains("newest/1") && reason.contains("highest/1"), "{reason}");

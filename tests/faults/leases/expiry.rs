@@ -11,10 +11,8 @@ use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use ordu::{
-    ChildSpec, Context, Node, NodeBuilder, OnLeaseExpiry, Quorum, StartNodeError, SupervisorConfig,
-    Voters,
-};
+use ordu::config::{OnLeaseExpiry, Quorum, Voters};
+use ordu::{Context, Node, NodeBuilder, StartNodeError, SupervisorConfig};
 use rustix::process::Signal;
 use tokio::runtime::{Builder, Runtime};
 
@@ -78,7 +76,7 @@ fn run_second_process() {
         let node = node.start().await.unwrap();
         node.wait_ready().timeout(TIMEOUT).await.unwrap();
         let supervisor = node.supervisor(SUPERVISOR);
-        while supervisor.start_child(ChildSpec::of_kind("ledger", &())).await.is_err() {
+        while supervisor.start_fn("ledger", ()).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         // Runs until standard input is closed.

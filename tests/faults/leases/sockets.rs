@@ -6,10 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ordu::{
-    ChildSpec, Context, Event, FileStore, Incoming, Node, NodeId, ProcessId, Secret, StopReason,
-    SupervisorConfig, Voters, WriteError,
-};
+use ordu::config::{FileStore, Voters};
+use ordu::{Context, Event, Node, NodeId, Secret, SupervisorConfig};
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
 use tokio::time::{sleep, timeout};
@@ -170,9 +168,9 @@ impl Cluster {
 
     /// Starts `count` children, and waits until they all run.
     async fn start_children(&self, count: u32) {
-        let spec = |number: u32| ChildSpec::of_kind("ledger", &number);
-        let starting = self.nodes[0].supervisor(SUPERVISOR).start_children((0..count).map(spec));
-        for started in starting.timeout(TIMEOUT).await {
+        let supervisor = self.nodes[0].supervisor(SUPERVISOR);
+        let start = |number| supervisor.start_fn("ledger", number).timeout(TIMEOUT).into_future();
+        for started in futures_util::future::join_all((0..count).map(start)).await {
             started.unwrap();
         }
         let all = usize::try_from(count).unwrap();
@@ -311,9 +309,9 @@ async fn lost_voter_can_be_replaced() {
         .wait("all children to run", |_| (cluster.log.running_children() == 4).then_some(()))
         .await;
 
-    let added = cluster.nodes[0].add_voter(&ids[3]).timeout(TIMEOUT).await.unwrap();
+    let added = cluster.nodes[0].admin().add_voter(&ids[3]).timeout(TIMEOUT).await.unwrap();
     assert_eq!((added.epoch, added.nodes.len()), (2, 4));
-    let removed = cluster.nodes[3].remove_voter(&ids[2]).timeout(TIMEOUT).await.unwrap();
+    let removed = cluster.nodes[3].admin().remove_voter(&ids[2]).timeout(TIMEOUT).await.unwrap();
     assert_eq!(removed.nodes.iter().collect::<Vec<_>>(), [&ids[0], &ids[1], &ids[3]]);
 
     // The new voter counts: two of three voters remain when another one stops.
@@ -327,10 +325,10 @@ async fn lost_voter_can_be_replaced() {
     // The node is configured with the first voter set, and reads the current one from its store.
     let (node, cut) = cluster.boot(&ids[0], Some(&cluster.nodes[1])).await;
     (cluster.nodes[0], cluster.faults[0]) = (node, cut);
-    let same = cluster.nodes[0].remove_voter(&ids[2]).timeout(TIMEOUT).await.unwrap();
+    let same = cluster.nodes[0].admin().remove_voter(&ids[2]).timeout(TIMEOUT).await.unwrap();
     assert_eq!(same, removed);
 
-    let dead = cluster.nodes[1].remove_voter(&ids[2]).timeout(TIMEOUT).await.unwrap();
+    let dead = cluster.nodes[1].admin().remove_voter(&ids[2]).timeout(TIMEOUT).await.unwrap();
     assert_eq!(dead, removed, "a repeated removal must have no effect");
     let seen = cluster.nodes[1].supervisor(SUPERVISOR).quorum().await.unwrap();
     assert_eq!(seen.voter_set, Some(removed));

@@ -10,10 +10,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{env, io, process};
 
+use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{
-    ChildSpec, Context, MemberStatus, Node, Process, Secret, StartError, State, SupervisorConfig,
-};
+use ordu::{Context, Node, Secret, SupervisorConfig};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
@@ -80,35 +79,41 @@ fn report(report: &Report) {
     println!("@{}", serde_json::to_string(report).unwrap());
 }
 
-struct Cart(BTreeSet<u32>);
+#[derive(Default, Deserialize, Serialize)]
+struct Cart {
+    items: BTreeSet<u32>,
+    #[serde(skip)]
+    running: Option<Running>,
+}
 
-impl Process for Cart {
-    const KIND: &'static str = "cart";
-    type Args = ();
-    type Message = u32;
-    type Reply = BTreeSet<u32>;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+#[ordu::process(kind = "cart")]
+impl Cart {
+    #[ordu(start)]
+    fn start(&mut self) {
         CARTS_RUNNING.fetch_add(1, Ordering::SeqCst);
         CARTS_STARTED.fetch_add(1, Ordering::SeqCst);
-        Ok(Self(BTreeSet::new()))
+        self.running = Some(Running);
     }
 
-    async fn handle(&mut self, item: u32, _: &mut Context<Self>) -> BTreeSet<u32> {
-        if !self.0.insert(item) {
+    fn add(&mut self, item: u32) -> BTreeSet<u32> {
+        if !self.items.insert(item) {
             // A panic would only restart the child.
             eprintln!("the call with item {item} was handled twice");
             process::exit(1);
         }
-        self.0.clone()
+        self.items.clone()
     }
 
-    fn state(&mut self) -> State<'_> {
-        State::with_merge(&mut self.0, |items, other| items.extend(other))
+    #[ordu(merge)]
+    fn merge(&mut self, other: Self) {
+        self.items.extend(other.items);
     }
 }
 
-impl Drop for Cart {
+/// Counts the end of a process. A cart that is only decoded for a merge has none.
+struct Running;
+
+impl Drop for Running {
     fn drop(&mut self) {
         CARTS_RUNNING.fetch_sub(1, Ordering::SeqCst);
     }
@@ -124,19 +129,21 @@ async fn write_ledger(context: Context) {
 }
 
 async fn start_children(node: &Node) -> Result<(), ordu::StartChildError> {
-    let ledger = ChildSpec::of_kind("ledger", &()).budget(None);
-    node.supervisor("payments").start_child(ledger).once("ledger").await?;
-    let cart = ChildSpec::new::<Cart>(&()).named("cart");
-    node.supervisor("default").start_child(cart).once("cart").await.map(drop)
+    node.supervisor("payments").ensure_fn("ledger", "ledger", ()).budget(None).await?;
+    node.supervisor("default").ensure::<Cart>("cart", ()).await.map(drop)
+}
+
+fn cart(node: &Node) -> CartHandle {
+    node.supervisor("default").get::<Cart>("cart")
 }
 
 async fn status(node: &Node) -> Status {
-    let links = node.links().await.expect("the node runs");
+    let links = node.admin().links().await.expect("the node runs");
     let alive = node.members().into_iter().filter(|member| member.status == MemberStatus::Alive);
     let alive = alive.map(|member| (member.node.to_string(), member.address.map(String::from)));
     Status {
         alive: alive.collect(),
-        cart: node.registry("default").lookup("cart").map(|cart| cart.process.node().to_string()),
+        cart: cart(node).process_id().map(|process| process.node().to_string()),
         carts_running: CARTS_RUNNING.load(Ordering::SeqCst),
         carts_started: CARTS_STARTED.load(Ordering::SeqCst),
         has_broken_link: links.iter().any(|link| link.broken),
@@ -147,7 +154,7 @@ async fn answer(node: &Node, request: Request) -> Report {
     match request {
         Request::Start => Report::Started(start_children(node).await.map_err(|e| e.to_string())),
         Request::Add(item) => {
-            let call = node.registry("default").call::<Cart>("cart", &item).timeout(CALL_TIMEOUT);
+            let call = cart(node).add(item).timeout(CALL_TIMEOUT);
             Report::Added(call.await.map_err(|error| error.to_string()))
         }
         Request::Status => Report::Status(status(node).await),
@@ -171,7 +178,7 @@ fn run_node() {
         .voters(NAMES)
         .supervisor(SupervisorConfig::exclusive("payments"))
         .rebalance(Rebalance::Passive)
-        .kind::<Cart>()
+        .kind::<Cart>(())
         .kind_fn("ledger", write_ledger);
     if env::var_os(PATIENT).is_some() {
         builder = builder.failure_timeout(LONG_FAILURE_TIMEOUT);

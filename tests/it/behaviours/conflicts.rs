@@ -3,10 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu::{
-    ChildSpec, ClaimKey, Context, DeletionReason, Incoming, NameEvent, Node, ProcessId, Replicas,
-    StopReason,
-};
+use ordu::inspect::{ClaimKey, DeletionReason};
+use ordu::registry::NameEvent;
+use ordu::{CallFailure, Context, Node, ProcessId, Replicas, StopReason};
 
 use super::harness::{
     Clerk, Harness, members, on_all_transports, on_machines, spawn_idle, spawn_unresponsive,
@@ -18,16 +17,26 @@ const PARTITION_DURATION: Duration = Duration::from_secs(10);
 /// The reason why a process was told to stop.
 type RecordedReason = Arc<Mutex<Option<StopReason>>>;
 
+#[derive(Default)]
+struct Recorder;
+
+#[ordu::process(kind = "recorder", env = RecordedReason, stateless)]
+impl Recorder {
+    #[ordu(stop)]
+    fn stop(&mut self, reason: StopReason, cx: &mut Context<Self>) {
+        *cx.env().lock().unwrap() = Some(reason);
+    }
+
+    fn finish(&self, cx: &mut Context<Self>) {
+        cx.stop();
+    }
+}
+
 /// Spawns a process that records its stop reason.
 async fn spawn_recorder(node: &Node) -> (ProcessId, RecordedReason) {
-    let words = RecordedReason::default();
-    let noted = Arc::clone(&words);
-    let process = async move |mut context: Context| {
-        if let Incoming::Stop(reason) = context.next().await {
-            *noted.lock().unwrap() = Some(reason);
-        }
-    };
-    (node.spawn(process).await.unwrap(), words)
+    let reason = RecordedReason::default();
+    let recorder = node.spawn::<Recorder>(Arc::clone(&reason), ()).await.unwrap();
+    (recorder.process_id().unwrap(), reason)
 }
 
 /// Partitions two nodes and registers a process on each as `throne`, and under a second name.
@@ -102,8 +111,8 @@ fn unresponsive_loser_is_killed_after_grace_period() {
         harness.wait_converged().await;
         assert_eq!(b.registry("carts").lookup("throne").unwrap().process, first);
         assert_eq!(a.registry("carts").lookup("own"), None);
-        let sent = b.send::<Clerk>(&second, &1).await;
-        assert!(sent.is_err(), "the loser must have stopped: {sent:?}");
+        let sent = b.handle::<Clerk>(&second).add(1).send().await;
+        assert_eq!(sent, Err(CallFailure::NoProcess.at(second)), "the loser must have stopped");
     });
 }
 
@@ -113,26 +122,26 @@ fn unresponsive_loser_is_killed_after_grace_period() {
 fn duplicate_workers_merge_after_partition() {
     on_machines(2, async |mut harness| {
         let [a, b] = harness.nodes();
-        let spec = ChildSpec::new::<Clerk>(&0).named_in("carts", "worker");
-        let worker = a.supervisor("default").start_child(spec).await.unwrap();
+        let worker = a.supervisor("default").ensure::<Clerk>("worker", 0).await.unwrap();
+        let seen_by = |node: &Node| node.supervisor("default").get::<Clerk>("worker");
         harness.wait_converged().await;
         harness.disconnect(&[1], &[2]);
         harness.pass(PARTITION_DURATION).await;
         for node in [&a, &b] {
-            assert!(node.registry("carts").lookup("worker").is_some(), "each side runs a worker");
+            assert!(seen_by(node).process_id().is_some(), "each side runs a worker");
         }
         harness.heal();
         harness.wait_converged().await;
-        let process = a.registry("carts").lookup("worker").unwrap().process;
-        assert_eq!(b.registry("carts").lookup("worker").unwrap().process, process);
+        let process = seen_by(&a).process_id().unwrap();
+        assert_eq!(seen_by(&b).process_id().unwrap(), process);
         for node in [&a, &b] {
             let children = node.supervisor("default").children();
             assert_eq!(children.len(), 1);
-            assert_eq!(worker.id(), children[0].id);
+            assert_eq!(worker.child_id(), Some(children[0].id));
         }
         let (runs, other) = if process.node() == a.id() { (&a, &b) } else { (&b, &a) };
         runs.leave().await.unwrap();
-        let answers = async || other.call::<Clerk>(&worker, &0).await.is_ok();
+        let answers = async || seen_by(other).add(0).await.is_ok();
         harness.until("the child to answer", answers).await;
     });
 }
@@ -169,7 +178,7 @@ fn winner_keeps_name_when_loser_ends() {
         let [(winner, _), (loser, _)] = register_on_both_sides(&mut harness).await;
         harness.heal();
         // The loser stops at about the same time.
-        let _ = b.send::<Clerk>(&loser, &1).await;
+        let _ = b.handle::<Recorder>(&loser).finish().send().await;
         b.registry("carts").unregister_matching(&loser, |_, _| true).await.unwrap_or_default();
         harness.wait_converged().await;
         for node in [&a, &b] {

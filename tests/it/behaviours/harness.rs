@@ -4,10 +4,7 @@
 use std::future::{Future, pending};
 use std::time::Duration;
 
-use ordu::{
-    Context, Incoming, Node, NodeBuilder, NodeId, Process, ProcessId, RequestError, StartError,
-    WaitError,
-};
+use ordu::{Context, Node, NodeBuilder, NodeId, ProcessId, RequestError, WaitError};
 use ordu_sim::shell::{Cluster, Medium, simulate};
 use ordu_sim::{Host, seeds};
 
@@ -18,18 +15,19 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Adds up the numbers that it receives.
 pub(super) struct Clerk(u64);
 
-impl Process for Clerk {
-    const KIND: &'static str = "clerk";
-    type Args = u64;
-    type Message = u64;
-    type Reply = u64;
-
-    async fn start(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(first))
+#[ordu::process(kind = "clerk", stateless)]
+impl Clerk {
+    fn new(first: u64) -> Self {
+        Self(first)
     }
 
-    async fn handle(&mut self, more: u64, _: &mut Context<Self>) -> u64 {
+    pub(super) fn add(&mut self, more: u64) -> u64 {
         self.0 += more;
+        self.0
+    }
+
+    pub(super) fn finish(&self, cx: &mut Context<Self>) -> u64 {
+        cx.stop();
         self.0
     }
 }
@@ -79,7 +77,7 @@ where
 
 /// Configures the node `name`. Each node proposes different metadata for the registry `rules`.
 fn describe(builder: NodeBuilder, name: &str) -> NodeBuilder {
-    let builder = builder.kind::<Clerk>().registry("carts").registry("rules");
+    let builder = builder.kind::<Clerk>(()).registry("carts").registry("rules");
     builder.metadata("rules", "made-by", name).metadata("rules", "version", "1")
 }
 
@@ -183,22 +181,12 @@ impl Harness {
 
 /// Spawns a process on `node` that does nothing until it is told to stop.
 pub(super) async fn spawn_idle(node: &Node) -> ProcessId {
-    node.spawn(async |context: Context| context.stopped().await).await.unwrap()
+    node.spawn_fn(async |context: Context| drop(context.stopped().await)).await.unwrap()
 }
 
 /// Spawns a process on `node` that ignores stop notices.
 pub(super) async fn spawn_unresponsive(node: &Node) -> ProcessId {
-    node.spawn(async |_: Context| pending::<()>().await).await.unwrap()
-}
-
-/// Spawns a process on `node` that ends after its first message.
-pub(super) async fn spawn_one_shot(node: &Node) -> ProcessId {
-    let process = async |mut context: Context| {
-        if let Incoming::Message(letter) = context.next().await {
-            letter.reply(&0_u64).await;
-        }
-    };
-    node.spawn(process).await.unwrap()
+    node.spawn_fn(async |_: Context| pending::<()>().await).await.unwrap()
 }
 
 /// Returns the members in the view of `node`, in order.

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu::{ChildSpec, EvictError, ExitReason, Replicas};
+use ordu::admin::EvictError;
+use ordu::{ExitReason, Replicas};
 
-use super::harness::{Clerk, id, members, on_all_transports, on_machines, spawn_idle};
+use super::harness::{Clerk, ClerkHandle, id, members, on_all_transports, on_machines, spawn_idle};
 
 /// B41, B42, B52, B53, B59, B60, B115. Nodes that start with one seed discover all members, and
 /// list themselves. B55. A member that leaves disappears from the view.
@@ -20,7 +21,7 @@ fn discovered_nodes_list_all_members() {
         for node in [&a, &b] {
             harness.until("the member to disappear", async || members(node) == ["n1", "n2"]).await;
         }
-        assert!(c.supervisor("default").start_child(ChildSpec::new::<Clerk>(&0)).await.is_err());
+        assert!(c.supervisor("default").start::<Clerk>(0).await.is_err());
         harness.abort_all().await;
     });
 }
@@ -32,33 +33,34 @@ fn discovered_nodes_list_all_members() {
 fn member_list_determines_membership() {
     on_all_transports(3, async |harness| {
         let [a, b, c] = harness.nodes();
-        assert_eq!(a.member_list(), None);
+        assert_eq!(a.admin().member_list(), None);
         let process = spawn_idle(&c).await;
         c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
         for node in [&a, &a, &b] {
             let all = ["n1", "n2", "n3", "unknown"].map(id);
-            let set = node.set_members(all.clone()).timeout(Duration::from_millis(500)).await;
+            let set =
+                node.admin().set_members(all.clone()).timeout(Duration::from_millis(500)).await;
             let token = set.unwrap();
             for other in [&a, &b, &c] {
                 other.wait_for(&token).await.unwrap();
-                assert_eq!(other.member_list(), Some(BTreeSet::from(all.clone())));
+                assert_eq!(other.admin().member_list(), Some(BTreeSet::from(all.clone())));
             }
             assert_eq!(members(node), ["n1", "n2", "n3"]);
         }
 
-        let token = a.set_members(["n1", "n2"].map(id)).await.unwrap();
+        let token = a.admin().set_members(["n1", "n2"].map(id)).await.unwrap();
         b.wait_for(&token).await.unwrap();
-        assert_eq!(c.wait_stopped().await, Ok(Some(ExitReason::NotListed)));
+        assert_eq!(c.wait_stopped().await, Some(ExitReason::NotListed));
         for node in [&a, &b] {
             harness.until("the member to disappear", async || members(node) == ["n1", "n2"]).await;
             assert_eq!(node.registry("carts").lookup("clerk"), None);
         }
-        b.set_members([id("n2")]).await.unwrap();
-        let spec = ChildSpec::new::<Clerk>(&7).named("alone");
-        let child = b.supervisor("default").start_child(spec).await.unwrap();
-        assert_eq!(a.wait_stopped().await, Ok(Some(ExitReason::NotListed)));
+        b.admin().set_members([id("n2")]).await.unwrap();
+        let child = b.supervisor("default").ensure::<Clerk>("alone", 7).await.unwrap();
+        assert_eq!(a.wait_stopped().await, Some(ExitReason::NotListed));
         harness.until("the member to disappear", async || members(&b) == ["n2"]).await;
-        let answers = async || child.call(&0).await == Ok(7);
+        // This call does not create a lost child again.
+        let answers = async || child.add(0).fail_fast().await == Ok(7);
         harness.until("the child to run here", answers).await;
         harness.abort_all().await;
     });
@@ -71,20 +73,21 @@ fn evicted_node_hands_its_children_over() {
         let [a, b, c] = harness.nodes();
         let mut children = Vec::new();
         for number in 0..30 {
-            let spec = ChildSpec::new::<Clerk>(&number).named(format!("clerk/{number}"));
-            children.push(b.supervisor("default").start_child(spec).await.unwrap());
+            let start = b.supervisor("default").ensure::<Clerk>(format!("clerk/{number}"), number);
+            children.push(start.await.unwrap());
         }
-        let on_c = |child: &&ordu::Child<Clerk>| child.process().node() == c.id();
+        let on_c = |child: &&ClerkHandle| child.process_id().unwrap().node() == c.id();
         assert!(
             children.iter().filter(on_c).count() > 0,
             "some children must run on the evicted node"
         );
-        a.evict(c.id()).await.unwrap();
-        assert_eq!(c.wait_stopped().await, Ok(Some(ExitReason::Evicted)));
+        a.admin().evict(c.id()).await.unwrap();
+        assert_eq!(c.wait_stopped().await, Some(ExitReason::Evicted));
         for (number, child) in (0..).zip(&children) {
-            let answers = async || child.call(&0).await == Ok(number);
+            // This call does not create a lost child again.
+            let answers = async || child.add(0).fail_fast().await == Ok(number);
             harness.until("the child to run elsewhere", answers).await;
-            assert_ne!(child.process().node(), c.id());
+            assert_ne!(child.process_id().unwrap().node(), c.id());
         }
         harness.abort_all().await;
     });
@@ -95,30 +98,30 @@ fn evicted_node_hands_its_children_over() {
 fn removed_node_can_join_again() {
     on_machines(3, async |mut harness| {
         let [a, b, c] = harness.nodes();
-        assert_eq!(a.evict(&id("n4")).await, Err(EvictError::Unknown { node: id("n4") }));
-        b.evict(c.id()).at_once().await.unwrap();
+        assert_eq!(a.admin().evict(&id("n4")).await, Err(EvictError::Unknown { node: id("n4") }));
+        b.admin().evict(c.id()).at_once().await.unwrap();
         assert_eq!(members(&b), ["n1", "n2"]);
-        assert_eq!(c.wait_stopped().await, Ok(Some(ExitReason::Evicted)));
+        assert_eq!(c.wait_stopped().await, Some(ExitReason::Evicted));
         harness.restart(3);
         harness.wait_converged().await;
         assert_eq!(members(&a), ["n1", "n2", "n3"]);
 
-        a.set_members(["n1", "n2"].map(id)).await.unwrap();
+        a.admin().set_members(["n1", "n2"].map(id)).await.unwrap();
         for _ in 0..2 {
             let stopped = harness.current_node(3).wait_stopped().await;
-            assert_eq!(stopped, Ok(Some(ExitReason::NotListed)));
+            assert_eq!(stopped, Some(ExitReason::NotListed));
             harness.restart(3);
             harness.pass(Duration::from_secs(20)).await;
         }
-        b.open_membership().replicated(Replicas::All).await.unwrap();
-        assert_eq!(a.member_list(), None);
+        b.admin().open_membership().replicated(Replicas::All).await.unwrap();
+        assert_eq!(a.admin().member_list(), None);
         harness.restart(3);
         harness.wait_converged().await;
         assert_eq!(members(&a), ["n1", "n2", "n3"]);
 
-        b.evict(b.id()).await.unwrap();
-        assert_eq!(b.wait_stopped().await, Ok(Some(ExitReason::Evicted)));
-        assert!(b.evict(a.id()).await.is_err(), "a stopped node evicts no member");
+        b.admin().evict(b.id()).await.unwrap();
+        assert_eq!(b.wait_stopped().await, Some(ExitReason::Evicted));
+        assert!(b.admin().evict(a.id()).await.is_err(), "a stopped node evicts no member");
     });
 }
 

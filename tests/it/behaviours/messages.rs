@@ -1,37 +1,75 @@
 //! Messages between processes, with the same results on the same node and on another one.
 
-use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
+use ordu::manual::{Handler, Method, State};
 use ordu::{
-    AnyReply, CallFailure, Context, Incoming, Messages, PendingReply, Process, ProcessId, Replicas,
-    Returns, StartError, Timer, TraceContext,
+    CallError, CallFailure, Context, Handle, Later, Process, Replicas, StartError, Timer,
+    TraceContext,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{Barrier, oneshot};
 
 use super::harness::{Clerk, on_all_transports};
 
-/// B150. A caller that does not have the type of a process can still call it. The process can be a
-/// function.
+/// Addresses a process of any kind.
+struct AnyKind;
+
+impl Process for AnyKind {
+    const KIND: &'static str = "";
+    const STATE: Option<State<Self>> = None;
+    const METHODS: &'static [Handler<Self>] = &[];
+    type Env = ();
+    type Args = ();
+    type Handle = Handle<Self>;
+
+    async fn create((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
+        Ok(Self)
+    }
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Add {
+    more: u64,
+}
+
+impl Method<AnyKind> for Add {
+    const NAME: &'static str = "add";
+    type Reply = u64;
+
+    async fn run(self, _: &mut AnyKind, _: &mut Context<AnyKind>) -> Later<u64> {
+        unreachable!("the receiver runs its own method")
+    }
+}
+
+/// B150. A caller that does not have the type of a process can still call it.
 #[test]
 fn process_can_be_called_without_its_type() {
     on_all_transports(2, async |harness| {
         let [a, b] = harness.nodes();
-        let length = async |mut context: Context| {
-            while let Incoming::Message(request) = context.next().await {
-                let text: String = request.message().unwrap();
-                request.reply(&text.len()).await;
-            }
-        };
-        let length = a.spawn(length).await.unwrap();
-        let clerk = a.spawn_process::<Clerk>(&40).await.unwrap();
+        let clerk = a.spawn::<Clerk>((), 40).await.unwrap();
         for (total, node) in (41..).zip([&a, &b]) {
-            let call = node.call::<Messages<String, usize>>(&length, &"abc".to_owned());
-            assert_eq!(call.await, Ok(3));
-            assert_eq!(node.call::<Messages<u64, u64>>(&clerk, &1).await, Ok(total));
+            assert_eq!(node.handle::<AnyKind>(&clerk).call(Add { more: 1 }).await, Ok(total));
         }
         harness.abort_all().await;
     });
+}
+
+#[derive(Default)]
+struct Counter(u64);
+
+#[ordu::process(kind = "counter", env = Arc<Barrier>, stateless)]
+impl Counter {
+    /// Handles no other message between two meetings at the barrier.
+    async fn pause(&self, cx: &mut Context<Self>) {
+        cx.env().wait().await;
+        cx.env().wait().await;
+    }
+
+    fn count(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
 }
 
 /// B151. The send fails if there is no room until its timeout. The process receives each message
@@ -41,62 +79,48 @@ fn sender_can_wait_for_room_in_a_full_mailbox() {
     on_all_transports(2, async |harness| {
         let [a, b] = harness.nodes();
         for node in [&a, &b] {
-            let (open, opened) = oneshot::channel::<()>();
-            let counter = async move |mut context: Context| {
-                drop(opened.await);
-                let mut count = 0_u64;
-                while let Incoming::Message(request) = context.next().await {
-                    count += 1;
-                    request.reply(&count).await;
-                }
-            };
-            let counter = a.spawn(counter).await.unwrap();
+            let barrier = Arc::new(Barrier::new(2));
+            let counter = a.spawn::<Counter>(Arc::clone(&barrier), ()).await.unwrap();
+            counter.pause().send().await.unwrap();
+            barrier.wait().await;
             let mut sent = 0;
-            while a.send::<Clerk>(&counter, &0).await.is_ok() {
+            while counter.count().send().await.is_ok() {
                 sent += 1;
             }
-            let refused = a.send::<Clerk>(&counter, &0).wait_for_room();
-            let refused = refused.timeout(Duration::from_millis(100)).await;
-            assert_eq!(refused, Err(CallFailure::Overloaded.at(counter.clone())));
+            let refused = counter.count().timeout(Duration::from_millis(100)).deliver().await;
+            assert_eq!(refused, Err(CallFailure::Overloaded.at(counter.process_id().unwrap())));
 
-            let send = node.send::<Clerk>(&counter, &0).wait_for_room().into_future();
+            let counter = node.handle::<Counter>(&counter);
             let open = async {
                 harness.pass(Duration::from_millis(100)).await;
-                open.send(()).unwrap();
+                barrier.wait().await;
             };
-            assert_eq!(tokio::join!(send, open), (Ok(()), ()));
-            let answers = async || node.call::<Clerk>(&counter, &0).await == Ok(sent + 2);
+            assert_eq!(tokio::join!(counter.count().deliver(), open), (Ok(()), ()));
+            let answers = async || counter.count().await == Ok(sent + 2);
             harness.until("room for a call", answers).await;
         }
         harness.abort_all().await;
     });
 }
 
-/// Replies with the time that its caller still waits, and with the trace of the call. If the
-/// message contains another process, calls that process and returns its reply.
+#[derive(Default)]
 struct Relay;
 
-impl Process for Relay {
-    const KIND: &'static str = "relay";
-    type Args = ();
-    type Message = Option<ProcessId>;
-    type Reply = (Duration, Option<TraceContext>);
-
-    async fn start((): (), context: &mut Context<Self>) -> Result<Self, StartError> {
-        assert_eq!((context.deadline(), context.trace()), (None, None), "no caller waits");
-        Ok(Self)
+#[ordu::process(kind = "relay", stateless)]
+impl Relay {
+    #[ordu(start)]
+    fn start(&mut self, cx: &mut Context<Self>) {
+        assert_eq!((cx.deadline(), cx.trace()), (None, None), "no caller waits");
     }
 
-    async fn handle(
-        &mut self,
-        next: Option<ProcessId>,
-        context: &mut Context<Self>,
-    ) -> (Duration, Option<TraceContext>) {
-        if let Some(next) = next {
-            return context.node().call::<Self>(&next, &None).await.unwrap();
-        }
-        let deadline = context.deadline().expect("the message is a call");
-        (deadline.since(context.now()), context.trace())
+    /// Returns the time that the caller still waits, and the trace of the call.
+    fn terms(&self, cx: &mut Context<Self>) -> (Duration, Option<TraceContext>) {
+        let deadline = cx.deadline().expect("the message is a call");
+        (deadline.since(cx.now()), cx.trace())
+    }
+
+    async fn terms_of(&self, next: RelayHandle) -> (Duration, Option<TraceContext>) {
+        next.terms().await.expect("the next relay runs")
     }
 }
 
@@ -105,12 +129,12 @@ impl Process for Relay {
 fn inner_call_inherits_deadline_and_trace() {
     on_all_transports(2, async |harness| {
         let [a, b] = harness.nodes();
-        let here = a.spawn_process::<Relay>(&()).await.unwrap();
-        let there = b.spawn_process::<Relay>(&()).await.unwrap();
+        let here = a.spawn::<Relay>((), ()).await.unwrap();
+        let there = b.spawn::<Relay>((), ()).await.unwrap();
         let trace = TraceContext { trace_id: [7; 16], span_id: [8; 8], flags: 1 };
         let timeout = Duration::from_secs(2);
         for (first, second) in [(&here, &there), (&there, &here)] {
-            let call = a.call::<Relay>(first, &Some(second.clone())).trace(trace);
+            let call = a.handle::<Relay>(first).terms_of(second.clone()).trace(trace);
             let (left, seen) = call.timeout(timeout).await.unwrap();
             // The remaining time is rounded up to milliseconds.
             assert!(!left.is_zero() && left <= timeout + Duration::from_millis(1), "{left:?}");
@@ -122,38 +146,28 @@ fn inner_call_inherits_deadline_and_trace() {
 
 /// Keeps callers waiting until it is opened. Then replies to each of them with their number.
 #[derive(Default)]
-struct Gate(Vec<PendingReply<Self>>);
+struct Gate(Vec<oneshot::Sender<usize>>);
 
-#[derive(serde::Serialize, serde::Deserialize)]
-enum GateMessage {
-    Enter,
-    Open,
-    /// The gate drops the reply.
-    Ignore,
-}
-
-impl Process for Gate {
-    const KIND: &'static str = "gate";
-    type Args = ();
-    type Message = GateMessage;
-    type Reply = usize;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self::default())
+#[ordu::process(kind = "gate", stateless)]
+impl Gate {
+    fn enter(&mut self) -> Later<usize> {
+        let (open, opened) = oneshot::channel();
+        self.0.push(open);
+        Later::new(async { opened.await.expect("the gate opens") })
     }
 
-    async fn handle(&mut self, message: GateMessage, context: &mut Context<Self>) -> usize {
-        match message {
-            GateMessage::Enter => self.0.extend(context.reply_later()),
-            GateMessage::Open => {
-                let waiting = mem::take(&mut self.0);
-                let count = waiting.len();
-                waiting.into_iter().for_each(|reply| reply.send(&count));
-                return count;
-            }
-            GateMessage::Ignore => drop(context.reply_later()),
+    fn open(&mut self) -> usize {
+        let count = self.0.len();
+        for open in self.0.drain(..) {
+            open.send(count).expect("the reply waits");
         }
-        usize::MAX
+        count
+    }
+
+    /// Ends the process before it replies.
+    fn abandon(&self, cx: &mut Context<Self>) -> Later<usize> {
+        cx.stop();
+        Later::new(std::future::pending())
     }
 }
 
@@ -162,17 +176,17 @@ impl Process for Gate {
 fn process_can_reply_after_other_messages() {
     on_all_transports(2, async |harness| {
         let [a, b] = harness.nodes();
-        let gate = a.spawn_process::<Gate>(&()).await.unwrap();
         for node in [&a, &b] {
-            let call = |message| node.call::<Gate>(&gate, &message).into_future();
-            node.send::<Gate>(&gate, &GateMessage::Enter).await.unwrap();
-            assert_eq!(call(GateMessage::Open).await, Ok(0));
-            let opens = async || call(GateMessage::Open).await == Ok(1);
+            let gate = node.handle::<Gate>(&a.spawn::<Gate>((), ()).await.unwrap());
+            gate.enter().send().await.unwrap();
+            assert_eq!(gate.open().await, Ok(1));
+            let opens = async || gate.open().await == Ok(1);
             let open = harness.until("the gate to open for one caller", opens);
-            let (entered, ()) = tokio::join!(call(GateMessage::Enter), open);
+            let (entered, ()) = tokio::join!(gate.enter().into_future(), open);
             assert_eq!(entered, Ok(1));
-            let ignored = Err(CallFailure::NoReply.at(gate.clone()));
-            assert_eq!(call(GateMessage::Ignore).await, ignored);
+            let error = gate.abandon().await.unwrap_err();
+            assert!(matches!(error, CallError::Failed { .. }), "{error}");
+            assert!(!error.is_safe_to_retry(), "{error}");
         }
         harness.abort_all().await;
     });
@@ -184,38 +198,32 @@ struct Ticker {
     timer: Timer,
 }
 
-#[derive(serde::Serialize, serde::Deserialize)]
-enum TickerMessage {
-    Tick,
-    Count,
-    /// Handles no other message for twenty periods.
-    Pause,
-    /// Cancels the timer, and ticks one last time.
-    Cancel,
-}
-
 const PERIOD: Duration = Duration::from_millis(50);
 
-impl Process for Ticker {
-    const KIND: &'static str = "ticker";
-    type Args = ();
-    type Message = TickerMessage;
-    type Reply = u64;
-
-    async fn start((): (), context: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self { ticks: 0, timer: context.send_every(PERIOD, &TickerMessage::Tick) })
+#[ordu::process(kind = "ticker", stateless)]
+impl Ticker {
+    fn new((): (), cx: &mut Context<Self>) -> Self {
+        Self { ticks: 0, timer: cx.send_every(PERIOD, cx.handle().tick()) }
     }
 
-    async fn handle(&mut self, message: TickerMessage, context: &mut Context<Self>) -> u64 {
-        match message {
-            TickerMessage::Tick => self.ticks += 1,
-            TickerMessage::Count => (),
-            TickerMessage::Pause => context.sleep(20 * PERIOD).await,
-            TickerMessage::Cancel => {
-                self.timer.cancel();
-                self.timer = context.send_after(PERIOD, &TickerMessage::Tick);
-            }
-        }
+    fn tick(&mut self) {
+        self.ticks += 1;
+    }
+
+    fn count(&self) -> u64 {
+        self.ticks
+    }
+
+    /// Handles no other message for twenty periods.
+    async fn pause(&self, cx: &mut Context<Self>) -> u64 {
+        cx.sleep(20 * PERIOD).await;
+        self.ticks
+    }
+
+    /// Cancels the timer, and ticks one last time.
+    fn cancel(&mut self, cx: &mut Context<Self>) -> u64 {
+        self.timer.cancel();
+        self.timer = cx.send_after(PERIOD, cx.handle().tick());
         self.ticks
     }
 }
@@ -225,48 +233,34 @@ impl Process for Ticker {
 fn process_can_send_itself_messages_later() {
     on_all_transports(2, async |harness| {
         let [a, b] = harness.nodes();
-        let ticker = a.spawn_process::<Ticker>(&()).await.unwrap();
-        let call = async |message| b.call::<Ticker>(&ticker, &message).await.unwrap();
-        harness.until("two ticks", async || 2 <= call(TickerMessage::Count).await).await;
-        let before = call(TickerMessage::Pause).await;
-        let ticks = call(TickerMessage::Count).await - before;
+        let ticker = a.spawn::<Ticker>((), ()).await.unwrap();
+        let ticker = b.handle::<Ticker>(&ticker);
+        harness.until("two ticks", async || 2 <= ticker.count().await.unwrap()).await;
+        let before = ticker.pause().await.unwrap();
+        let ticks = ticker.count().await.unwrap() - before;
         assert!((1..10).contains(&ticks), "{ticks} messages waited in the mailbox");
 
-        let before = call(TickerMessage::Cancel).await;
-        harness.until("a tick", async || before < call(TickerMessage::Count).await).await;
+        let before = ticker.cancel().await.unwrap();
+        harness.until("a tick", async || before < ticker.count().await.unwrap()).await;
         harness.pass(20 * PERIOD).await;
         // A tick could have been in the mailbox when the timer was cancelled.
-        assert!(call(TickerMessage::Count).await <= before + 2);
+        assert!(ticker.count().await.unwrap() <= before + 2);
         harness.abort_all().await;
     });
 }
 
+#[derive(Default)]
 struct Basket(Vec<String>);
 
-#[derive(serde::Serialize, serde::Deserialize)]
-enum BasketMessage {
-    Add(String, Returns<usize>),
-    Items(Returns<Vec<String>>),
-}
-
-impl Process for Basket {
-    const KIND: &'static str = "basket";
-    type Args = ();
-    type Message = BasketMessage;
-    type Reply = AnyReply;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(Vec::new()))
+#[ordu::process(kind = "basket", stateless)]
+impl Basket {
+    fn add(&mut self, item: String) -> usize {
+        self.0.push(item);
+        self.0.len()
     }
 
-    async fn handle(&mut self, message: BasketMessage, _: &mut Context<Self>) -> AnyReply {
-        match message {
-            BasketMessage::Add(item, returns) => {
-                self.0.push(item);
-                returns.reply(&self.0.len())
-            }
-            BasketMessage::Items(returns) => returns.reply(&self.0),
-        }
+    fn items(&self) -> Vec<String> {
+        self.0.clone()
     }
 }
 
@@ -275,12 +269,11 @@ impl Process for Basket {
 fn each_message_can_have_its_own_type_of_reply() {
     on_all_transports(2, async |harness| {
         let [a, b] = harness.nodes();
-        let basket = a.spawn_process::<Basket>(&()).await.unwrap();
+        let basket = a.spawn::<Basket>((), ()).await.unwrap();
         a.registry("carts").register("basket", &basket).replicated(Replicas::All).await.unwrap();
         for (count, node) in (1..).zip([&a, &b]) {
-            let add = |returns| BasketMessage::Add("tea".to_owned(), returns);
-            assert_eq!(node.ask::<Basket, _>(&basket, add).await, Ok(count));
-            let items = node.registry("carts").ask::<Basket, _>("basket", BasketMessage::Items);
+            assert_eq!(node.handle::<Basket>(&basket).add("tea".to_owned()).await, Ok(count));
+            let items = node.registry("carts").get::<Basket>("basket").items();
             assert_eq!(items.await, Ok(vec!["tea".to_owned(); count]));
         }
         harness.abort_all().await;

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use ordu::{
-    Blob, CallError, ChildSpec, DeletionReason, Name, NameEvent, NameHolder, Recipient, Replicas,
-    RequestError, StartChildError, UnknownRegistry, ValueChange, WriteError,
-};
+use ordu::inspect::DeletionReason;
+use ordu::registry::{NameEvent, UnknownRegistry, ValueChange};
+use ordu::{Blob, CallError, Name, Recipient, Replicas, RequestError, WriteError};
 
-use super::harness::{Clerk, on_all_transports, spawn_idle, spawn_one_shot};
+use super::harness::{Clerk, on_all_transports, spawn_idle};
 
 /// B61, B62. A registered name cannot be registered again, neither by its holder nor by another
 /// process, but the holder can register a second name. B66, B67, B80, B85. Lookups return the value
@@ -29,7 +28,7 @@ fn registered_name_has_one_holder_on_all_nodes() {
             assert_eq!((registry.count(), node.registry("default").count()), (2, 0));
             for process in [&mine, &other] {
                 let taken = registry.register("cart/1", process).await;
-                let holder = NameHolder::Process(mine.clone());
+                let holder = mine.clone();
                 let name = Name::new("cart/1").unwrap();
                 assert_eq!(taken.map(drop), Err(WriteError::NameTaken { name, holder }));
             }
@@ -64,14 +63,14 @@ fn only_holder_can_unregister_its_names() {
 
         c.registry("carts").unregister("cart/2", &mine).await.unwrap();
         assert_eq!(c.registry("carts").lookup("cart/2"), None);
-        let fits = |name: &Name, _: &ordu::Holder| name.as_bytes().starts_with(b"cart/");
+        let fits = |name: &Name, _: &ordu::registry::Holder| name.as_bytes().starts_with(b"cart/");
         let freed = a.registry("carts").unregister_matching(&mine, fits).await.unwrap();
         assert!(freed.contains(&Name::new("cart/1").unwrap()), "{freed:?}");
         for node in [&a, &b, &c] {
             let names = async || format!("{:?}", node.registry("carts").select().names().unwrap());
             harness.until("the rest", async || names().await == r#"["cart/3", "keep"]"#).await;
         }
-        let has_value = |_: &Name, found: &ordu::Holder| !found.value.is_empty();
+        let has_value = |_: &Name, found: &ordu::registry::Holder| !found.value.is_empty();
         assert_eq!(a.registry("carts").unregister_matching(&mine, has_value).await, Ok(vec![]));
         harness.abort_all().await;
     });
@@ -101,7 +100,7 @@ fn only_holder_can_update_values() {
         let updates = (0..50).map(|_| carts.update("sum", &mine, add).into_future());
         assert!(futures_util::future::join_all(updates).await.iter().all(Result::is_ok));
 
-        let updated = carts.update("none", carts.recipient("none").unwrap(), add).await;
+        let updated = carts.update("none", &carts.get::<Clerk>("none"), add).await;
         assert_eq!(updated, Err(WriteError::NotFound));
         let (bytes, max) = ((64 << 10) + 1, 64 << 10);
         let too_large = || RequestError::TooLarge { what: "value".into(), bytes, max };
@@ -109,76 +108,75 @@ fn only_holder_can_update_values() {
         assert_eq!(updated, Err(too_large().into()));
         let registered = carts.register("large", &mine).value(vec![0; bytes]).await;
         assert_eq!(registered, Err(too_large().into()));
-        let spec = ChildSpec::new::<Clerk>(&0).named("large").value(vec![0; bytes]);
-        let error = a.supervisor("default").start_child(spec).await.unwrap_err();
-        assert_eq!(error, too_large().into());
         assert_eq!(carts.lookup("sum").unwrap().value.to_string(), "53");
         harness.abort_all().await;
     });
 }
 
 /// B65, B86, B87, B88, B89. A child can be started, found, called and sent to by its address, from
-/// every node. A second start under the same address fails with the first process as its holder.
+/// every node. A second start under the same address returns the first process.
 /// Calls to an unused address or an unknown registry fail with an error.
 #[test]
 fn children_are_reachable_by_address() {
     on_all_transports(3, async |harness| {
         let [a, b, c] = harness.nodes();
-        let recipient = a.registry("carts").recipient("cart/7").unwrap();
-        assert_eq!(c.call::<Clerk>(&recipient, &1).await, Err(CallError::NotFound));
-        assert_eq!(c.send::<Clerk>(&recipient, &1).await, Err(CallError::NotFound));
-        assert_eq!(c.resolve(&recipient), None);
         let carts = c.registry("carts");
-        assert_eq!(carts.register("alias", &recipient).await, Err(WriteError::NotFound));
+        let (by_name, by_alias) =
+            (c.supervisor("default").get::<Clerk>("cart/7"), carts.get::<Clerk>("alias"));
+        for unused in [&by_name, &by_alias] {
+            assert_eq!(unused.add(1).await, Err(CallError::NotFound));
+            assert_eq!(unused.add(1).send().await, Err(CallError::NotFound));
+            assert_eq!(unused.process_id(), None);
+            assert_eq!(carts.register("other", unused).await, Err(WriteError::NotFound));
+        }
 
-        let spec = ChildSpec::new::<Clerk>(&40).named_in("carts", "cart/7").value("new");
-        let cart = a.supervisor("default").start_child(spec.clone()).await.unwrap();
+        let cart = a.supervisor("default").ensure::<Clerk>("cart/7", 40).await.unwrap();
         harness.wait_converged().await;
-        let again = b.supervisor("default").start_child(spec).await.unwrap_err();
-        let StartChildError::NameTaken { holder, .. } = again else { panic!("{again}") };
-        assert_eq!(holder, NameHolder::Process(cart.process()));
-
-        for (total, node) in (41..).zip([&a, &b, &c]) {
-            assert_eq!(node.resolve(&recipient), Some(cart.process()));
-            assert_eq!(node.registry("carts").lookup("cart/7").unwrap().child, Some(cart.id()));
-            let to: Recipient = recipient.clone();
-            assert_eq!(node.call::<Clerk>(to, &1).await, Ok(total));
-        }
-        assert_eq!(b.send::<Clerk>(&recipient, &7).await, Ok(()));
-        let heard = async || b.call::<Clerk>(&recipient, &0).await == Ok(50);
-        harness.until("the message to arrive", heard).await;
-
-        // An address can be printed and sent to other processes.
-        let of_child = Recipient::from(&cart);
-        assert_eq!(recipient.to_string(), "cart/7 in carts");
-        assert_eq!(of_child.to_string(), format!("child {}", cart.id()));
-        let encoded = ordu_core::wire::encode(&recipient);
-        assert_eq!(ordu_core::wire::decode::<Recipient>(&encoded), Ok(recipient.clone()));
-        for to in [cart.process().into(), of_child] {
-            assert_eq!(c.call::<Clerk>(&to, &0).await, Ok(50), "{to}");
-            assert_eq!(c.send::<Clerk>(&to, &0).await, Ok(()), "{to}");
-            assert_eq!(c.resolve(&to), Some(cart.process()), "{to}");
-        }
+        let process = cart.process_id().unwrap();
+        let again = b.supervisor("default").ensure::<Clerk>("cart/7", 0).await.unwrap();
+        assert_eq!((again.process_id(), again.was_replicated()), (Some(process.clone()), None));
 
         // An alias belongs to the process that the address resolves to at that time.
         for alias in ["alias", "other"] {
-            carts.register(alias, &recipient).value(alias).await.unwrap();
-            assert_eq!(carts.lookup(alias).unwrap().process, cart.process());
+            carts.register(alias, &by_name).value("new").replicated(Replicas::All).await.unwrap();
+            assert_eq!(carts.lookup(alias).unwrap().process, process);
         }
-        carts.unregister("other", &recipient).await.unwrap();
-        let change = carts.update("cart/7", &recipient, |_| "used").await.unwrap();
+
+        let by_id = a.supervisor("default").child(cart.child_id().unwrap());
+        let mut total = 40;
+        for to in
+            [Recipient::from(&by_name), (&by_alias).into(), (&by_id).into(), (&process).into()]
+        {
+            // An address can be stored, and used on any node.
+            let encoded = ordu_core::wire::encode(&to);
+            assert_eq!(ordu_core::wire::decode::<Recipient>(&encoded), Ok(to.clone()));
+            for node in [&a, &b, &c] {
+                let clerk = node.handle::<Clerk>(&to);
+                assert_eq!(clerk.process_id(), Some(process.clone()), "{to:?}");
+                assert_eq!(clerk.add(1).await, Ok(total + 1), "{to:?}");
+                assert_eq!(clerk.add(7).send().await, Ok(()), "{to:?}");
+                total += 8;
+                let heard = async || clerk.add(0).await == Ok(total);
+                harness.until("the message to arrive", heard).await;
+            }
+        }
+
+        carts.unregister("other", &by_name).await.unwrap();
+        let change = carts.update("alias", &by_alias, |_| "used").await.unwrap();
         assert_eq!((change.old, change.new), ("new".into(), "used".into()));
         // The name that the child was started with remains.
         let freed = carts.unregister_matching(&cart, |_, _| true).await.unwrap();
         assert_eq!(format!("{freed:?}"), r#"["alias"]"#);
-        let found = carts.lookup("cart/7").unwrap();
-        assert_eq!((found.child, found.value), (Some(cart.id()), "used".into()));
+        for node in [&a, &b, &c] {
+            let found = node.supervisor("default").lookup("cart/7").unwrap();
+            assert_eq!(Some(found.id), cart.child_id());
+        }
 
-        let unknown = a.registry("crats").recipient("cart/7").unwrap();
+        let unknown = b.registry("crats").get::<Clerk>("cart/7");
         let declared = ["carts", "default", "rules"].map(str::to_owned).to_vec();
         let unknown_registry = UnknownRegistry { name: "crats".into(), declared };
         let refused = RequestError::UnknownRegistry(unknown_registry);
-        assert_eq!(b.send::<Clerk>(&unknown, &1).await, Err(refused.into()));
+        assert_eq!(unknown.add(1).send().await, Err(refused.into()));
         harness.abort_all().await;
     });
 }
@@ -190,9 +188,10 @@ fn names_are_freed_when_their_process_ends() {
     on_all_transports(3, async |harness| {
         let [a, b, c] = harness.nodes();
         let listeners = [&a, &b].map(|node| node.registry("carts").subscribe().unwrap());
-        let process = spawn_one_shot(&a).await;
+        let clerk = a.spawn::<Clerk>((), 0).await.unwrap();
+        let process = clerk.process_id().unwrap();
         c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
-        assert_eq!(a.call::<Clerk>(&process, &1).await, Ok(0), "the reply before it ends");
+        assert_eq!(clerk.finish().await, Ok(0), "the reply before it ends");
         for node in [&a, &b, &c] {
             let registry = node.registry("carts");
             harness.until("the name to be free", async || registry.lookup("clerk").is_none()).await;
@@ -235,7 +234,7 @@ fn one_concurrent_registration_succeeds() {
         let king = a.registry("carts").lookup("throne").unwrap().process;
         for answer in answers.iter().filter_map(|answer| answer.as_ref().err()) {
             let name = Name::new("throne").unwrap();
-            let holder = NameHolder::Process(king.clone());
+            let holder = king.clone();
             assert_eq!(*answer, WriteError::NameTaken { name, holder });
         }
         harness.wait_converged().await;

@@ -1,6 +1,7 @@
 //! Queries that return many names.
 
-use ordu::{Holder, Name, Node, Replicas};
+use ordu::registry::Holder;
+use ordu::{Name, Node, Replicas};
 
 use super::harness::{on_all_transports, spawn_idle};
 

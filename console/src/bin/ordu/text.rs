@@ -40,11 +40,8 @@ pub(crate) fn children(children: &[&Child]) -> String {
 }
 
 pub(crate) fn names(names: &[NameEntry]) -> String {
-    let row = |entry: &NameEntry| {
-        let child = entry.child.as_deref().map(short).unwrap_or_default();
-        [entry.name.clone(), entry.node.clone(), entry.process.clone(), child]
-    };
-    table(["NAME", "NODE", "PROCESS", "CHILD"], names.iter().map(row))
+    let row = |entry: &NameEntry| [entry.name.clone(), entry.node.clone(), entry.process.clone()];
+    table(["NAME", "NODE", "PROCESS"], names.iter().map(row))
 }
 
 pub(crate) fn plan(plan: &Plan) -> String {

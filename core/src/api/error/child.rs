@@ -9,25 +9,12 @@ use serde::{Deserialize, Serialize};
 use crate::api::error::RequestError;
 use crate::api::explain::GivenUp;
 use crate::spec::{Exclusion, Outcome};
-use crate::types::{ChildId, Name, NameHolder, NodeId};
+use crate::types::{ChildId, NodeId};
 
 /// Why a child was not started.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartChildError {
-    /// Another process holds the name, or the name is reserved for a child that is not running.
-    /// Nothing was started. Use or stop the process that holds the name.
-    #[error("name {name} is taken by {holder}")]
-    NameTaken {
-        /// The requested name.
-        name: Name,
-        /// The process or child that has the name.
-        holder: NameHolder,
-    },
-    /// The specification has no name, so the node cannot look up an existing child. Nothing was
-    /// started. Set a name, or use `Command::Start` to start a new child.
-    #[error("the specification has no name to find a child by; set one, or start a new child")]
-    Unnamed,
     /// A child with this name exists, but its kind differs from the requested kind. Nothing was
     /// started. Choose another name, or request the existing kind.
     #[error("child {child} has this name, but is of kind {kind:?}, not {expected:?}")]
@@ -102,20 +89,6 @@ pub enum StartChildError {
         /// The parent.
         parent: ChildId,
     },
-    /// The idempotency key was already used for another child. Nothing was started. Use a new key.
-    #[error("the idempotency key was already used for child {child}; use a new one")]
-    RequestReused {
-        /// The child that was started with the idempotency key.
-        child: ChildId,
-    },
-    /// The idempotency key is empty or too long. Nothing was started.
-    #[error("the idempotency key has {bytes} bytes; it must have 1 to {max}")]
-    BadRequestKey {
-        /// The size of the key in bytes.
-        bytes: usize,
-        /// The limit in bytes.
-        max: usize,
-    },
     /// The [`Mode`](crate::Mode) of the supervisor requires a quorum, and this node sees too few
     /// members or voters. If the `child` field is `None`, nothing was started. Ask a node that sees
     /// more members, repair the network, or wait.
@@ -139,6 +112,9 @@ pub enum StartChildError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChildError {
+    /// The request names one process or a registered name, and no child.
+    #[error("the handle does not refer to a child; get one from the supervisor")]
+    NoChild,
     /// This node does not know the child. The child has ended, or this node has not yet learned
     /// that the child was started.
     #[error("unknown child {child}: it has ended, or its start has not reached this node yet")]

@@ -1,13 +1,15 @@
 //! Errors of operations on a node, its membership and its voters.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::RequestError;
+use crate::api::output::ExitReason;
+use crate::api::progress::BootstrapProgress;
 use crate::crdt::Version;
 use crate::types::{MemberId, NodeId};
 
@@ -47,10 +49,15 @@ pub enum LeaveError {
          states; start the missing voters"
     )]
     LeasesExpire,
-    /// The node was aborted or has panicked before it had left. The other members treat this as a
-    /// crash.
-    #[error("the node was aborted before it had left; its remaining children lost their states")]
-    Aborted,
+    /// The node has stopped before it had left. The other members treat this as a crash.
+    #[error(
+        "the node has stopped: {}",
+        reason_text(reason.as_ref())
+    )]
+    Stopped {
+        /// Why the node has stopped; `None` if it was aborted or has panicked.
+        reason: Option<ExitReason>,
+    },
 }
 
 /// Why the voter set was not changed.
@@ -134,6 +141,26 @@ pub enum EvictError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
+    /// No seed has answered yet. The node continues to dial its seeds.
+    #[error("the node did not join within {timeout:?}; check its seeds and the network")]
+    NotJoined {
+        /// How long the caller waited.
+        timeout: Duration,
+    },
+    /// The node has joined, and continues to copy the state of the cluster.
+    #[error("the node is not ready after {timeout:?}: {progress}")]
+    Bootstrapping {
+        /// How long the caller waited.
+        timeout: Duration,
+        /// How much has arrived.
+        progress: BootstrapProgress,
+    },
+    /// The node has stopped, and will never be ready.
+    #[error("the node has stopped: {}", reason_text(reason.as_ref()))]
+    Stopped {
+        /// Why the node has stopped; `None` if it was aborted.
+        reason: Option<ExitReason>,
+    },
     /// At the deadline, this node still lacked some of the writes that the request's `CausalToken`
     /// covers. Retry, or ask another node.
     #[error("this node has journal {journal} up to version {here}, not {demanded}")]
@@ -185,6 +212,10 @@ fn unfinished_steps(remaining: usize, unaware: &[NodeId], unshared: &[NodeId]) -
 fn listed(nodes: &[NodeId]) -> String {
     let names: Vec<&str> = nodes.iter().map(NodeId::as_str).collect();
     names.join(", ")
+}
+
+fn reason_text(reason: Option<&ExitReason>) -> String {
+    reason.map_or_else(|| String::from("it was aborted"), ToString::to_string)
 }
 
 #[cfg(test)]

@@ -320,7 +320,7 @@ impl Cluster {
         let entry = MemberEntry {
             address: Address::new(address).expect("the address is valid"),
             kinds: Vec::new(),
-            replaced_kinds: Vec::new(),
+            versions: Vec::new(),
             presence,
             role: Role::Client,
             labels: Labels::new(),

@@ -43,7 +43,7 @@ const STRUCTURE: &[Row] = &[
         assert_eq!((c.copy(&c.x).len(), c.copy(&c.x).get(b"~")), (2, Some(&bytes(2))));
     }),
     // Deep nesting cannot overflow the decoder's stack, because no type in a message is recursive.
-    ("D-5", "100,000 nested variants", Closes("unexpected bytes"), |c| {
+    ("D-5", "100,000 nested variants", Closes("malformed"), |c| {
         c.send_invalid(FORWARDED, &Blob::from(vec![1; 100_000]));
     }),
     ("D-7", "an unknown variant", Closes("malformed"), |c| c.send_invalid(EXCLUDED, &99_u8)),

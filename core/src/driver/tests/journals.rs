@@ -190,7 +190,7 @@ const SIZES: &[Row] = &[
     }),
     ("C-20", "children that fill the journals of other members", Bounded, |c| {
         for number in 0..60 {
-            let spec = ChildSpec { value: bytes(VALUE_BYTES_MAX), ..ChildSpec::new("cart", "") };
+            let spec = ChildSpec::new("cart", bytes(VALUE_BYTES_MAX));
             c.write_spec(&format!("{number}"), spec);
         }
         // Once the attacker `x` has left, the other nodes copy its child specifications into their
@@ -227,7 +227,16 @@ fn assert_all_additions_fail(c: &mut Cluster) {
     for (node, command) in [
         ("a", Command::Start { scope, spec }),
         ("a", Command::WriteMeta { scope, key: key.clone(), value: meta, replicas }),
-        ("a", Command::JoinGroup { scope, group, process: process.clone(), metadata }),
+        (
+            "a",
+            Command::JoinGroup {
+                scope,
+                group,
+                process: process.clone(),
+                metadata,
+                replicas: Replicas::One,
+            },
+        ),
         ("b", Command::Update { scope, name: key, process, expected, value }),
         ("b", c.register("remote", bytes(0))),
     ] {

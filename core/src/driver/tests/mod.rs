@@ -26,7 +26,7 @@ use crate::api::{Command, Replicas, Reply};
 use crate::crdt::{Delta, DeltaEntry, Dot, Write, Written};
 use crate::spec::{ChildSpec, Precedence};
 use crate::types::limits::*;
-use crate::types::{Blob, ChildId, Incarnation, MemberId, MemberKey, Stamp};
+use crate::types::{Blob, ChildId, Incarnation, Life, MemberId, MemberKey, Stamp};
 use crate::wire::entry::{Entry as _, Key, NameEntry, Presence, RankInputs, SharedKey, SpecEntry};
 use crate::wire::message::*;
 
@@ -133,14 +133,14 @@ fn name_entry(number: u64, stamp: u64, value: Blob) -> NameEntry {
 }
 
 fn child(key: &str) -> ChildId {
-    ChildId::of_key(scope(), key.as_bytes())
+    ChildId::of_name(&name(key))
 }
 
 impl Cluster {
     /// Writes the specification of the child `key` to the journal of the attacker `x`.
     fn write_spec(&mut self, key: &str, spec: ChildSpec) {
-        let entry = SpecEntry { stamp: Stamp::default(), spec: spec.into(), is_repeatable: true };
-        self.write(&Key::Spec(scope(), child(key)), entry.encode());
+        let entry = SpecEntry { spec, parent_life: None };
+        self.write(&Key::Spec(scope(), child(key), Life::default()), entry.encode());
     }
 
     /// Stores `write` for `key` in the journal of the attacker `x`.

@@ -8,8 +8,8 @@ use crate::types::WallTime;
 /// Asks the attacked node `a` to store `length` bytes of saved state for a child.
 fn offer(c: &mut Cluster, number: u64, length: usize, state: Option<Blob>) {
     let version = CopyVersion { ballot: None, epoch: 1, writer: c.x.key(), sequence: 1 };
-    let (origin, saved_at, bytes) = (Stamp::default(), WallTime::default(), length as u64);
-    let header = CopyHeader { version, origin, saved_at, number, bytes };
+    let (life, saved_at, bytes) = (Life::default(), WallTime::default(), length as u64);
+    let header = CopyHeader { version, life, saved_at, number, bytes };
     let child = child(&format!("{number}"));
     c.send(Message::CopyOffer(CopyOffer { scope: scope(), child, header, state }));
 }

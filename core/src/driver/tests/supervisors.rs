@@ -7,8 +7,8 @@ use crate::spec::{Budget, Voters};
 use crate::types::{Address, Scope};
 use crate::wire::entry::ClaimEntry;
 
-fn start_once(key: &str, spec: ChildSpec) -> Command {
-    Command::StartOnce { scope: scope(), key: key.into(), spec }
+fn start_named(key: &str, spec: ChildSpec) -> Command {
+    Command::Start { scope: scope(), spec: ChildSpec { name: Some(name(key)), ..spec } }
 }
 
 fn running(c: &Cluster) -> usize {
@@ -17,7 +17,7 @@ fn running(c: &Cluster) -> usize {
 
 const CHILDREN: &[Row] = &[
     ("Q-1", "a request for an unknown kind", Fails("UnknownKind"), |c| {
-        c.request("a", start_once("job", ChildSpec::new("unknown", "")));
+        c.request("a", start_named("job", ChildSpec::new("unknown", "")));
     }),
     ("Q-1", "a specification of an unknown kind", Bounded, |c| {
         c.write_spec("job", ChildSpec::new("unknown", ""));
@@ -25,32 +25,31 @@ const CHILDREN: &[Row] = &[
         assert_eq!((c.node("a").children().count(), c.seen.starts), (1, 0));
     }),
     ("Q-2", "a request with an oversized specification", Fails("TooLarge"), |c| {
-        c.request("a", start_once("job", ChildSpec::new("cart", bytes(SPEC_BYTES_MAX + 1))));
+        c.request("a", start_named("job", ChildSpec::new("cart", bytes(SPEC_BYTES_MAX + 1))));
     }),
     ("Q-2", "a specification that fills a frame", Bounded, |c| {
-        let value = bytes(PAYLOAD_BYTES_MAX - 400);
-        c.write_spec("job", ChildSpec { value, ..ChildSpec::new("cart", "") });
+        c.write_spec("job", ChildSpec::new("cart", bytes(PAYLOAD_BYTES_MAX - 400)));
         c.run_for(SECOND);
         assert_eq!((c.copy(&c.x).len(), c.node("a").children().count()), (2, 0));
         assert!(c.seen.refusals[0].contains("too large to run"), "{:?}", c.seen.refusals);
     }),
     ("Q-3", "one child with two specifications at once", Bounded, |c| {
         for node in ["a", "b"] {
-            c.submit(node, start_once("job", ChildSpec::new("cart", node)));
+            c.submit(node, start_named("job", ChildSpec::new("cart", node)));
         }
         c.run_for(2 * SECOND);
         let [on_a, on_b] = ["a", "b"].map(|node| c.node(node).spec(scope(), child("job")));
         assert_eq!((on_a, running(c), c.node("a").tables().contested), (on_b, 1, 0));
     }),
     ("Q-4", "the end of an unknown child, or of another supervisor's", Fails("Unknown"), |c| {
-        c.request("a", start_once("job", ChildSpec::new("cart", "")));
+        c.request("a", start_named("job", ChildSpec::new("cart", "")));
         c.mark();
         c.request("a", Command::Terminate { scope: scope(), child: child("unknown") });
         c.request("a", Command::Terminate { scope: Scope::named("other"), child: child("job") });
         assert_eq!(c.seen.errors.len(), 2);
     }),
     ("Q-4", "the end of a child that is ending", Bounded, |c| {
-        c.request("a", start_once("job", ChildSpec::new("cart", "")));
+        c.request("a", start_named("job", ChildSpec::new("cart", "")));
         let end = Command::Terminate { scope: scope(), child: child("job") };
         for request_id in ["a", "b"].map(|node| c.submit(node, end.clone())) {
             assert!(matches!(c.reply(request_id), Reply::Terminate(Ok(_))));
@@ -70,9 +69,9 @@ const CHILDREN: &[Row] = &[
     }),
     ("Q-5", "the highest restart budget and epoch", Bounded, |c| {
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
-        let (epoch, value, includes) = (u64::MAX, bytes(0), vec![]);
-        let (running, name, failure) = (false, None, None);
-        let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
+        let (epoch, includes) = (u64::MAX, vec![]);
+        let (running, creator, failure) = (false, MemberKey(0), None);
+        let claim = ClaimEntry { rank_inputs, epoch, running, creator, failure, includes };
         let key = Key::Claim(scope(), child("job"));
         c.write(&key, claim.encode());
         let budget = Some(Budget { failures: u16::MAX, within: Duration::MAX, nodes: u16::MAX });

@@ -9,7 +9,7 @@ use crate::placement::Ring;
 use crate::quorum::Mode;
 use crate::spec::Weight;
 use crate::types::{Address, NodeId};
-use crate::wire::entry::{ClaimEntry, GivenUpEntry, HandoverEntry, MemberEntry};
+use crate::wire::entry::{GivenUpEntry, HandoverEntry, MemberEntry};
 
 /// Writes all `entries` to the attacker's journal, and sends them in as few deltas as possible.
 fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {
@@ -19,14 +19,9 @@ fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {
     c.push();
 }
 
-/// Returns a claim on a child. The child has the name in the argument `text`, and loses the
-/// conflict over that name to a process on node `a`.
+/// Returns a claim on the name `text` that loses against a process on node `a`.
 fn losing_claim(number: u64, text: &str) -> (Key, Blob) {
-    let rank_inputs = name_entry(number, u64::MAX >> 1, bytes(0)).rank_inputs;
-    let (name, value, includes) = (Some((scope(), name(text))), bytes(0), vec![]);
-    let (epoch, running, failure) = (1, true, None);
-    let claim = ClaimEntry { rank_inputs, epoch, running, name, value, failure, includes };
-    (Key::Claim(scope(), child(&format!("{number}"))), claim.encode())
+    (Key::Name(scope(), name(text)), name_entry(number, u64::MAX >> 1, bytes(0)).encode())
 }
 
 /// Returns a journal entry in which the fake member `writer` sets `key` to `value`.
@@ -37,7 +32,14 @@ fn shared(key: SharedKey, writer: u64, value: Blob) -> (Key, Blob) {
 
 fn handover(includes: u64) -> HandoverEntry {
     let includes = (0..includes).map(|number| (MemberKey(1), number)).collect();
-    HandoverEntry { stamp: Stamp::default(), ballot: None, bytes: 1, version: None, includes }
+    HandoverEntry {
+        life: Life::default(),
+        stamp: Stamp::default(),
+        ballot: None,
+        bytes: 1,
+        version: None,
+        includes,
+    }
 }
 
 fn invented(count: usize) -> impl Iterator<Item = NodeId> {
@@ -49,12 +51,20 @@ fn assert_refused(c: &Cluster, part: &str) {
 }
 
 const CROWDS: &[Row] = &[
-    ("R-5", "5,000 claims on a name of the victim", Bounded, |c| {
-        write_all(c, (0..5_000).map(|number| losing_claim(number, "cart")));
-        let notices = c.received(|message| matches!(message, Message::ConflictNotice(_)));
-        assert!((CLAIMANTS_MAX - 1..3 * CLAIMANTS_MAX).contains(&notices), "{notices}");
-        assert_refused(c, "too many claims");
-        assert_eq!(c.holder("cart"), Some(c.cart.clone()));
+    ("R-5", "5,000 lives of one child", Bounded, |c| {
+        let entry = SpecEntry { spec: ChildSpec::new("cart", ""), parent_life: None }.encode();
+        let life = |creator| Life::new(MemberKey(creator), Stamp::default());
+        write_all(
+            c,
+            (0..5_000).map(|of| (Key::Spec(scope(), child("job"), life(of)), entry.clone())),
+        );
+        c.run_for(SECOND);
+        assert_refused(c, "too many lives");
+        assert_eq!((c.node("a").lives(scope(), child("job")).len(), c.seen.starts), (LIVES_MAX, 1));
+        for of in 1..5_000 {
+            c.journal.delete(&Key::Spec(scope(), child("job"), life(of)).encode(), 0);
+        }
+        c.push();
     }),
     ("R-5", "a rival for each of 1,000 names of one process", Bounded, |c| {
         (0..1_000).for_each(|id| c.forward_name(id, bytes(0)));
@@ -71,7 +81,9 @@ const CROWDS: &[Row] = &[
     ("R-5", "5,000 nodes that have given up on one child", Bounded, |c| {
         let key = |node| SharedKey::GivenUp(scope(), child("job"), node);
         let incarnation = c.node("b").member_id().unwrap().incarnation();
-        let entry = GivenUpEntry { incarnation, failures: 1, reason: String::new() }.encode();
+        c.write_spec("job", ChildSpec::new("unknown", ""));
+        let life = Life::default();
+        let entry = GivenUpEntry { life, incarnation, failures: 1, reason: String::new() }.encode();
         write_all(c, invented(5_000).map(|node| shared(key(node), 1, entry.clone())));
         write_all(c, [shared(key(id("b")), 1, entry.clone())]);
         assert_eq!(c.node("a").given_up_by(scope(), child("job")).count(), 1);
@@ -126,10 +138,11 @@ const CHURN: &[Row] = &[
         let ring: Ring = ["a", "b"].map(|node| (id(node), Weight::DEFAULT)).into_iter().collect();
         let placement_key = (1..).map(bytes).find(|key| ring.owner(key) == Some(&id("b")));
         let spec = ChildSpec { placement_key, ..ChildSpec::new("cart", "") };
+        // Node `b` waits for the lease of this child, and so claims no other.
+        c.write_spec("first", spec.clone());
         assert_no_leak(c, |c, number| {
-            let (stamp, spec) = (Stamp::default(), spec.clone().into());
-            let key = Key::Spec(scope(), child(&format!("{number}")));
-            write_and_delete(c, &key, SpecEntry { stamp, spec, is_repeatable: true }.encode());
+            let key = Key::Spec(scope(), child(&format!("{number}")), Life::default());
+            write_and_delete(c, &key, SpecEntry { spec: spec.clone(), parent_life: None }.encode());
         });
     }),
     ("R-5", "ever new incarnations, while the table of journals is full", Bounded, |c| {
@@ -160,7 +173,7 @@ fn long_lists_in_entries_are_truncated() {
     let entry = MemberEntry::decode(&Cluster::member_entry("x", Presence::Active)).unwrap();
     let with = |kinds: usize, strategies: usize| MemberEntry {
         kinds: vec![String::new(); kinds],
-        replaced_kinds: vec![Default::default(); kinds],
+        versions: vec![Default::default(); kinds],
         strategies: vec![String::new(); strategies],
         ..entry.clone()
     };

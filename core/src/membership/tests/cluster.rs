@@ -279,7 +279,7 @@ impl TestCluster {
         let entry = MemberEntry {
             address,
             kinds,
-            replaced_kinds: Vec::new(),
+            versions: Vec::new(),
             presence,
             role,
             labels,

@@ -111,7 +111,7 @@ fn shared_address_takes_no_member_down() {
         let entry = crate::wire::entry::MemberEntry {
             address: address(3),
             kinds: Vec::new(),
-            replaced_kinds: Vec::new(),
+            versions: Vec::new(),
             presence: crate::wire::entry::Presence::Active,
             role: crate::types::Role::Worker,
             labels: crate::types::Labels::new(),

@@ -255,8 +255,8 @@ fn future_entries() -> [Vec<(Blob, Blob)>; 2] {
     let shared = [
         Blob::from([128, 1]),
         Blob::from([254]),
-        Key::Spec(scope, child).encode(),
-        Key::Ended(scope, child).encode(),
+        Key::Spec(scope, child, Default::default()).encode(),
+        Key::Ended(scope, child, Default::default()).encode(),
         Key::SharedEntry(SharedKey::Meta(scope, name), dot).encode(),
     ];
     let entry = |key: &Blob| (key.clone(), Blob::from([2, 7, 7]));

@@ -12,6 +12,7 @@ use crate::types::WallTime;
 use crate::wire::{PROTOCOL_MAX, PROTOCOL_MIN};
 
 const STAMP: Stamp = Stamp::from_u64(300);
+const LIFE: Life = Life::new(MemberKey(9), STAMP);
 const CHILD: ChildId = ChildId::from_bytes([7; 16]);
 
 fn scope() -> Scope {
@@ -39,7 +40,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
     let member = MemberEntry {
         address: Address::new("h:1").unwrap(),
         kinds: vec!["cart/2".into()],
-        replaced_kinds: vec![("cart".into(), "cart/2".into())],
+        versions: vec![("cart".into(), 2)],
         presence: Presence::Leaving,
         role: Role::Client,
         labels,
@@ -60,13 +61,13 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         rank_inputs: rank_inputs.clone(),
         epoch: 5,
         running: true,
-        name: Some((scope(), name())),
-        value: value.clone(),
+        creator: LIFE.creator(),
         failure: Some("x".into()),
         includes: includes.clone(),
     };
     let version = Some(CopyVersion { ballot: None, epoch: 2, writer: MemberKey(9), sequence: 3 });
-    let handover = HandoverEntry { stamp: STAMP, ballot: Some(1), bytes: 6, version, includes };
+    let handover =
+        HandoverEntry { life: LIFE, stamp: STAMP, ballot: Some(1), bytes: 6, version, includes };
     vec![
         sample(Key::Member, member),
         sample(Key::Group(scope(), name(), 4), value.clone()),
@@ -79,11 +80,10 @@ fn owned_entries() -> Vec<(Key, Blob)> {
 }
 
 fn shared_entries() -> Vec<(Key, Blob)> {
-    let spec = Arc::new(ChildSpec {
+    let spec = ChildSpec {
         restart: Restart::Transient,
         grace: Duration::from_millis(1_001),
-        name: Some((scope(), name())),
-        value: Blob::from("v"),
+        name: Some(name()),
         placement_key: Some(Blob::from("k")),
         needs: vec![Requirement::Node(node())],
         placement: Placement::bounded(125),
@@ -94,19 +94,23 @@ fn shared_entries() -> Vec<(Key, Blob)> {
         precedence: Precedence::new("p").unwrap(),
         copies: Some(Copies::BEFORE_EACH_REPLY),
         ..ChildSpec::new("cart", "40")
-    });
-    let (outcome, is_repeatable) = (Outcome::ParentEnded { parent: CHILD }, true);
+    };
+    let outcome = Outcome::ParentEnded { parent: CHILD };
     let write = |key, value| {
         let write = Write { value: Some(value), seen: vec![(MemberKey(8), STAMP)] };
         sample(Key::SharedEntry(key, Dot { stamp: STAMP, writer: MemberKey(9) }), write)
     };
     let eviction =
         EvictionEntry { incarnation: Incarnation { counter: 2, nonce: 3 }, at_once: true };
-    let given_up =
-        GivenUpEntry { incarnation: eviction.incarnation, failures: 2, reason: "x".into() };
+    let given_up = GivenUpEntry {
+        life: LIFE,
+        incarnation: eviction.incarnation,
+        failures: 2,
+        reason: "x".into(),
+    };
     vec![
-        sample(Key::Spec(scope(), CHILD), SpecEntry { stamp: STAMP, spec, is_repeatable }),
-        sample(Key::Ended(scope(), CHILD), EndedEntry { stamp: STAMP, outcome, is_repeatable }),
+        sample(Key::Spec(scope(), CHILD, LIFE), SpecEntry { spec, parent_life: Some(LIFE) }),
+        sample(Key::Ended(scope(), CHILD, LIFE), EndedEntry { stamp: STAMP, outcome }),
         write(SharedKey::Meta(scope(), name()), Blob::from("xyz")),
         write(SharedKey::Members, BTreeSet::from([node()]).encode()),
         write(SharedKey::Evicted(node()), eviction.encode()),
@@ -165,18 +169,6 @@ fn encoded_keys_are_decoded() {
 fn unknown_deletion_reason_counts_as_ended() {
     assert_eq!(DeletionReason::of(9), DeletionReason::NodeLost);
     assert_eq!(DeletionReason::of(10), DeletionReason::Ended);
-}
-
-#[test]
-fn spec_entry_contains_the_encoded_specification() {
-    let (stamp, spec) = (Stamp::from_u64(300), codec::encode(&ChildSpec::new("cart", "40")));
-    for is_repeatable in [false, true] {
-        let bytes = SpecEntry::encode_parts(stamp, &spec, is_repeatable);
-        let entry = SpecEntry::decode(&bytes).unwrap();
-        assert_eq!((entry.stamp, entry.is_repeatable), (stamp, is_repeatable));
-        assert_eq!(codec::encode(&entry.spec), spec);
-        assert_eq!(entry.encode(), bytes);
-    }
 }
 
 #[test]

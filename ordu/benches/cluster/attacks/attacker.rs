@@ -4,7 +4,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{Address, Blob, NodeId, Secret, Transport};
+use ordu::config::Transport;
+use ordu::{Address, Blob, NodeId, Secret};
 use ordu_core::crdt::{Delta, DeltaLimits, Journal, Write};
 use ordu_core::placement::Requirement;
 use ordu_core::transport::TransportEvent;
@@ -141,17 +142,18 @@ impl Attacker {
         const CLAIM: u8 = 2;
         const SPEC: u8 = 3;
         let scope = Scope::named("default");
-        let child = ChildId::of_key(scope, b"epoch");
+        let child = ChildId::from_bytes([7; 16]);
         let key = |class| Blob::from([&[class][..], &scope.to_bytes(), &child.to_bytes()].concat());
         if self.round == 1 {
             // The core does not export the types of entries, so tuples stand for them.
             let (stamp, empty) = (Stamp::default(), Blob::default());
             let rank = (1_u64, stamp, None::<Origin>, 0_u32, None::<u64>, 0_u64, &empty);
-            let claim = (FORMAT, rank, u64::MAX, false, None::<()>, &empty, None::<()>, &empty);
+            let claim = (FORMAT, rank, u64::MAX, false, 0_u64, None::<()>, &empty);
             self.journal.put(key(CLAIM), encode(&claim).into());
             let needs = vec![Requirement::Node(victim.node().clone())];
             let spec = ChildSpec { needs, ..ChildSpec::new("sum", empty) };
-            self.journal.put(key(SPEC), encode(&(FORMAT, stamp, spec, true)).into());
+            let with_life = [key(SPEC).as_ref(), &[0; 16]].concat();
+            self.journal.put(with_life.into(), encode(&(FORMAT, spec, None::<()>)).into());
         } else if self.round == 10 {
             self.journal.delete(&key(CLAIM), 0);
         }

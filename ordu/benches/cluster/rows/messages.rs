@@ -2,6 +2,7 @@
 
 use crate::comparison::Work;
 use crate::process::Cluster;
+use crate::protocol::Request;
 use crate::rows::{ReportRow, Row, compare};
 
 /// Measures messages from the first of two nodes.
@@ -16,6 +17,8 @@ pub(super) fn on_two_nodes(report: ReportRow<'_>) {
         let (value, _) = compare(&mut cluster, work, to);
         report(Row { work: work.title(), value, unit, target, peers: "" });
     }
+    let value = cluster.nodes[0].call(&Request::CallByName).nanos() / 1e3;
+    report(Row { work: "local call by name", value, unit: "µs", target: "none", peers: "" });
     let work = Work::RemoteSends;
     let (value, lost) = compare(&mut cluster, work, "n2");
     let target = "≥ 1,000,000";

@@ -26,7 +26,7 @@ use std::time::Duration;
 use lexopt::prelude::*;
 use tokio::time::{sleep, timeout};
 
-use crate::cart::{Cart, Cart2, Item};
+use crate::cart::{Cart, Cart2};
 use crate::customers::Customers;
 use crate::fleet::Fleet;
 
@@ -125,8 +125,8 @@ async fn main() -> ExitCode {
     let result = async {
         let options = Options::parse()?;
         match options.serves {
-            Some((number, 1)) => server::serve::<Cart, u64>(&options, number).await,
-            Some((number, _)) => server::serve::<Cart2, Item>(&options, number).await,
+            Some((number, 1)) => server::serve::<Cart>(&options, number).await,
+            Some((number, _)) => server::serve::<Cart2>(&options, number).await,
             None => {
                 std::fs::create_dir_all(&options.directory)?;
                 let result = tokio::select! {
@@ -166,7 +166,7 @@ async fn operate(options: &Options) -> Result<(), Failure> {
         let numbers = Vec::from_iter(all.into_iter().cycle().take(restarts));
         return restart_unannounced(&mut fleet, &customers, &numbers).await;
     }
-    let acts = [Act::Restart, Act::Upgrade, Act::Kill, Act::KillAll];
+    let acts = [Act::Restart, Act::Upgrade, Act::Rollback, Act::Kill, Act::KillAll];
     for act in acts.into_iter().filter(|act| options.has_store || *act != Act::KillAll) {
         let load = customers.start();
         act.play(&mut fleet, &all).await?;
@@ -201,9 +201,11 @@ enum Act {
     Restart,
     /// The same, but each process starts with the second version of the code.
     Upgrade,
+    /// The same, but each process returns to the first version.
+    Rollback,
     /// Like `Restart`, but each process receives requests until it has ended.
     Surprise,
-    /// Each process is killed and starts again, one after the other.
+    /// Each process is killed and starts again with the second version, one after the other.
     Kill,
     /// All processes are killed at once, and start again.
     KillAll,
@@ -217,12 +219,12 @@ impl Act {
                 fleet.close(numbers[0]).await;
             }
             match self {
-                Self::Restart | Self::Upgrade | Self::Surprise => {
+                Self::Restart | Self::Upgrade | Self::Rollback | Self::Surprise => {
                     fleet.terminate(numbers[0]).await?
                 }
                 Self::Kill | Self::KillAll => fleet.kill(numbers).await?,
             }
-            let is_old = matches!(self, Self::Restart | Self::Surprise);
+            let is_old = matches!(self, Self::Restart | Self::Rollback | Self::Surprise);
             fleet.start(numbers, if is_old { 1 } else { 2 }).await?;
         }
         sleep(Duration::from_secs(1)).await;
@@ -230,7 +232,7 @@ impl Act {
     }
 
     fn is_planned(self) -> bool {
-        matches!(self, Self::Restart | Self::Upgrade)
+        matches!(self, Self::Restart | Self::Upgrade | Self::Rollback)
     }
 }
 

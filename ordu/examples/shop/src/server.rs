@@ -7,27 +7,28 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
-use ordu::{CallError, ChildSpec, Event, MemberStatus, Node, Process};
+use ordu::inspect::MemberStatus;
+use ordu::{CallError, Event, Node, Process};
 use ordu_console::Console;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::cart::Cart;
 use crate::{Failure, Options};
 
 type Response = Result<String, (StatusCode, String)>;
 
-/// Runs the process `number` with carts of type `P`, which have items of type `I`.
-pub(crate) async fn serve<P, I>(options: &Options, number: u16) -> Result<(), Failure>
-where
-    P: Process<Args = (), Message = Option<I>, Reply = Vec<I>>,
-    I: From<u64> + Into<u64> + Send + Sync + 'static,
-{
+/// Runs the process `number` with carts of type `P`.
+pub(crate) async fn serve<P: Process<Env = ()>>(
+    options: &Options,
+    number: u16,
+) -> Result<(), Failure> {
     let address = |number| (Ipv4Addr::LOCALHOST, options.cluster_port(number));
     let seeds = (0..options.nodes).filter(|other| *other != number).map(address);
     let mut builder = Node::builder(format!("n{number}"))
         .cluster("shop")
-        .kind::<P>()
+        .kind::<P>(())
         .listen(address(number))
         .seeds(seeds.map(|(host, port)| format!("{host}:{port}")));
     if options.has_store {
@@ -42,11 +43,8 @@ where
     let routes = Router::new()
         .nest_service("/ordu", console)
         .route("/", get(status::<P>))
-        .route("/carts/{cart}", get(|node, Path(cart)| call::<P, I>(node, cart, None)))
-        .route(
-            "/carts/{cart}/{article}",
-            post(|node, Path((cart, article))| call::<P, I>(node, cart, Some(article))),
-        );
+        .route("/carts/{cart}", get(show))
+        .route("/carts/{cart}/{article}", post(add));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.http_port(number))).await?;
     let (stop, stopped) = oneshot::channel::<()>();
     let server = axum::serve(listener, routes.with_state(node.clone()));
@@ -59,22 +57,28 @@ where
     Ok(left?)
 }
 
-/// Adds `article` to a cart, if there is one. Returns the articles in the cart, one in each line.
-async fn call<P, I>(State(node): State<Node>, cart: u64, article: Option<u64>) -> Response
-where
-    P: Process<Args = (), Message = Option<I>, Reply = Vec<I>>,
-    I: From<u64> + Into<u64> + Send + Sync + 'static,
-{
-    let (name, item) = (format!("cart/{cart}"), article.map(I::from));
-    let items = match node.registry("default").call::<P>(&name, &item).await {
-        Err(CallError::NotFound) if item.is_some() => {
-            let cart = node.supervisor("default").ensure(&name, ChildSpec::new::<P>(&())).await;
-            cart.map_err(unavailable)?.call(&item).await
+/// Returns the articles in a cart.
+async fn show(State(node): State<Node>, Path(cart): Path<u64>) -> Response {
+    match node.supervisor("default").get::<Cart>(format!("cart/{cart}")).articles().await {
+        Err(CallError::NotFound) => Err((StatusCode::NOT_FOUND, "no such cart\n".into())),
+        articles => Ok(lines(&articles.map_err(failed_call)?)),
+    }
+}
+
+/// Adds an article to a cart, and creates the cart if necessary. Returns the articles in the cart.
+async fn add(State(node): State<Node>, Path((cart, article)): Path<(u64, u64)>) -> Response {
+    let (supervisor, name) = (node.supervisor("default"), format!("cart/{cart}"));
+    let articles = match supervisor.get::<Cart>(&name).add(article).await {
+        Err(CallError::NotFound) => {
+            supervisor.ensure::<Cart>(&name, ()).await.map_err(unavailable)?.add(article).await
         }
-        Err(CallError::NotFound) => return Err((StatusCode::NOT_FOUND, "no such cart\n".into())),
-        items => items,
+        articles => articles,
     };
-    Ok(items.map_err(failed_call)?.into_iter().map(|item| format!("{}\n", item.into())).collect())
+    Ok(lines(&articles.map_err(failed_call)?))
+}
+
+fn lines(articles: &[u64]) -> String {
+    articles.iter().map(|article| format!("{article}\n")).collect()
 }
 
 /// Returns the version of the code, the number of members, and the number of carts on this node.
@@ -85,7 +89,7 @@ async fn status<P: Process>(State(node): State<Node>) -> Response {
     let up = node.members().into_iter().filter(|of| of.status == MemberStatus::Alive).count();
     let processes = node.supervisor("default").children().into_iter().filter_map(|of| of.process);
     let carts = processes.filter(|process| process.node() == node.id()).count();
-    Ok(format!("{up} members, {carts} of {}\n", P::KIND))
+    Ok(format!("{up} members, {carts} carts of version {}\n", P::VERSION))
 }
 
 /// A client may repeat its request after the status 503, but not after 504.

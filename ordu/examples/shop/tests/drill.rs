@@ -20,7 +20,7 @@ fn run_shop(offset: u32, arguments: &str) -> String {
 fn carts_survive_restarts_an_upgrade_and_kills() {
     let out = run_shop(0, "--carts 30 --rate 20");
     let acts: Vec<&str> = out.lines().skip(2).filter_map(|line| line.split(' ').next()).collect();
-    assert_eq!(acts, ["Restart", "Upgrade", "Kill", "KillAll"], "{out}");
+    assert_eq!(acts, ["Restart", "Upgrade", "Rollback", "Kill", "KillAll"], "{out}");
 }
 
 #[test]

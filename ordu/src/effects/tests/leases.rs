@@ -69,18 +69,29 @@ async fn renewal_extends_all_leases_except_listed_ones() {
     assert!(harness.test_node.node.shared.processes.get(4).is_some());
 }
 
+/// A process that counts the requests to stop, and then hangs.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Eager;
+
+#[ordu::process(kind = "eager", env = Arc<AtomicUsize>)]
+impl Eager {
+    fn new(_how: StartBehavior) -> Self {
+        Self
+    }
+
+    #[ordu(stop)]
+    async fn count(&mut self, _reason: StopReason, cx: &mut Context<Self>) {
+        cx.env().fetch_add(1, Ordering::SeqCst);
+        pending::<()>().await;
+    }
+}
+
 /// After its lease has expired, a process gets no grace period, whether the state machine or the
 /// lease guard ends it.
 #[tokio::test(start_paused = true)]
 async fn process_with_expired_lease_is_dropped_at_once() {
-    static STOP_REQUESTS: AtomicUsize = AtomicUsize::new(0);
-    let code = function_code(async |mut context: Context| {
-        context.set_state(&1_u64);
-        while let Incoming::Stop(_) = context.next().await {
-            STOP_REQUESTS.fetch_add(1, Ordering::SeqCst);
-        }
-    });
-    let mut harness = Harness::with("eager", code, 2);
+    let stops = Arc::new(AtomicUsize::new(0));
+    let mut harness = Harness::of::<Eager>(Arc::clone(&stops), 2);
     harness.start_under(1, "eager", &StartBehavior::Succeeds, Some(1));
     assert_eq!(harness.next_event().await, (1, ProcessEvent::Started));
     let begin = harness.now();
@@ -100,7 +111,7 @@ async fn process_with_expired_lease_is_dropped_at_once() {
     harness.handle_output(Output::Stop { number: 2, reason, grace });
     assert_eq!(harness.next_event().await, (2, exited("its lease ended")));
     assert!(harness.now().since(begin) < LEASE + Duration::from_millis(100));
-    assert_eq!(STOP_REQUESTS.load(Ordering::SeqCst), 1, "only the second process was told to stop");
+    assert_eq!(stops.load(Ordering::SeqCst), 1, "only the second process was told to stop");
     harness.assert_silent().await;
 }
 
@@ -126,26 +137,13 @@ async fn lease_expiry_during_start_is_an_exit() {
 /// expired.
 #[tokio::test(start_paused = true)]
 async fn no_message_is_received_after_lease_expiry() {
-    static INSTANCE: Mutex<Option<Arc<Instance>>> = Mutex::new(None);
-    static HANDLED: AtomicUsize = AtomicUsize::new(0);
-    let code = function_code(async |mut context: Context| {
-        while let Incoming::Message(letter) = context.next().await {
-            HANDLED.fetch_add(1, Ordering::SeqCst);
-            letter.reply(&0_u64).await;
-            let instance = INSTANCE.lock().unwrap();
-            instance.as_ref().unwrap().stop(StopReason::LeaseExpired, Time::ZERO);
-        }
-    });
-    let mut harness = Harness::with("busy", code, 2);
-    harness.start_under(1, "busy", &StartBehavior::Succeeds, Some(1));
-    assert_eq!(harness.next_event().await, (1, ProcessEvent::Started));
-    *INSTANCE.lock().unwrap() = harness.test_node.node.shared.processes.get(1);
-    harness.call(1, Do::Hang);
-    harness.call(2, Do::Hang);
+    let mut harness = Harness::new();
+    harness.started_under(1, Some(1)).await;
+    harness.call(1, Do::LoseLease);
+    harness.call(2, Do::Add(1));
     assert_eq!(harness.answer().await, (1, Ok(0)));
     assert_eq!(harness.answer().await, (2, Err(CallFailure::NoProcess)));
     assert_eq!(harness.next_event().await, (1, exited("its lease ended")));
-    assert_eq!(HANDLED.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,7 +152,7 @@ async fn process_receives_its_fencing_token() {
     let code = function_code(async |context: Context| {
         TOKENS.lock().unwrap().push(context.fencing_token());
     });
-    let mut harness = Harness::with("fenced", code, 1);
+    let mut harness = Harness::of_function("fenced", code);
     for (number, token) in [(1, Some(77)), (2, None)] {
         harness.start_under(number, "fenced", &StartBehavior::Succeeds, token);
         assert_eq!(harness.next_event().await, (number, ProcessEvent::Started));

@@ -1,13 +1,11 @@
 //! Tests of messages that a process rejects or cannot answer.
 
-use ordu_core::limits::PAYLOAD_BYTES_MAX;
-
 use super::*;
 
 impl Harness {
     /// Sends a message to process 1, without waiting for a reply.
-    fn send(&self, typed_message: &impl serde::Serialize) -> Result<(), CallFailure> {
-        let sent = self.deliver(1, Delivery::new(Message::Own(encode(typed_message)), None));
+    fn send(&self, message: Message) -> Result<(), CallFailure> {
+        let sent = self.deliver(1, Delivery::new(message, None));
         sent.map(drop).map_err(|rejected| rejected.0)
     }
 }
@@ -19,14 +17,14 @@ async fn send_to_full_inbox_is_refused() {
     harness.call(1, Do::Hang);
     harness.advance(Duration::from_secs(1)).await;
 
-    let sent: Vec<_> = (0..4).map(|_| harness.send(&("puppet", Do::Add(1)))).collect();
+    let sent: Vec<_> = (0..4).map(|_| harness.send(to_puppet(&Do::Add(1)))).collect();
     let full = Err(CallFailure::Overloaded);
     assert_eq!(sent, [Ok(()), Ok(()), full.clone(), full]);
 
     // A sender on another node gets no error, so the dropped message is counted.
     let node = &harness.test_node.node;
     assert_eq!(node.dropped_messages(), 0);
-    let message = Message::Own(encode(&("puppet", Do::Add(1))));
+    let message = to_puppet(&Do::Add(1));
     node.receive(1, Delivery::new(message, None));
     assert_eq!(node.dropped_messages(), 1);
 }
@@ -36,8 +34,8 @@ async fn unread_message_is_counted_however_the_process_ends() {
     for last in [Do::Stop, Do::Fail, Do::Panic, Do::Hang] {
         let mut harness = Harness::new();
         harness.started().await;
-        assert_eq!(harness.send(&("puppet", &last)), Ok(()));
-        assert_eq!(harness.send(&("puppet", Do::Add(1))), Ok(()));
+        assert_eq!(harness.send(to_puppet(&last)), Ok(()));
+        assert_eq!(harness.send(to_puppet(&Do::Add(1))), Ok(()));
         if matches!(last, Do::Hang) {
             harness.advance(Duration::from_secs(1)).await;
             harness.stop();
@@ -51,12 +49,12 @@ async fn unread_message_is_counted_however_the_process_ends() {
 async fn message_for_another_kind_is_refused() {
     let mut harness = Harness::new();
     harness.started().await;
+    let to_dragon = || message("dragon", Do::NAME, &Do::Add(1));
     let (kind, expected) = ("puppet".to_owned(), "dragon".to_owned());
     let failure = CallFailure::OtherKind { kind, expected };
-    assert_eq!(harness.send(&("dragon", Do::Add(1))), Err(failure.clone()));
+    assert_eq!(harness.send(to_dragon()), Err(failure.clone()));
 
-    harness.kind = "dragon".to_owned();
-    harness.call(1, Do::Add(1));
+    harness.call_with(1, to_dragon());
     assert_eq!(harness.answer().await, (1, Err(failure)));
 }
 
@@ -64,28 +62,25 @@ async fn message_for_another_kind_is_refused() {
 async fn undecodable_message_is_answered_or_counted() {
     let mut harness = Harness::new();
     harness.started().await;
-    harness.call_with(1, &99_u8);
-    assert_eq!(harness.answer().await, (1, Err(CallFailure::Malformed)));
+    harness.call_with(1, to_puppet(&99_u8));
+    assert!(matches!(harness.answer().await, (1, Err(CallFailure::Malformed { .. }))));
 
-    assert_eq!(harness.send(&("puppet", 99_u8)), Ok(()));
+    assert_eq!(harness.send(to_puppet(&99_u8)), Ok(()));
     harness.call(2, Do::Add(5));
     assert_eq!(harness.answer().await, (2, Ok(5)));
     assert_eq!(harness.test_node.node.dropped_messages(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn oversized_reply_is_reported_with_its_size() {
-    let code = function_code(async |mut context: Context| {
-        while let Incoming::Message(letter) = context.next().await {
-            letter.reply(&vec![7_u8; PAYLOAD_BYTES_MAX]).await;
-        }
-    });
-    let mut harness = Harness::with("parrot", code, 1);
-    harness.start_kind("parrot", Vec::new(), None);
-    assert_eq!(harness.process().await, ProcessEvent::Started);
-    harness.call_with(1, &());
-    let (call, Err(CallFailure::ReplyTooLarge { bytes })) = harness.answer().await else {
-        panic!("expected an error for the large reply")
-    };
-    assert_eq!((call, bytes), (1, PAYLOAD_BYTES_MAX + 5), "the size includes the length prefix");
+async fn postponed_reply_fails_when_the_process_ends() {
+    let mut harness = Harness::new();
+    harness.started().await;
+    harness.call(1, Do::Postpone);
+    harness.call(2, Do::Add(1));
+    assert_eq!(harness.answer().await, (2, Ok(1)));
+
+    assert_eq!(harness.send(to_puppet(&Do::Fail)), Ok(()));
+    assert_eq!(harness.process().await, exited("bored"));
+    assert_eq!(harness.answer().await, (1, Err(CallFailure::Ended)));
+    harness.assert_silent().await;
 }

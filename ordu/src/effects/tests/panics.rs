@@ -40,36 +40,22 @@ impl Drop for PanickingPayload {
 }
 
 /// A process that panics if its lock is poisoned, even in its destructor.
+#[derive(Default)]
 struct Ledger(Mutex<u64>);
 
-#[derive(serde::Serialize, serde::Deserialize)]
-enum Entry {
-    Divide(u64),
-    Throw,
-}
-
-impl Process for Ledger {
-    const KIND: &'static str = "ledger";
-    type Args = ();
-    type Message = Entry;
-    type Reply = u64;
-
-    async fn start((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self(Mutex::new(10)))
+#[ordu::process(kind = "ledger", stateless)]
+impl Ledger {
+    fn divide(&self, divisor: u64) {
+        let mut total = self.0.lock().unwrap();
+        *total /= divisor;
     }
 
-    async fn handle(&mut self, entry: Entry, _: &mut Context<Self>) -> u64 {
-        match entry {
-            Entry::Divide(divisor) => {
-                let mut total = self.0.lock().unwrap();
-                *total /= divisor;
-                *total
-            }
-            Entry::Throw => std::panic::panic_any(PanickingPayload),
-        }
+    fn throw(&self) {
+        std::panic::panic_any(PanickingPayload);
     }
 
-    async fn stop(&mut self, _: StopReason, _: &mut Context<Self>) {
+    #[ordu(stop)]
+    fn balance(&mut self, _reason: StopReason) {
         let _total = self.0.lock().unwrap();
         panic!("the books do not balance");
     }
@@ -83,22 +69,17 @@ impl Drop for Ledger {
 
 impl Harness {
     async fn ledger() -> Self {
-        let code = process_code::<Ledger>();
-        let mut harness = Self::with(Ledger::KIND, code, 2);
+        let mut harness = Self::of::<Ledger>((), 2);
         harness.start_kind("ledger", encode(&()), None);
         assert_eq!(harness.process().await, ProcessEvent::Started);
         harness
-    }
-
-    fn enter(&mut self, entry: &Entry) {
-        self.call_with(1, entry);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn second_panic_in_destructor_does_not_abort() {
     let mut harness = Harness::ledger().await;
-    harness.enter(&Entry::Divide(0));
+    harness.call_with(1, message(Ledger::KIND, "divide", &BTreeMap::from([("divisor", 0)])));
     assert_eq!(harness.process().await, exited("it panicked: attempt to divide by zero"));
 
     let mut harness = Harness::ledger().await;
@@ -112,6 +93,6 @@ async fn second_panic_in_destructor_does_not_abort() {
 #[tokio::test(start_paused = true)]
 async fn panic_with_panicking_payload_is_reported() {
     let mut harness = Harness::ledger().await;
-    harness.enter(&Entry::Throw);
+    harness.call_with(1, without_arguments::<Ledger>("throw"));
     assert_eq!(harness.process().await, exited("it panicked: its payload is not text"));
 }

@@ -3,35 +3,30 @@
 use ordu_core::ChildId;
 
 use super::*;
-use crate::context::Clock;
 
 /// The start and the end of the cleanup of each [`Member`] process, in order.
-static STOPS: Mutex<Vec<(u8, &str)>> = Mutex::new(Vec::new());
+type Stops = Arc<Mutex<Vec<(u8, &'static str)>>>;
 
 /// A process that takes 100 ms to stop, and hangs when it receives a message.
 struct Member {
     id: u8,
-    clock: Clock,
 }
 
-impl Process for Member {
-    const KIND: &'static str = "member";
-    type Args = u8;
-    type Message = ();
-    type Reply = ();
-
-    async fn start(id: u8, context: &mut Context<Self>) -> Result<Self, StartError> {
-        Ok(Self { id, clock: context.clock() })
+#[ordu::process(kind = "member", env = Stops, stateless)]
+impl Member {
+    fn new(id: u8) -> Self {
+        Self { id }
     }
 
-    async fn handle(&mut self, (): (), _: &mut Context<Self>) {
-        pending().await
+    async fn hang(&self) {
+        pending::<()>().await;
     }
 
-    async fn stop(&mut self, _: StopReason, _: &mut Context<Self>) {
-        STOPS.lock().unwrap().push((self.id, "stops"));
-        self.clock.sleep(Duration::from_millis(100)).await;
-        STOPS.lock().unwrap().push((self.id, "has stopped"));
+    #[ordu(stop)]
+    async fn clean_up(&mut self, _reason: StopReason, cx: &mut Context<Self>) {
+        cx.env().lock().unwrap().push((self.id, "stops"));
+        cx.sleep(Duration::from_millis(100)).await;
+        cx.env().lock().unwrap().push((self.id, "has stopped"));
     }
 }
 
@@ -55,8 +50,8 @@ async fn stopping_node_gives_processes_a_grace_period() {
 
 #[tokio::test(start_paused = true)]
 async fn nested_children_stop_before_their_parents() {
-    let code = process_code::<Member>();
-    let mut harness = Harness::with(Member::KIND, code, 2);
+    let stops = Stops::default();
+    let mut harness = Harness::of::<Member>(Arc::clone(&stops), 2);
     // Child 1 is the parent of children 2 and 3. Child 3 is the parent of child 4. Child 2 hangs
     // and does not stop.
     for (id, parent) in [(1, None), (2, Some(1)), (3, Some(1)), (4, Some(3))] {
@@ -74,7 +69,7 @@ async fn nested_children_stop_before_their_parents() {
             Mail::Input(Input::Process { event: ProcessEvent::Started, .. })
         ));
     }
-    let payload = Message::Own(encode(&(Member::KIND, ())));
+    let payload = without_arguments::<Member>("hang");
     assert!(harness.deliver(2, Delivery::new(payload, None)).is_ok());
     let runtime = Arc::clone(&harness.test_node.node.shared.runtime);
     let begin = runtime.now() + Duration::from_secs(1);
@@ -83,6 +78,6 @@ async fn nested_children_stop_before_their_parents() {
 
     harness.effects.stop_all(begin + Duration::from_secs(1)).await;
     let in_turn = [4, 3, 1].into_iter().flat_map(|id| [(id, "stops"), (id, "has stopped")]);
-    assert_eq!(*STOPS.lock().unwrap(), in_turn.collect::<Vec<_>>());
+    assert_eq!(*stops.lock().unwrap(), in_turn.collect::<Vec<_>>());
     assert!(runtime.now().since(begin) < Duration::from_secs(1));
 }

@@ -13,15 +13,14 @@ impl Harness {
     }
 
     fn send_one_way(&self, message: &Do) {
-        let payload = Message::Own(encode(&("puppet", message)));
-        let delivery = Delivery::new(payload, None);
+        let delivery = Delivery::new(to_puppet(message), None);
         assert!(self.test_node.node.shared.processes.deliver(1, delivery).is_ok());
     }
 }
 
 /// Starts a puppet from `state`, and returns the reply to its first call.
 async fn total_of_successor(state: Option<Blob>) -> Result<u64, CallFailure> {
-    let mut harness = Harness::with("parrot", process_code::<Puppet>(), 10);
+    let mut harness = Harness::of::<Puppet>((), 10);
     harness.start_puppet(state);
     assert_eq!(harness.process().await, ProcessEvent::Started);
     harness.call(1, Do::Add(0));
@@ -71,44 +70,51 @@ async fn messages_of_a_lost_state_are_counted() {
     assert_eq!(harness.test_node.node.dropped_messages(), 2);
 }
 
-/// The method `stop` of a [`Puppet`] panics if its total is 13.
+/// The method `stop` of a [`Puppet`] panics if its total is 13, and hangs if it is 99.
 #[tokio::test(start_paused = true)]
-async fn state_survives_a_panic_in_stop() {
-    let mut harness = Harness::new();
-    harness.start_puppet(state(13));
-    assert_eq!(harness.process().await, ProcessEvent::Started);
-    harness.stop_for_move();
-    assert_eq!(
-        harness.process().await,
-        ProcessEvent::Stopped { state: state(13), is_state_lost: false }
-    );
+async fn state_survives_a_stop_that_panics_or_hangs() {
+    for total in [13, 99] {
+        let mut harness = Harness::new();
+        harness.start_puppet(state(total));
+        assert_eq!(harness.process().await, ProcessEvent::Started);
+        harness.stop_for_move();
+        let stopped = ProcessEvent::Stopped { state: state(total), is_state_lost: false };
+        assert_eq!(harness.process().await, stopped);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn state_of_another_type_fails_the_start() {
-    let mut harness = Harness::new();
-    harness.start_puppet(Some(Blob::from(encode(&"seven"))));
-    let reason = "the state of the child is of another type than expected".into();
-    assert_eq!(harness.process().await, ProcessEvent::StartFailed { reason });
+    let of_dragon = state_of("dragon", &Puppet { total: 7 });
+    for state in [Some(Blob::from("seven")), state_of("puppet", &"seven"), of_dragon] {
+        let mut harness = Harness::new();
+        harness.start_puppet(state);
+        let ProcessEvent::StartFailed { reason } = harness.process().await else {
+            panic!("it started")
+        };
+        assert!(reason.starts_with("cannot decode the state of child"), "{reason}");
+    }
+}
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Text(String);
+
+#[ordu::process(kind = "text")]
+impl Text {
+    #[ordu(stop)]
+    fn keep_only_length(&mut self, _reason: StopReason) {
+        self.0 = self.0.len().to_string();
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn function_takes_a_state_that_exceeds_a_frame() {
-    let code = function_code(async |context: Context| {
-        let numbers: Vec<u64> = context.take_state()?.unwrap_or_default();
-        assert_eq!(context.take_state::<Vec<u64>>(), Ok(None));
-        context.stopped().await;
-        context.set_state(&numbers.len());
-        Ok::<(), crate::WrongType>(())
-    });
-    let mut harness = Harness::with("lister", code, 1);
-    harness.start_kind("lister", Vec::new(), state_of("lister", &vec![u64::MAX; 1 << 17]));
+async fn process_takes_a_state_that_exceeds_a_frame() {
+    let mut harness = Harness::of::<Text>((), 1);
+    harness.start_kind("text", encode(&()), state_of("text", &"x".repeat(2_000_000)));
     assert_eq!(harness.process().await, ProcessEvent::Started);
     harness.stop_for_move();
-    assert_eq!(
-        harness.process().await,
-        ProcessEvent::Stopped { state: state_of("lister", &(1_u64 << 17)), is_state_lost: false }
-    );
+    let state = state_of("text", &"2000000");
+    assert_eq!(harness.process().await, ProcessEvent::Stopped { state, is_state_lost: false });
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,21 +130,25 @@ async fn grace_period_of_a_move_begins_with_the_next_poll() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hanging_function_passes_on_an_untaken_state_and_reports_a_taken_one() {
-    for takes in [false, true] {
-        let code = function_code(move |context: Context| async move {
-            assert!(!takes || context.take_state::<u64>() == Ok(Some(7)));
-            pending::<()>().await;
-        });
-        let (mut harness, state) = (Harness::with("sleeper", code, 1), state_of("sleeper", &7_u64));
-        harness.start_kind("sleeper", Vec::new(), state.clone());
-        assert_eq!(harness.process().await, ProcessEvent::Started);
-        harness.advance(Duration::from_millis(1)).await;
-        harness.stop_for_move();
-        let stopped =
-            ProcessEvent::Stopped { state: state.filter(|_| !takes), is_state_lost: takes };
-        assert_eq!(harness.process().await, stopped);
-    }
+async fn hanging_function_passes_on_the_state_that_it_cannot_take() {
+    let code = function_code(|_: Context| pending::<()>());
+    let (mut harness, state) = (Harness::of_function("sleeper", code), state_of("sleeper", &7_u64));
+    harness.start_kind("sleeper", Vec::new(), state.clone());
+    assert_eq!(harness.process().await, ProcessEvent::Started);
+    harness.advance(Duration::from_millis(1)).await;
+    harness.stop_for_move();
+    assert_eq!(harness.process().await, ProcessEvent::Stopped { state, is_state_lost: false });
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_method_loses_the_received_state() {
+    let mut harness = Harness::new();
+    harness.start_puppet(state(7));
+    assert_eq!(harness.process().await, ProcessEvent::Started);
+    harness.call(1, Do::Hang);
+    harness.advance(Duration::from_millis(1)).await;
+    harness.stop_for_move();
+    assert_eq!(harness.process().await, ProcessEvent::Stopped { state: None, is_state_lost: true });
 }
 
 #[tokio::test(start_paused = true)]

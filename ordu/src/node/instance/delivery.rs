@@ -1,39 +1,31 @@
-//! Messages to processes, and the answers to calls.
+//! Messages in a mailbox, and the answers to calls.
 
 use std::sync::Arc;
 
 use ordu_core::CallFailure;
 use ordu_core::Time;
-use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::messages::RemoteCall;
-use ordu_core::wire::encode_onto;
-use serde::Serialize;
 use tokio::sync::oneshot;
 
 use crate::current::Waiting;
-use crate::kind::Conversion;
 use crate::links::Link;
-use crate::typed_message::{Answer, Message};
+use crate::message::{AnyData, Message, encode_reply};
 
 /// A message in the mailbox of a process.
 #[derive(Debug)]
 pub(crate) struct Delivery {
-    /// The kind of process that the sender expects, followed by the message.
-    pub(crate) payload: Message,
-    /// Where the message begins in `payload`. [`Instance::deliver`](super::Instance::deliver) sets
-    /// this field.
-    pub(crate) offset: usize,
+    pub(crate) message: Message,
+    /// The result of [`Kind::accept`](crate::kind::Kind::accept), which the mailbox sets.
+    pub(crate) method: (usize, usize),
     /// Answers the call; `None` if the sender expects no answer.
     pub(crate) reply: Option<ReplyCell>,
-    /// Dropped when the process has handled the message, which informs the timer that has sent it.
-    pub(crate) handled: Option<oneshot::Sender<()>>,
     /// When the message began to wait. If this is `None`, the mailbox reads the clock.
     pub(crate) since: Option<Time>,
 }
 
 impl Delivery {
-    pub(crate) fn new(payload: Message, reply: Option<ReplyCell>) -> Self {
-        Self { payload, offset: 0, reply, handled: None, since: None }
+    pub(crate) fn new(message: Message, reply: Option<ReplyCell>) -> Self {
+        Self { message, method: (0, 0), reply, since: None }
     }
 
     /// Sets when the message began to wait, which saves a reading of the clock.
@@ -42,9 +34,16 @@ impl Delivery {
     }
 
     /// Returns whether the message must be passed on or counted if its process ends first. A call
-    /// returns to its caller, and the tick of a periodic timer ends with the timer.
+    /// returns to its caller.
     pub(super) fn outlives_process(&self) -> bool {
-        self.reply.is_none() && self.handled.is_none()
+        self.reply.is_none()
+    }
+
+    /// Fails a call that the process has not read. A local caller gets its message back.
+    pub(crate) fn refuse(self, failure: CallFailure) {
+        if let Some(mut cell) = self.reply {
+            cell.send_failure(failure, Some(self.message));
+        }
     }
 }
 
@@ -52,98 +51,60 @@ impl Delivery {
 /// than the result of a successful delivery.
 pub(crate) type Rejected = Box<(CallFailure, Delivery)>;
 
-/// The only way to answer a call. If this value is dropped, the caller receives the failure that
-/// belongs to `progress`.
+/// The reply of a local process, or the failure with the message if that is unread.
+pub(crate) type LocalAnswer = Result<Box<dyn AnyData>, Box<(CallFailure, Option<Message>)>>;
+
+/// The only way to answer a call. If this value is dropped, the call fails.
 #[derive(Debug)]
 pub(crate) struct ReplyCell {
     /// The caller; `None` once the call is answered.
     to: Option<ReplyTo>,
-    pub(crate) progress: Progress,
-    pub(crate) waiting: Waiting,
-    /// Converts the reply, if the caller expects an older kind of process.
-    pub(crate) conversion: Conversion,
-}
-
-/// How far the message of a call has got.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Progress {
-    /// The process has not taken the message out of its mailbox.
-    Unread,
-    /// The process has the message, and decides itself whether it replies.
-    Taken,
-    /// The process handles the message, and replies unless it ends.
-    Handling,
-}
-
-impl Progress {
-    /// Returns the failure of a call that was dropped.
-    fn failure(self) -> CallFailure {
-        match self {
-            Self::Unread => CallFailure::NoProcess,
-            Self::Taken => CallFailure::NoReply,
-            Self::Handling => CallFailure::Ended,
-        }
-    }
+    /// `None` once the method has begun.
+    waiting: Option<Waiting>,
 }
 
 #[derive(Debug)]
 enum ReplyTo {
-    /// A caller on this node.
-    Local(oneshot::Sender<Answer>),
-    /// A caller on a peer.
+    Local(oneshot::Sender<LocalAnswer>),
     Remote { link: Arc<Link>, call: RemoteCall },
 }
 
 impl ReplyCell {
     /// Returns the cell for a call of this node, and the receiver of the answer.
-    pub(crate) fn local(waiting: Waiting) -> (Self, oneshot::Receiver<Answer>) {
+    pub(crate) fn local(waiting: Waiting) -> (Self, oneshot::Receiver<LocalAnswer>) {
         let (answer, answered) = oneshot::channel();
-        (Self::new(ReplyTo::Local(answer), waiting), answered)
+        (Self { to: Some(ReplyTo::Local(answer)), waiting: Some(waiting) }, answered)
     }
 
     /// Returns the cell for a call of a peer.
     pub(crate) fn remote(link: Arc<Link>, call: RemoteCall, waiting: Waiting) -> Self {
-        Self::new(ReplyTo::Remote { link, call }, waiting)
+        Self { to: Some(ReplyTo::Remote { link, call }), waiting: Some(waiting) }
     }
 
-    fn new(to: ReplyTo, waiting: Waiting) -> Self {
-        Self {
-            to: Some(to),
-            progress: Progress::Unread,
-            waiting,
-            conversion: Conversion::default(),
-        }
+    /// Records that the method begins. From now on, a dropped call has an unknown outcome.
+    pub(crate) fn begin(&mut self) -> Option<Waiting> {
+        self.waiting.take()
     }
 
-    /// Answers the call with `reply`, which is encoded into `buffer`.
-    pub(crate) fn reply(mut self, reply: &impl Serialize, mut buffer: Vec<u8>) {
-        encode_onto(reply, &mut buffer);
-        if let Some(convert) = &self.conversion.0 {
-            let Some(converted) = convert(&buffer) else { return self.fail(CallFailure::NoReply) };
-            buffer = converted;
+    pub(crate) fn reply(mut self, reply: Box<dyn AnyData>) {
+        // The cell keeps its caller during the encoding, which can panic.
+        if let Some(ReplyTo::Remote { link, call }) = &self.to {
+            link.reply(*call, encode_reply(&*reply).as_deref().map_err(Clone::clone));
         }
-        let bytes = buffer.len();
-        if PAYLOAD_BYTES_MAX < bytes {
-            tracing::warn!(bytes, max = PAYLOAD_BYTES_MAX, "a reply is too long");
-            return self.fail(CallFailure::ReplyTooLarge { bytes });
+        if let Some(ReplyTo::Local(caller)) = self.to.take() {
+            // The send fails if the caller no longer waits.
+            drop(caller.send(Ok(reply)));
         }
-        self.answer(Ok(Message::Own(buffer)));
-    }
-
-    /// Informs the caller that the message was delivered.
-    pub(crate) fn confirm(mut self) {
-        self.answer(Ok(Message::Own(Vec::new())));
     }
 
     pub(crate) fn fail(mut self, failure: CallFailure) {
-        self.answer(Err(failure));
+        self.send_failure(failure, None);
     }
 
-    fn answer(&mut self, answer: Answer) {
+    fn send_failure(&mut self, failure: CallFailure, unread: Option<Message>) {
         match self.to.take() {
-            // The send fails if the caller no longer waits.
-            Some(ReplyTo::Local(caller)) => drop(caller.send(answer)),
-            Some(ReplyTo::Remote { link, call }) => link.reply(call, &answer),
+            Some(ReplyTo::Local(caller)) => drop(caller.send(Err(Box::new((failure, unread))))),
+            Some(ReplyTo::Remote { link, call }) => link.reply(call, Err(failure)),
             None => (),
         }
     }
@@ -152,7 +113,9 @@ impl ReplyCell {
 impl Drop for ReplyCell {
     fn drop(&mut self) {
         if self.to.is_some() {
-            self.answer(Err(self.progress.failure()));
+            let has_begun = self.waiting.is_none();
+            let failure = if has_begun { CallFailure::Ended } else { CallFailure::NoProcess };
+            self.send_failure(failure, None);
         }
     }
 }

@@ -9,9 +9,10 @@ use std::time::Duration;
 use ordu_core::Time;
 use serde::{Deserialize, Serialize};
 
+use crate::encoding::Data;
 use crate::locks::lock;
 use crate::node::instance::delivery::Delivery;
-use crate::node::instance::{Instance, ProcessPhase, Request};
+use crate::node::instance::{Instance, ProcessPhase};
 use crate::panics::catch;
 
 /// The answer is the result of [`Instance::mailbox`].
@@ -26,14 +27,14 @@ const SHOWN_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of questions that wait for one process.
 const QUESTIONS_MAX: usize = 16;
 
-/// Why an [`Inspection`](crate::Inspection) contains no state.
+/// Why an [`Inspection`](crate::inspect::Inspection) contains no state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum NoState {
     /// [`Process::inspect`](crate::Process::inspect) has returned `None`, or the process is an
     /// `async fn`.
-    #[error("the process does not show its state; implement `Process::inspect`")]
+    #[error("the process does not show its state; add an `#[ordu(inspect)]` hook")]
     Hidden,
     /// The process was starting, stopping, or handling a message for too long.
     #[error("the process is busy; try again")]
@@ -51,12 +52,12 @@ pub enum NoState {
 
 impl Delivery {
     pub(crate) fn is_question(&self) -> bool {
-        self.payload.first() == Some(&255)
+        self.message.bytes().first() == Some(&255)
     }
 
-    fn answer(self, answer: &impl Serialize) {
+    fn answer(self, answer: impl Data) {
         if let Some(cell) = self.reply {
-            cell.reply(answer, Vec::new());
+            cell.reply(Box::new(answer));
         }
     }
 }
@@ -81,14 +82,14 @@ impl Instance {
         if phase == ProcessPhase::Ended {
             return drop(state);
         }
-        if *question.payload == *ASK_MAILBOX {
+        if question.message.bytes() == ASK_MAILBOX {
             drop(state);
-            return question.answer(&self.mailbox(self.runtime().now()));
+            return question.answer(self.mailbox(self.runtime().now()));
         }
         let Some(questions) = &mut state.questions else {
             drop(state);
             let why = if phase == ProcessPhase::Starting { NoState::Busy } else { NoState::Hidden };
-            return question.answer(&Err::<String, _>(why));
+            return question.answer(Err::<String, _>(why));
         };
         let oldest = (questions.len() == QUESTIONS_MAX).then(|| questions.pop_front());
         questions.push_back(question);
@@ -99,8 +100,8 @@ impl Instance {
 }
 
 /// Answers a question for the state with the result of `inspect`.
-pub(crate) fn show_state(question: Request, inspect: impl FnOnce() -> Option<String>) {
-    question.0.answer(&match catch(inspect) {
+pub(crate) fn show_state(question: Delivery, inspect: impl FnOnce() -> Option<String>) {
+    question.answer(match catch(inspect) {
         Ok(Some(text)) if text.len() <= SHOWN_BYTES_MAX => Ok(text),
         Ok(Some(text)) => Err(NoState::TooLarge { bytes: text.len() }),
         Ok(None) => Err(NoState::Hidden),

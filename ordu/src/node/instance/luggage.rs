@@ -3,18 +3,16 @@
 //! The state machine carries both as one state. Calls do not travel, because their callers repeat
 //! them.
 
-use std::iter::once;
-
 use ordu_core::Blob;
 use ordu_core::CallFailure;
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::wire::{decode_state, encode_onto};
 
 use crate::kind::Kind;
+use crate::message::Message;
 use crate::node::instance::delivery::Delivery;
-use crate::typed_message::{Message, message_offset};
 
-/// The first byte of luggage with messages. No [packed state](Kind::pack) begins with it.
+/// The first byte of luggage with messages. No packed state begins with it.
 const WITH_MESSAGES: u8 = 255;
 
 /// Covers the length of one message, and its share of the other lengths.
@@ -24,38 +22,25 @@ const OVERHEAD_BYTES: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Luggage {
     state: Option<Blob>,
-    /// Each message as it was sent, and converted for the kinds that its kind replaces.
-    messages: Vec<Vec<Blob>>,
+    messages: Vec<Blob>,
 }
 
 impl Luggage {
-    /// `state` is a packed state of `kind`, and `unread` are messages to a process of `kind`.
-    pub(super) fn new<'a>(
-        kind: &Kind,
-        state: Option<Blob>,
-        unread: impl Iterator<Item = &'a Delivery>,
-    ) -> Self {
-        let versions = |Delivery { payload, .. }: &Delivery| {
-            let is_current = kind.prefix.as_ref().is_some_and(|prefix| payload.starts_with(prefix));
-            let older = kind.replaced.iter().filter(|_| is_current);
-            let older = older.filter_map(|old| old.convert_message(payload)).map(Blob::from);
-            once(Blob::from(&**payload)).chain(older).collect()
-        };
-        Self { state, messages: unread.map(versions).collect() }
+    pub(super) fn new<'a>(state: Option<Blob>, unread: impl Iterator<Item = &'a Delivery>) -> Self {
+        Self { state, messages: unread.map(|unread| Blob::from(unread.message.bytes())).collect() }
     }
 
-    /// Returns an upper bound for the bytes that `message` adds to the luggage of `kind`, unless a
-    /// conversion makes it longer.
-    pub(super) fn bytes_of(kind: &Kind, message: &Delivery) -> usize {
-        (1 + kind.replaced.len()) * (message.payload.len() + OVERHEAD_BYTES)
+    /// Returns an upper bound for the bytes that a one-way message adds to the luggage.
+    pub(super) fn bytes_of(unread: &Delivery) -> usize {
+        unread.message.bytes().len() + OVERHEAD_BYTES
     }
 
     /// Drops the last messages until the luggage is within the limit of a state, so that they do
     /// not cost the state. Returns their number.
     pub(super) fn drop_excess(&mut self) -> usize {
         let mut bytes = self.state.as_ref().map_or(0, |state| state.len());
-        let fitting = self.messages.iter().take_while(|versions| {
-            bytes += versions.iter().map(|one| one.len() + OVERHEAD_BYTES).sum::<usize>();
+        let fitting = self.messages.iter().take_while(|message| {
+            bytes += message.len() + OVERHEAD_BYTES;
             bytes <= STATE_BYTES_MAX
         });
         self.messages.drain(fitting.count()..).count()
@@ -88,22 +73,14 @@ impl Luggage {
         self.state.take()
     }
 
-    pub(super) fn has_state(&self) -> bool {
-        self.state.is_some()
-    }
-
     /// Takes the messages in their order, each for a process of `kind` or with the reason why that
     /// kind refuses it.
     pub(super) fn take_messages(&mut self, kind: &Kind) -> Vec<Result<Delivery, CallFailure>> {
-        let accept = |message: &Blob| {
-            let offset = message_offset(kind, message)?;
-            Ok(Delivery { offset, ..Delivery::new(Message::Shared(message.clone().into()), None) })
+        let accept = |bytes: Blob| {
+            let message = Message::Encoded(bytes.into());
+            Ok(Delivery { method: kind.accept(&message)?, ..Delivery::new(message, None) })
         };
-        let first_accepted = |versions: Vec<Blob>| {
-            let results = versions.iter().map(accept);
-            results.reduce(Result::or).unwrap_or(Err(CallFailure::Malformed))
-        };
-        std::mem::take(&mut self.messages).into_iter().map(first_accepted).collect()
+        std::mem::take(&mut self.messages).into_iter().map(accept).collect()
     }
 }
 

@@ -6,9 +6,9 @@ use futures_util::FutureExt as _;
 
 use super::*;
 use crate::current::Waiting;
+use crate::encoding::decode;
 use crate::node::instance::delivery::ReplyCell;
-use crate::testing::{instance, start, test_runtime};
-use crate::typed_message::Message;
+use crate::testing::{instance, message, number_in, start, test_runtime};
 
 /// What [`Instance::next`] returns.
 #[derive(Debug, Eq, PartialEq)]
@@ -19,22 +19,27 @@ enum Next {
     Stop(StopReason),
 }
 
+fn argument(delivery: &Delivery) -> u8 {
+    decode(&delivery.message.bytes()[delivery.method.1..]).unwrap()
+}
+
 async fn next(instance: &Instance) -> Next {
     match instance.next().await.unwrap() {
-        Incoming::Message(request) => Next::Message(request.payload()[0]),
-        Incoming::Merge(state) => Next::Merge(state.0.expect("the state is readable")),
+        Incoming::Message(delivery) => Next::Message(argument(&delivery)),
+        Incoming::Question(_) => panic!("unexpected question"),
+        Incoming::Merge(state) => Next::Merge(state),
         Incoming::Stop(reason) => Next::Stop(reason),
     }
 }
 
 fn deliver(instance: &Instance, number: u8) -> Result<(), CallFailure> {
-    // The message is for a kind with an empty name.
-    let delivery = Delivery::new(Message::Own(vec![0, number]), None);
+    let delivery = Delivery::new(message("puppet", "m", &number), None);
     instance.deliver(delivery).map(drop).map_err(|rejected| rejected.0)
 }
 
 fn running(messages_max: usize) -> Arc<Instance> {
     let instance = instance(&test_runtime(), messages_max, start());
+    instance.declare_state();
     instance.report_started().now_or_never().unwrap();
     instance
 }
@@ -59,7 +64,7 @@ async fn stop_request_precedes_messages_but_not_merges() {
     let later = instance.runtime().now() + Duration::from_secs(60);
     instance.stop(StopReason::Terminated, later);
     instance.stop(StopReason::NodeDown, later);
-    assert!(instance.merge(instance.kind.pack(Blob::from("theirs"))));
+    assert!(instance.merge(Blob::from("theirs")));
 
     assert_eq!(next(&instance).await, Next::Merge(Blob::from("theirs")));
     assert_eq!(next(&instance).await, Next::Stop(StopReason::Terminated));
@@ -68,7 +73,7 @@ async fn stop_request_precedes_messages_but_not_merges() {
     let last = instance.close();
     assert_eq!(last.phase, ProcessPhase::Running);
     assert!(last.stop_by.is_some());
-    assert!(last.messages.iter().map(|delivery| delivery.payload[1]).eq([1]));
+    assert!(last.messages.iter().map(argument).eq([1]));
     assert_eq!(deliver(&instance, 2), Err(CallFailure::NoProcess));
     assert!(!instance.merge(Blob::from("too late")));
 }
@@ -149,18 +154,22 @@ async fn dropped_calls_are_answered() {
     let mut calls = Vec::new();
     for number in 0..3 {
         let (reply, answered) = ReplyCell::local(Waiting::default());
-        let message = Message::Own(vec![0, number]);
+        let message = message("puppet", "m", &number);
         assert!(instance.deliver(Delivery::new(message, Some(reply))).is_ok());
         calls.push(answered);
     }
-    let Ok(Incoming::Message(request)) = instance.next().await else { panic!("no message") };
-    assert!(request.wants_reply());
-    request.reply(&7_u8).await;
-    assert_eq!(next(&instance).await, Next::Message(1));
+    let begin = async || {
+        let Ok(Incoming::Message(call)) = instance.next().await else { panic!("no message") };
+        let mut reply = call.reply.unwrap();
+        reply.begin();
+        reply
+    };
+    begin().await.reply(Box::new(7_u64));
+    drop(begin().await);
     drop(instance.close());
 
-    let answers = calls.iter_mut().map(|call| call.try_recv().unwrap());
-    let answers: Vec<_> = answers.map(|answer| answer.map(|reply| reply.to_vec())).collect();
-    let [dropped, unread] = [CallFailure::NoReply, CallFailure::NoProcess];
-    assert_eq!(answers, [Ok(vec![7]), Err(dropped), Err(unread)]);
+    let answers: Vec<_> =
+        calls.iter_mut().map(|call| number_in(call.try_recv().unwrap())).collect();
+    let [dropped, unread] = [CallFailure::Ended, CallFailure::NoProcess];
+    assert_eq!(answers, [Ok(7), Err(dropped), Err(unread)]);
 }

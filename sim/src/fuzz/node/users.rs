@@ -33,17 +33,16 @@ impl FuzzCluster {
         let payload = Blob::from([7; 3].as_slice());
         match bytes.byte() % 12 {
             0..=2 => {
-                let byte = bytes.byte();
-                let (named, finds) = (byte.is_multiple_of(2), byte >= 0xf0);
+                let named = bytes.byte().is_multiple_of(2);
                 let restart =
                     [Restart::Permanent, Restart::Transient, Restart::Temporary][bytes.below(3)];
                 let spec = ChildSpec {
                     restart,
                     grace: Duration::from_secs(1),
-                    name: named.then_some((scope, name)),
+                    name: named.then_some(name),
                     ..ChildSpec::new(KIND, payload)
                 };
-                if finds { Command::Ensure { scope, spec } } else { Command::Start { scope, spec } }
+                Command::Start { scope, spec }
             }
             3 => match self.members[index].children.as_slice() {
                 [] => Command::Spawn { precedence: ordu_core::Precedence::default() },
@@ -70,7 +69,13 @@ impl FuzzCluster {
             11 => match (bytes.byte() % 8, known(bytes)) {
                 (0 | 1, Some(process)) => {
                     let metadata = Blob::from([bytes.byte() % 4].as_slice());
-                    Command::JoinGroup { scope, group: name, process, metadata }
+                    Command::JoinGroup {
+                        scope,
+                        group: name,
+                        process,
+                        metadata,
+                        replicas: Replicas::One,
+                    }
                 }
                 (2, Some(process)) => Command::LeaveGroup { scope, group: name, process },
                 (4, Some(process)) => {

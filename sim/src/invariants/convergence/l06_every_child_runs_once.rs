@@ -11,23 +11,17 @@ use crate::requests::scope;
 
 pub(super) const PROMISE: Promise = promise(
     "L6",
-    "every accepted child runs exactly once, on its assigned node if it may move, and a name has \
-     one running child",
+    "every accepted child runs exactly once, on its assigned node if it may move",
     "ordu_core::Command::Start",
 );
 
 /// Checks the children that callers were told of.
 pub(super) fn check(world: &World, core: &Core) -> CheckResult {
     let mut children = BTreeMap::new();
-    let mut names = BTreeMap::new();
     for run in core.runs(world) {
         let Some(child) = run.child else { continue };
         if let Some(twin) = children.insert(child, run.host) {
             return Err(format!("child {child} runs on {twin} and on {}", run.host));
-        }
-        let name = world.oracle.children.name_of(child);
-        if let Some(twin) = name.and_then(|name| names.insert(name, run.host)) {
-            return Err(format!("{name:?} runs on {twin} and on {}", run.host));
         }
     }
     // The planned moves are complete only if every node has announced that it takes children.

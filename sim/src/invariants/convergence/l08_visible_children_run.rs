@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::slice;
 
-use ordu_core::{ChildId, ChildView};
+use ordu_core::ChildId;
 
 use crate::World;
 use crate::host::Host;
@@ -24,7 +24,7 @@ pub(super) fn check(world: &World, core: &Core) -> CheckResult {
     for (child, view) in &children {
         let Some(process) = &view.process else {
             let must_run = world.is_steady(&view.kind) && core.can_run(world, *child);
-            if must_run && !waits_for_name(world, core, *child, view) {
+            if must_run {
                 return Err(format!("child {child} of kind {} does not run", view.kind));
             }
             continue;
@@ -40,17 +40,4 @@ pub(super) fn check(world: &World, core: &Core) -> CheckResult {
         Some(run) => Err(format!("{:?} runs on {}, but is not visible", run.child, run.host)),
         None => Ok(()),
     }
-}
-
-/// Returns whether a name conflict may keep `child` from running. In a split cluster its name may
-/// belong to a process outside of the core, or to another child that keeps failing.
-fn waits_for_name(world: &World, core: &Core, child: ChildId, view: &ChildView) -> bool {
-    let is_split = core.hosts.len() < world.hosts.len();
-    let (Some(first), Some(name)) = (core.first(), &view.name) else { return false };
-    let has_it = |(other, rival): (&ChildId, &&ChildView)| {
-        *other != child && rival.name.as_ref() == Some(name) && !world.is_steady(&rival.kind)
-    };
-    let is_held = world.view(first).names.keys().any(|(_, held)| held == name)
-        || world.children(first).iter().any(has_it);
-    is_split && is_held
 }

@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
 
-use ordu::{Blob, CausalToken, ChildError, ChildId, ChildSpec, Node, Operation, ProcessId};
-use ordu_core::{Command, Reply, StartedChild};
+use ordu::{
+    Blob, CausalToken, ChildError, ChildId, Handle, Node, Operation, ProcessId, StartChild,
+};
+use ordu_core::{ChildSpec, Command, Life, Reply, StartedChild};
 
 use crate::Host;
 use crate::plan::{
-    Action, ChildAdmin, ClientRequest, Fault, ProcessRef, RegistryWrite, once_key, placed_spec,
+    Action, ChildAdmin, ClientRequest, Fault, ProcessRef, RegistryWrite, child_name, placed_spec,
     zone_requirement,
 };
 use crate::requests::{REQUEST_TIMEOUT, name, named, register, scope, spec};
-use crate::shell::actor::{Counter, Message};
+use crate::shell::actor::{AnyActor, Counter, End};
 use crate::shell::run::messages::holder_of;
 use crate::shell::run::{HostStatus, ShellRun};
 use crate::topology::Topology;
@@ -39,29 +41,29 @@ impl ShellRun<'_> {
         let (supervisor, registry) = (node.supervisor("default"), node.registry("default"));
         match client_request {
             ClientRequest::Start { child, kind, restart, name: text } => {
-                let shell = ChildSpec::of_kind(kind, &0_u64).restart(*restart);
-                let (shell, mut core) = match text {
-                    Some(text) => (shell.named(text.as_str()), named(kind, text)),
-                    None => (shell, spec(kind)),
+                let (start, mut core) = match text {
+                    Some(text) => {
+                        (supervisor.ensure_fn(text.as_str(), kind, ()), named(kind, text))
+                    }
+                    None => (supervisor.start_fn(kind, ()), spec(kind)),
                 };
                 core.restart = *restart;
-                let start = supervisor.start_child(shell).timeout(REQUEST_TIMEOUT);
-                self.start(host, *child, core, start);
+                self.start(host, *child, core, start.restart(*restart));
             }
             ClientRequest::ChildAdmin(child_admin) => self.child_admin(host, node, child_admin),
             ClientRequest::Terminate { child } => {
                 let Some(child) = self.child(*child) else { return };
                 let command = Command::Terminate { scope: scope(), child };
-                self.terminate(host, command, supervisor.terminate_child(child));
+                self.terminate(host, command, supervisor.child(child).terminate());
             }
             ClientRequest::Spawn { process } => {
-                let spawn = node.spawn_process::<Counter>(&0).timeout(REQUEST_TIMEOUT);
+                let spawn = node.spawn::<Counter>(self.ledger.clone(), ()).timeout(REQUEST_TIMEOUT);
                 let (ledger, number) = (self.ledger.clone(), *process);
                 self.request(
                     host,
                     Command::Spawn { precedence: ordu_core::Precedence::default() },
                     async move {
-                        let id = spawn.await.ok()?;
+                        let id = spawn.await.ok()?.process_id()?;
                         ledger.records().processes.insert(number, id.clone());
                         Some(Reply::Spawn(Ok(id)))
                     },
@@ -89,11 +91,10 @@ impl ShellRun<'_> {
             }
             ClientRequest::Write(registry_write) => self.write(host, node, registry_write),
             ClientRequest::Publish { group } => self.publish(host, node, group),
-            ClientRequest::CallName { name: text } => self.call(host, node, holder_of(text)),
+            ClientRequest::CallName { name: text } => self.call(host, node, holder_of(node, text)),
             ClientRequest::CallChild { child } => {
                 let Some(child) = self.child(*child) else { return };
-                let Some(handle) = supervisor.child(child) else { return };
-                self.call(host, node, handle.into());
+                self.call(host, node, node.handle::<AnyActor>(&supervisor.child(child)));
             }
             ClientRequest::Message { name, payload } => self.send(host, node, name, payload),
             // Plans for real nodes have no leases.
@@ -109,42 +110,30 @@ impl ShellRun<'_> {
         let (scope, supervisor) = (scope(), node.supervisor("default"));
         match child_admin {
             ChildAdmin::Once { child, kind } => {
-                let (key, spec) = (once_key(*child), spec(kind));
-                let shell = ChildSpec::of_kind(kind, &0_u64);
-                let start =
-                    supervisor.start_child(shell).once(key.clone()).timeout(REQUEST_TIMEOUT);
-                self.start_as(host, *child, Command::StartOnce { scope, key, spec }, start);
+                let text = child_name(*child);
+                self.start(host, *child, named(kind, &text), supervisor.ensure_fn(text, kind, ()));
             }
             ChildAdmin::InZone { child, kind, zone } => {
-                let shell = ChildSpec::of_kind(kind, &0_u64).needs(zone_requirement(*zone));
-                let core =
-                    ordu_core::ChildSpec { needs: vec![zone_requirement(*zone)], ..spec(kind) };
-                let start = supervisor.start_child(shell).timeout(REQUEST_TIMEOUT);
+                let start = supervisor.start_fn(kind, ()).needs(zone_requirement(*zone));
+                let core = ChildSpec { needs: vec![zone_requirement(*zone)], ..spec(kind) };
                 self.start(host, *child, core, start);
             }
             ChildAdmin::Placed { child, kind, placement } => {
-                let shell = ChildSpec::of_kind(kind, &0_u64).placement(placement.clone());
-                let start =
-                    supervisor.start_child(shell.placement_key("kin")).timeout(REQUEST_TIMEOUT);
-                self.start(host, *child, placed_spec(kind, placement), start);
+                let start = supervisor.start_fn(kind, ()).placement(placement.clone());
+                self.start(host, *child, placed_spec(kind, placement), start.placement_key("kin"));
             }
             ChildAdmin::Nested { child, kind, parent, escalates } => {
                 let Some(parent) = self.child(*parent) else { return };
-                let shell = ChildSpec::of_kind(kind, &0_u64).parent(parent);
-                let shell = if *escalates { shell.escalates() } else { shell };
+                let start = supervisor.start_fn(kind, ()).parent(parent);
+                let start = if *escalates { start.escalates() } else { start };
                 let (parent, escalates) = (Some(parent), *escalates);
-                let core = ordu_core::ChildSpec { parent, escalates, ..spec(kind) };
-                self.start(
-                    host,
-                    *child,
-                    core,
-                    supervisor.start_child(shell).timeout(REQUEST_TIMEOUT),
-                );
+                let core = ChildSpec { parent, escalates, ..spec(kind) };
+                self.start(host, *child, core, start);
             }
             ChildAdmin::Restart { child } => {
                 let Some(child) = self.child(*child) else { return };
                 let restart =
-                    supervisor.restart_child(child).timeout(REQUEST_TIMEOUT).into_future();
+                    supervisor.child(child).restart().timeout(REQUEST_TIMEOUT).into_future();
                 let command = Command::Restart { scope, child };
                 self.request(host, command, async { Some(Reply::Restart(restart.await)) });
             }
@@ -189,7 +178,13 @@ impl ShellRun<'_> {
                 let join = groups.join(group.as_str(), &process).metadata(metadata.as_str());
                 let join = join.timeout(REQUEST_TIMEOUT).into_future();
                 let (group, metadata) = (name(group), Blob::from(metadata.as_str()));
-                let command = Command::JoinGroup { scope, group, process, metadata };
+                let command = Command::JoinGroup {
+                    scope,
+                    group,
+                    process,
+                    metadata,
+                    replicas: ordu_core::Replicas::One,
+                };
                 self.request(host, command, async { Some(Reply::Write(join.await)) });
             }
             RegistryWrite::LeaveGroup { group, holder } => {
@@ -202,23 +197,23 @@ impl ShellRun<'_> {
         }
     }
 
-    fn start(&self, host: Host, number: u32, spec: ordu_core::ChildSpec, start: ordu::StartChild) {
-        self.start_as(host, number, Command::Start { scope: scope(), spec }, start);
-    }
-
-    fn start_as(&self, host: Host, number: u32, command: Command, start: ordu::StartChild) {
+    fn start(&self, host: Host, number: u32, spec: ChildSpec, start: StartChild<Handle>) {
         let ledger = self.ledger.clone();
-        self.request(host, command, async move {
-            let started = start.await.map(|child| StartedChild {
-                child: child.id(),
-                process: child.process(),
-                replicated: child.was_replicated().expect("this handle started the child"),
-                found: false,
-                token: child.causal_token().clone(),
+        self.request(host, Command::Start { scope: scope(), spec }, async move {
+            let started = start.timeout(REQUEST_TIMEOUT).await.map(|handle| {
+                let child = handle.child_id().expect("a start returns a handle to a child");
+                let mut records = ledger.records();
+                records.children.insert(number, child);
+                StartedChild {
+                    child,
+                    // A handle does not show the life, and the oracle does not read it.
+                    life: Life::default(),
+                    process: records.last_processes[&child].clone(),
+                    replicated: handle.was_replicated() == Some(true),
+                    found: handle.was_replicated().is_none(),
+                    token: handle.causal_token(),
+                }
             });
-            if let Ok(started) = &started {
-                ledger.records().children.insert(number, started.child);
-            }
             Some(Reply::Start(started))
         });
     }
@@ -364,11 +359,10 @@ impl ShellRun<'_> {
             .map(|run| run.host);
         let Some(host) = place.filter(|&host| self.is_up(host)) else { return };
         let Some(node) = self.cluster.started(host) else { return };
-        let Some(handle) = node.supervisor("default").child(child) else { return };
+        let handle = node.handle::<AnyActor>(&node.supervisor("default").child(child));
         self.cluster.spawn(async move {
-            let end = Message::End(failure);
             // The process may have ended by itself.
-            let _ = handle.typed::<Counter>().send(&end).await;
+            let _ = handle.call(End { failure }).send().await;
         });
     }
 }

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu::{ChildId, ChildView, Holder, Name, NameEvent, ProcessId};
+use ordu::inspect::ChildView;
+use ordu::registry::{Holder, NameEvent};
+use ordu::{ChildId, Name, ProcessId};
 
 use crate::Host;
-use crate::plan::Fate;
 use crate::shell::actor::is_steady;
 use crate::shell::ledger::{Records, is_alive};
 use crate::shell::run::ShellRun;
@@ -33,8 +34,8 @@ impl ShellRun<'_> {
         }
         let unplaceable = self.unplaceable(first, &seen).await;
         let mut records = self.ledger.records();
-        for (name, found) in &seen.names {
-            records.record_lookup(name, found);
+        for view in seen.children.iter().cloned() {
+            records.record_child(view);
         }
         check_names(&records, core, &seen)?;
         check_seen_children(&records, core, &seen, &unplaceable)?;
@@ -81,20 +82,12 @@ impl ShellRun<'_> {
 
     /// Returns the children that no node can run, as `host` explains it: too few nodes have room,
     /// or none meets the child's requirements. The step-driven runs compute this themselves.
-    ///
-    /// A child also waits while another one holds its name, if it may still run outside of the
-    /// core.
     async fn unplaceable(&self, host: Host, seen: &NodeView) -> BTreeSet<ChildId> {
-        let is_cut = self.plan.ending.others == Fate::Cut;
-        let has_lost = |child: &ChildView| {
-            let holder = child.name.as_ref().and_then(|name| seen.names.get(name));
-            is_cut && holder.is_some_and(|holder| holder.child != Some(child.id))
-        };
         let supervisor = self.cluster.node(host).supervisor("default");
         let mut unplaceable = BTreeSet::new();
         for child in seen.children.iter().filter(|child| child.process.is_none()) {
             let explained = supervisor.explain(child.id).await;
-            if has_lost(child) || explained.is_ok_and(|explained| explained.owner.is_none()) {
+            if explained.is_ok_and(|explained| explained.owner.is_none()) {
                 unplaceable.insert(child.id);
             }
         }
@@ -150,22 +143,15 @@ fn first_difference<'a>(
     Some((name, format!("{:?} and {:?}", ours.get(name), theirs.get(name))))
 }
 
-/// L4. The holder of every visible name is a running process, of the child that the name states.
+/// L4. The holder of every visible name is a running process.
 fn check_names(
     records: &Records,
     core: &BTreeSet<Host>,
     seen: &NodeView,
 ) -> Result<(), FailedCheck> {
-    for (name, Holder { process, child, .. }) in &seen.names {
+    for (name, Holder { process, .. }) in &seen.names {
         check_process(records, core, process)
             .map_err(|why| ("L4", format!("name {name}: {why}")))?;
-        let runs = records.run_of(process).and_then(|run| run.child);
-        if child.is_some() && runs != *child {
-            return Err((
-                "L4",
-                format!("name {name} belongs to {child:?}, but {process} runs {runs:?}"),
-            ));
-        }
     }
     Ok(())
 }
@@ -179,8 +165,14 @@ fn check_seen_children(
 ) -> Result<(), FailedCheck> {
     for ChildView { id, kind, process, .. } in &seen.children {
         match process {
-            Some(process) => check_process(records, core, process)
-                .map_err(|why| ("L8", format!("child {id}: {why}")))?,
+            Some(process) => {
+                check_process(records, core, process)
+                    .map_err(|why| ("L8", format!("child {id}: {why}")))?;
+                let runs = records.run_of(process).and_then(|run| run.child);
+                if runs != Some(*id) {
+                    return Err(("L8", format!("child {id} shows {process}, which runs {runs:?}")));
+                }
+            }
             None if is_steady(kind) && !unplaceable.contains(id) => {
                 return Err(("L8", format!("child {id} of kind {kind} does not run")));
             }
@@ -200,21 +192,17 @@ fn check_seen_children(
     Ok(())
 }
 
-/// L6. Every accepted child runs once, and each name belongs to one running child.
+/// L6. Every accepted child runs once.
 fn check_children(
     records: &Records,
     core: &BTreeSet<Host>,
     unplaceable: &BTreeSet<ChildId>,
 ) -> Result<(), FailedCheck> {
-    let (mut children, mut names) = (BTreeMap::new(), BTreeMap::new());
+    let mut children = BTreeMap::new();
     for run in records.running().filter(|run| core.contains(&run.host)) {
         let Some(child) = run.child else { continue };
         if let Some(twin) = children.insert(child, run.host) {
             return Err(("L6", format!("child {child} runs on {twin} and on {}", run.host)));
-        }
-        let name = records.oracle.children.name_of(child);
-        if let Some(twin) = name.and_then(|name| names.insert(name, run.host)) {
-            return Err(("L6", format!("{name:?} runs on {twin} and on {}", run.host)));
         }
     }
     for (child, kind) in records.oracle.children.due() {

@@ -118,7 +118,7 @@ impl ShellRun<'_> {
         }
         for child in failing {
             let command = Command::Terminate { scope: scope(), child: child.id };
-            let end = supervisor.terminate_child(child.id);
+            let end = supervisor.child(child.id).terminate();
             self.terminate(first, command, end);
         }
         self.pass(TERMINATION_TIME).await

@@ -174,11 +174,11 @@ struct ShellRun<'p> {
 impl<'p> ShellRun<'p> {
     fn new(plan: &'p Plan, medium: Medium, log: &Log) -> Self {
         let hosts = plan.setup.hosts;
-        let ledger = Ledger::open(log, hosts);
-        let (tuning, recorder) = (plan.setup.tuning, ledger.clone());
+        let ledger = Ledger::new(log, hosts);
+        let (tuning, env, recorder) = (plan.setup.tuning, ledger.clone(), ledger.clone());
         let describe = move |host, builder| {
             let (key, zone) = zone_label(host);
-            add_kinds(builder).label(key, zone).configure(|config| tuning.configure(config))
+            add_kinds(builder, &env).label(key, zone).configure(|config| tuning.configure(config))
         };
         let handle_report = move |host, report: &_| recorder.handle_report(host, report);
         let mut cluster = Cluster::boot_with_listener(log, medium, hosts, describe, handle_report);

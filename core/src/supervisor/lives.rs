@@ -1,0 +1,243 @@
+//! The lives of one child: which starts have created it, and which of them have ended.
+//!
+//! A named child keeps its id when it is created again. Each creation is a [`Life`], and each
+//! specification, claim, state and record of failures names its life. Only the entries of *active*
+//! lives count. A life is active if a journal has its specification, and no end covers it.
+//!
+//! Nodes that have not heard from each other can create one child at the same time. The child then
+//! has several active lives, but it is still one child: it has one claim key and one lease, and its
+//! processes merge. An end names the lives that its node knows. It therefore never ends a life on
+//! the other side of a split, whatever the clocks show.
+//!
+//! A member creates a child again only after its own earlier lives of that child have ended. An end
+//! therefore also covers the earlier lives of the same creator, and a journal needs one end for
+//! each creator.
+//!
+//! Source: Bieniusa et al., "An Optimized Conflict-free Replicated Set", arXiv:1210.3368.
+
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::cmp::Ordering;
+
+use serde::{Deserialize, Serialize};
+
+use crate::spec::ChildSpec;
+use crate::types::limits::{ENDS_MAX, LIVES_MAX};
+use crate::types::{Blob, ChildId, Life, MemberId, ThinList};
+use crate::wire::entry::{EndedEntry, Entry as _, SpecEntry};
+
+/// The settings of recent children. Most children differ only in their names and arguments, so they
+/// share one value.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RecentSettings(VecDeque<Arc<SpecEntry>>);
+
+impl RecentSettings {
+    const MAX: usize = 32;
+
+    fn share(&mut self, settings: SpecEntry) -> Arc<SpecEntry> {
+        if let Some(known) = self.0.iter().find(|known| ***known == settings) {
+            return Arc::clone(known);
+        }
+        let settings = Arc::new(settings);
+        self.0.push_front(Arc::clone(&settings));
+        self.0.truncate(Self::MAX);
+        settings
+    }
+}
+
+/// The specification of one life, in one journal.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Creation {
+    life: Life,
+    journal: MemberId,
+    /// The entry without the name and the arguments.
+    settings: Arc<SpecEntry>,
+    /// The encoded entry. It shares its memory with the journal.
+    bytes: Blob,
+}
+
+impl Creation {
+    /// Decodes the entry `bytes` of `journal`. Returns `None` if the entry is malformed.
+    pub(crate) fn new(
+        life: Life,
+        journal: &MemberId,
+        bytes: &Blob,
+        recent: &mut RecentSettings,
+    ) -> Option<Self> {
+        let mut entry = SpecEntry::decode(bytes)?;
+        (entry.spec.name, entry.spec.args) = (None, Blob::default());
+        let (journal, bytes) = (journal.clone(), bytes.clone());
+        Some(Self { life, journal, settings: recent.share(entry), bytes })
+    }
+
+    pub(crate) fn life(&self) -> Life {
+        self.life
+    }
+
+    pub(crate) fn journal(&self) -> &MemberId {
+        &self.journal
+    }
+
+    /// Returns the specification without the name and the arguments.
+    pub(crate) fn settings(&self) -> &ChildSpec {
+        &self.settings.spec
+    }
+
+    /// Decodes the whole specification.
+    pub(crate) fn spec(&self) -> ChildSpec {
+        SpecEntry::decode(&self.bytes).expect("the entry was decoded before").spec
+    }
+
+    /// Returns the parent, and the life of the parent with which this life ends.
+    pub(crate) fn parent(&self) -> Option<(ChildId, Life)> {
+        self.settings.spec.parent.zip(self.settings.parent_life)
+    }
+}
+
+/// The end of a life, and of the earlier lives of the same creator.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct End {
+    life: Life,
+    entry: EndedEntry,
+    journals: Vec<MemberId>,
+}
+
+impl End {
+    pub(crate) fn life(&self) -> Life {
+        self.life
+    }
+
+    pub(crate) fn entry(&self) -> &EndedEntry {
+        &self.entry
+    }
+
+    /// Returns the journals that record this end.
+    pub(crate) fn journals(&self) -> &[MemberId] {
+        &self.journals
+    }
+
+    pub(crate) fn covers(&self, life: Life) -> bool {
+        self.life.creator() == life.creator() && life <= self.life
+    }
+}
+
+/// The specifications and the ends of one child, from all journals that this node holds.
+///
+/// Invariants: `ends` is sorted by life. If a life is active, the first of `creations` is active.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Lives {
+    creations: Vec<Creation>,
+    ends: ThinList<End>,
+}
+
+impl Lives {
+    /// Returns the specifications of all lives, including ended ones.
+    pub(crate) fn creations(&self) -> &[Creation] {
+        &self.creations
+    }
+
+    pub(crate) fn ends(&self) -> &[End] {
+        &self.ends
+    }
+
+    /// Iterates over the specifications of the active lives. A life occurs once for each journal
+    /// that has it.
+    pub(crate) fn active(&self) -> impl Iterator<Item = &Creation> {
+        self.creations.iter().filter(|creation| self.end_of(creation.life).is_none())
+    }
+
+    /// Returns the specification from which the next process starts.
+    pub(crate) fn current(&self) -> Option<&Creation> {
+        self.active().next()
+    }
+
+    /// Returns the specification of `life`, if that life is active.
+    pub(crate) fn get(&self, life: Life) -> Option<&Creation> {
+        let creation = self.creations.iter().find(|creation| creation.life == life);
+        creation.filter(|_| self.end_of(life).is_none())
+    }
+
+    pub(crate) fn is_active(&self, life: Life) -> bool {
+        self.get(life).is_some()
+    }
+
+    /// Returns whether this node has the specification or the end of `life`.
+    pub(crate) fn is_known(&self, life: Life) -> bool {
+        self.is_active(life) || self.end_of(life).is_some()
+    }
+
+    /// Returns whether a life has ended, and none is active.
+    pub(crate) fn have_ended(&self) -> bool {
+        !self.ends.is_empty() && self.current().is_none()
+    }
+
+    /// Returns the earliest end that covers `life`.
+    pub(crate) fn end_of(&self, life: Life) -> Option<&End> {
+        let place = self.ends.partition_point(|end| end.life < life);
+        self.ends.get(place).filter(|end| end.covers(life))
+    }
+
+    /// Iterates over the latest end of each creator.
+    pub(crate) fn latest_ends(&self) -> impl Iterator<Item = &End> {
+        self.ends.chunk_by(|end, next| next.covers(end.life)).filter_map(<[End]>::last)
+    }
+
+    /// Returns whether the child has so many entries that this node ignores those of `life`.
+    pub(crate) fn is_full_for(&self, life: Life) -> bool {
+        (LIVES_MAX <= self.creations.len() || ENDS_MAX <= self.ends.len())
+            && self.creations.iter().all(|creation| creation.life != life)
+    }
+
+    /// Replaces the specification of `life` in `journal`. Call [`Self::choose`] afterwards.
+    pub(crate) fn set_creation(&mut self, life: Life, journal: &MemberId, new: Option<Creation>) {
+        self.creations.retain(|known| (known.life, &known.journal) != (life, journal));
+        self.creations.reserve_exact(usize::from(new.is_some()));
+        self.creations.extend(new);
+        self.creations.shrink_to_fit();
+    }
+
+    /// Replaces the end of `life` in `journal`. Call [`Self::choose`] afterwards. A deleted end
+    /// still counts until [`Self::forget_ends`] removes it.
+    pub(super) fn set_end(&mut self, life: Life, journal: &MemberId, entry: Option<EndedEntry>) {
+        self.ends.edit(|ends| match (ends.binary_search_by_key(&life, End::life), entry) {
+            (Ok(place), entry) => {
+                let end = &mut ends[place];
+                end.journals.retain(|known| known != journal);
+                if let Some(entry) = entry {
+                    end.journals.push(journal.clone());
+                    // All nodes keep the earliest entry, so that they report the same outcome.
+                    end.entry = entry.min(end.entry.clone());
+                }
+            }
+            (Err(place), Some(entry)) => {
+                ends.insert(place, End { life, entry, journals: Vec::from([journal.clone()]) });
+            }
+            (Err(_), None) => (),
+        });
+    }
+
+    /// Makes the least active life by `compare` the current one. The result does not depend on the
+    /// order in which the entries arrived, even if `compare` is cyclic.
+    pub(super) fn choose(&mut self, compare: impl Fn(&Creation, &Creation) -> Ordering) {
+        self.creations.sort_by(|a, b| (a.life, &a.journal).cmp(&(b.life, &b.journal)));
+        let places = self.creations.iter().enumerate();
+        let active = places.filter(|(_, creation)| self.end_of(creation.life).is_none());
+        if let Some((place, _)) = active.min_by(|a, b| compare(a.1, b.1)) {
+            self.creations[..=place].rotate_right(1);
+        }
+    }
+
+    /// Forgets the ends that no journal records. An end stays while it covers a specification or
+    /// one of the lives `in_use`, so that its deletion revives nothing.
+    pub(super) fn forget_ends(&mut self, in_use: impl Iterator<Item = Life>) {
+        if self.ends.iter().all(|end| !end.journals.is_empty()) {
+            return;
+        }
+        let lives = self.creations.iter().map(Creation::life).chain(in_use);
+        let needed: Vec<Life> = lives.filter_map(|life| Some(self.end_of(life)?.life)).collect();
+        self.ends.edit(|ends| {
+            ends.retain(|end| !end.journals.is_empty() || needed.contains(&end.life));
+        });
+    }
+}

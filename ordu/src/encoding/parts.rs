@@ -1,0 +1,109 @@
+//! Splits an encoded value into its parts, without its type and without a copy.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+
+use rmp::Marker;
+
+const DEPTH_MAX: usize = 128;
+
+const TRUNCATED: &str = "the bytes end within a value";
+
+/// The top level of an encoded value. A struct is a map, and so is a variant with content.
+pub(super) enum Parts<'a> {
+    Scalar,
+    List(Vec<&'a [u8]>),
+    Map(Vec<(&'a [u8], &'a [u8])>),
+}
+
+/// What follows the header of a value.
+enum Content {
+    Bytes(usize),
+    Elements(usize),
+    Entries(usize),
+}
+
+fn take_header(bytes: &mut &[u8]) -> Option<Content> {
+    use Content::{Bytes, Elements, Entries};
+
+    let marker = Marker::from_u8(*bytes.split_off_first()?);
+    let mut length = |width: usize| {
+        Some(bytes.split_off(..width)?.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
+    };
+    Some(match marker {
+        Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::Reserved => Bytes(0),
+        Marker::True | Marker::False => Bytes(0),
+        Marker::U8 | Marker::I8 => Bytes(1),
+        Marker::U16 | Marker::I16 | Marker::FixExt1 => Bytes(2),
+        Marker::U32 | Marker::I32 | Marker::F32 => Bytes(4),
+        Marker::U64 | Marker::I64 | Marker::F64 => Bytes(8),
+        Marker::FixStr(length) => Bytes(length.into()),
+        Marker::Str8 | Marker::Bin8 => Bytes(length(1)?),
+        Marker::Str16 | Marker::Bin16 => Bytes(length(2)?),
+        Marker::Str32 | Marker::Bin32 => Bytes(length(4)?),
+        Marker::FixExt2 => Bytes(3),
+        Marker::FixExt4 => Bytes(5),
+        Marker::FixExt8 => Bytes(9),
+        Marker::FixExt16 => Bytes(17),
+        Marker::Ext8 => Bytes(length(1)? + 1),
+        Marker::Ext16 => Bytes(length(2)? + 1),
+        Marker::Ext32 => Bytes(length(4)?.saturating_add(1)),
+        Marker::FixArray(length) => Elements(length.into()),
+        Marker::Array16 => Elements(length(2)?),
+        Marker::Array32 => Elements(length(4)?),
+        Marker::FixMap(length) => Entries(length.into()),
+        Marker::Map16 => Entries(length(2)?),
+        Marker::Map32 => Entries(length(4)?),
+    })
+}
+
+/// Removes the first value from `bytes`, and returns it. The value may have `depth` levels.
+fn take_value<'a>(bytes: &mut &'a [u8], depth: usize) -> Result<&'a [u8], &'static str> {
+    let all = *bytes;
+    let values = match take_header(bytes).ok_or(TRUNCATED)? {
+        Content::Bytes(length) => bytes.split_off(..length).map(|_| 0).ok_or(TRUNCATED)?,
+        Content::Elements(count) => count,
+        Content::Entries(count) => count.saturating_mul(2),
+    };
+    for _ in 0..values {
+        take_value(bytes, depth.checked_sub(1).ok_or("the value has more than 128 levels")?)?;
+    }
+    Ok(&all[..all.len() - bytes.len()])
+}
+
+/// Checks that `bytes` are one whole value within the limit of the depth.
+pub(super) fn check(mut bytes: &[u8]) -> Result<(), &'static str> {
+    take_value(&mut bytes, DEPTH_MAX)?;
+    if bytes.is_empty() { Ok(()) } else { Err("more bytes follow the value") }
+}
+
+/// Bytes that are no valid value count as a scalar.
+pub(super) fn split(mut bytes: &[u8]) -> Parts<'_> {
+    let header = take_header(&mut bytes);
+    let mut next = || take_value(&mut bytes, DEPTH_MAX).ok();
+    let parts = match header {
+        None | Some(Content::Bytes(_)) => None,
+        Some(Content::Elements(count)) => {
+            (0..count).map(|_| next()).collect::<Option<_>>().map(Parts::List)
+        }
+        Some(Content::Entries(count)) => {
+            (0..count).map(|_| next().zip(next())).collect::<Option<_>>().map(Parts::Map)
+        }
+    };
+    parts.unwrap_or(Parts::Scalar)
+}
+
+/// Returns a hash that ignores the order within maps and lists. Equal hash maps and hash sets are
+/// encoded in different orders.
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
+    fn hash(value: impl Hash) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+    }
+    match split(bytes) {
+        Parts::Scalar => hash(bytes),
+        Parts::List(elements) => hash(elements.into_iter().map(digest).fold(0, u64::wrapping_add)),
+        Parts::Map(entries) => {
+            let entries = entries.into_iter().map(|(key, value)| hash((key, digest(value))));
+            hash(entries.fold(1, u64::wrapping_add))
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Messages to processes, and their replies.
+//!
+//! An encoded message has three parts: the kind that the sender expects, the name of the method,
+//! and the arguments. A publication has two empty names, and a stamp before its value.
+
+use std::any::Any;
+use std::fmt;
+
+use ordu_core::limits::PAYLOAD_BYTES_MAX;
+use ordu_core::messages::Payload;
+use ordu_core::wire::{self, decode_first_text};
+use ordu_core::{Blob, CallFailure, RequestError};
+
+use crate::encoding::{Data, EncodingError, encode_onto};
+
+/// The bytes of a publication before its value: two empty names, and four numbers.
+pub(crate) const PUBLICATION_HEADER_BYTES: usize = 2 + 4 * 8;
+
+/// [`Data`] without its type.
+pub(crate) trait AnyData: Any + Send {
+    /// Returns `prefix`, followed by the encoded value.
+    fn encode_after(&self, prefix: Vec<u8>) -> Result<Vec<u8>, EncodingError>;
+}
+
+impl<T: Data> AnyData for T {
+    fn encode_after(&self, mut prefix: Vec<u8>) -> Result<Vec<u8>, EncodingError> {
+        encode_onto(self, &mut prefix).map(|()| prefix)
+    }
+}
+
+impl fmt::Debug for dyn AnyData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
+}
+
+/// The arguments of a method, or its reply.
+#[derive(Debug)]
+pub(crate) enum Value {
+    Moved(Box<dyn AnyData>),
+    /// The value begins at the offset.
+    Encoded(Payload, usize),
+}
+
+/// The kind that a sender expects, and the method.
+pub(crate) type Names<'a> = (&'a str, &'a str);
+
+#[derive(Debug)]
+pub(crate) enum Message {
+    /// A call that has not left its node.
+    Moved(&'static Names<'static>, Box<dyn AnyData>),
+    Encoded(Payload),
+}
+
+impl Message {
+    /// Returns the names, and the offset of the arguments if they are encoded.
+    pub(crate) fn header(&self) -> Option<(Names<'_>, usize)> {
+        let bytes = match self {
+            Self::Moved(names, _) => return Some((**names, 0)),
+            Self::Encoded(bytes) => bytes,
+        };
+        let (kind, first) = decode_first_text(bytes).ok()?;
+        let (method, second) = decode_first_text(&bytes[first..]).ok()?;
+        let offset = if method.is_empty() { PUBLICATION_HEADER_BYTES } else { first + second };
+        (offset <= bytes.len()).then_some(((kind, method), offset))
+    }
+
+    /// `offset` comes from [`Message::header`].
+    pub(crate) fn into_arguments(self, offset: usize) -> Value {
+        match self {
+            Self::Moved(_, arguments) => Value::Moved(arguments),
+            Self::Encoded(bytes) => Value::Encoded(bytes, offset),
+        }
+    }
+
+    /// Returns no bytes for a moved message. Only calls are moved.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Moved(..) => &[],
+            Self::Encoded(bytes) => bytes,
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Result<Payload, RequestError> {
+        match self {
+            Self::Moved(names, arguments) => {
+                let bytes = arguments.encode_after(wire::encode(names))?;
+                check_length(&bytes).map(|()| Blob::from(bytes).into())
+            }
+            Self::Encoded(bytes) => Ok(bytes.clone()),
+        }
+    }
+}
+
+pub(crate) fn check_length(message: &[u8]) -> Result<(), RequestError> {
+    if PAYLOAD_BYTES_MAX < message.len() {
+        let (what, bytes, max) = ("message".to_owned(), message.len(), PAYLOAD_BYTES_MAX);
+        return Err(RequestError::TooLarge { what, bytes, max });
+    }
+    Ok(())
+}
+
+pub(crate) fn encode_reply(reply: &dyn AnyData) -> Result<Vec<u8>, CallFailure> {
+    match reply.encode_after(Vec::new()) {
+        Ok(bytes) if bytes.len() <= PAYLOAD_BYTES_MAX => Ok(bytes),
+        Ok(bytes) => Err(CallFailure::ReplyTooLarge { bytes: bytes.len() }),
+        Err(error) => Err(CallFailure::UnencodableReply { reason: error.to_string() }),
+    }
+}
+
+impl From<EncodingError> for RequestError {
+    fn from(error: EncodingError) -> Self {
+        Self::Unencodable { reason: error.to_string() }
+    }
+}
+
+/// The reply of a process on another node, or why there is none.
+pub(crate) type Answer = Result<Payload, CallFailure>;

@@ -1,0 +1,44 @@
+//! Decodes users' values on a node.
+
+use std::any::Any;
+use std::cell::RefCell;
+
+use crate::encoding::{Data, EncodingError, decode};
+use crate::message::Value;
+use crate::node::Node;
+
+thread_local! {
+    /// The node for which this thread decodes. A handle in a value needs its node, and serde passes
+    /// no context to a derived `Deserialize`.
+    static DECODING: RefCell<Option<Node>> = const { RefCell::new(None) };
+}
+
+pub(crate) fn decoding_node() -> Option<Node> {
+    DECODING.with_borrow(Clone::clone)
+}
+
+/// Binds the handles in the value to `node`.
+pub(crate) fn decode_on<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, EncodingError> {
+    struct Restore(Option<Node>);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            DECODING.set(self.0.take());
+        }
+    }
+
+    let _restore = Restore(DECODING.replace(Some(node.clone())));
+    decode(bytes)
+}
+
+/// A moved value passes through its encoding if it has another type, or if the node checks that
+/// all values can travel.
+pub(crate) fn take_on<T: Data>(node: &Node, value: Value) -> Result<T, EncodingError> {
+    match value {
+        Value::Moved(value) if !node.shared.always_encodes && (&*value as &dyn Any).is::<T>() => {
+            Ok(*(value as Box<dyn Any>).downcast().expect("the value has this type"))
+        }
+        Value::Moved(value) => decode_on(node, &value.encode_after(Vec::new())?),
+        Value::Encoded(bytes, offset) => decode_on(node, &bytes[offset..]),
+    }
+}

@@ -1,0 +1,143 @@
+//! Handles to processes.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use ordu_core::{CausalToken, ChildError, ChildId, Command, ProcessId, Scope, StartedChild};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::call::Call;
+use crate::call::route::Route;
+use crate::message::Message;
+use crate::node::Node;
+use crate::node::decoder::decoding_node;
+use crate::operation::{CHILD_TIMEOUT, Operation};
+use crate::process::Process;
+use crate::process::method::Method;
+use crate::recipient::{Recipient, To};
+use crate::request::RequestResult;
+
+/// A handle to a process of type `P` on any node. For a type `Cart`,
+/// [`process`](macro@crate::process) wraps it in a `CartHandle`, which adds the methods of the
+/// cart.
+///
+/// A handle to a child stays valid through restarts, moves and failovers. A clone is cheap. A
+/// handle can be a part of arguments, replies and states. Dropping it does not affect the process.
+pub struct Handle<P = ()> {
+    route: Arc<Route>,
+    started: Option<Arc<StartedChild>>,
+    kind: PhantomData<fn() -> P>,
+}
+
+impl<P> Handle<P> {
+    pub(crate) fn new(route: Arc<Route>, started: Option<StartedChild>) -> Self {
+        Self { route, started: started.map(Arc::new), kind: PhantomData }
+    }
+
+    pub(crate) fn to(node: &Node, to: To) -> Self {
+        Self::new(Route::new(node.clone(), to, None), None)
+    }
+
+    /// Calls a method that is [written by hand](crate::manual).
+    pub fn call<M: Method<P>>(&self, arguments: M) -> Call<M::Reply>
+    where
+        P: Process,
+    {
+        let message = Message::Moved(const { &(P::KIND, M::NAME) }, Box::new(arguments));
+        Call::new(Arc::clone(&self.route), message)
+    }
+
+    /// Returns the node from which this handle calls.
+    pub fn node(&self) -> &Node {
+        self.route.node()
+    }
+
+    /// Returns the id of the child; `None` for a handle to one process, or to a registered name.
+    pub fn child_id(&self) -> Option<ChildId> {
+        self.route.child().map(|(_, child)| child)
+    }
+
+    /// Returns the current process by the node's local view; `None` if the child does not run, or
+    /// the name is free.
+    pub fn process_id(&self) -> Option<ProcessId> {
+        self.route.to().process(self.node()).ok().flatten()
+    }
+
+    /// Returns whether a second member had the child's specification when its start completed.
+    /// With `Some(false)`, the child can be lost if a node fails directly after the start. Returns
+    /// `None` unless the operation that returned this handle has created the child.
+    pub fn was_replicated(&self) -> Option<bool> {
+        self.started.as_ref().filter(|started| !started.found).map(|started| started.replicated)
+    }
+
+    /// Returns the causal token of the start. A node that has [caught up](Node::wait_for) with it
+    /// knows that the child runs. The token is empty if no start has returned this handle.
+    pub fn causal_token(&self) -> CausalToken {
+        self.started.as_ref().map(|started| started.token.clone()).unwrap_or_default()
+    }
+
+    /// Restarts the child from its arguments or its copies, and resets its restart budget. Returns
+    /// the id of the new process. Default timeout: 10 s.
+    pub fn restart(&self) -> Operation<Result<ProcessId, ChildError>> {
+        self.request(|(scope, child)| Command::Restart { scope, child })
+    }
+
+    /// Ends the child and discards its state, wherever it runs. Default timeout: 10 s.
+    ///
+    /// Nested children end too, and stop before their parent. The operation can therefore take the
+    /// sum of the grace periods of all levels.
+    ///
+    /// A node that has [caught up](Node::wait_for) with the returned token knows of the end.
+    pub fn terminate(&self) -> Operation<Result<CausalToken, ChildError>> {
+        self.request(|(scope, child)| Command::Terminate { scope, child })
+    }
+
+    fn request<T>(
+        &self,
+        command: fn((Scope, ChildId)) -> Command,
+    ) -> Operation<Result<T, ChildError>>
+    where
+        Result<T, ChildError>: RequestResult + 'static,
+    {
+        let route = Arc::clone(&self.route);
+        Operation::new((), CHILD_TIMEOUT, move |(), timeout| async move {
+            route.to().process(route.node())?;
+            route.node().request(command(route.child().ok_or(ChildError::NoChild)?), timeout).await
+        })
+    }
+}
+
+impl<P> Clone for Handle<P> {
+    fn clone(&self) -> Self {
+        Self { route: Arc::clone(&self.route), started: self.started.clone(), kind: PhantomData }
+    }
+}
+
+impl<P> From<&Handle<P>> for Recipient {
+    fn from(handle: &Handle<P>) -> Self {
+        Self(handle.route.to().clone())
+    }
+}
+
+impl<P> Serialize for Handle<P> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.route.to(), self.route.spec()).serialize(serializer)
+    }
+}
+
+impl<'de, P> Deserialize<'de> for Handle<P> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let advice = "only a node decodes a handle; store a `Recipient` outside the cluster";
+        let node = decoding_node().ok_or_else(|| D::Error::custom(advice))?;
+        let (to, spec) = Deserialize::deserialize(deserializer)?;
+        Ok(Self::new(Route::new(node, to, spec), None))
+    }
+}
+
+impl<P> fmt::Debug for Handle<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Handle").field(self.route.to()).finish()
+    }
+}

@@ -1,0 +1,114 @@
+//! The methods of a process.
+
+use std::fmt;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either};
+
+use crate::encoding::{Data, EncodingError};
+use crate::message::{AnyData, Value};
+use crate::node::decoder::take_on;
+use crate::process::context::Context;
+
+/// A method of the process `P`. The implementing type contains the arguments.
+pub trait Method<P>: Data {
+    /// The name in messages, which must differ from those of the other methods. The method with the
+    /// empty name receives what is [published](crate::Groups::publish) to the groups of the
+    /// process.
+    const NAME: &'static str;
+
+    /// What the caller receives.
+    type Reply: Data;
+
+    /// Runs the method. The process handles no other message meanwhile.
+    fn run(
+        self,
+        process: &mut P,
+        cx: &mut Context<P>,
+    ) -> impl Future<Output = Later<Self::Reply>> + Send;
+}
+
+/// A method that has its arguments.
+type Turn<'a> = BoxFuture<'a, Later<Box<dyn AnyData>>>;
+
+type Begin<P> = for<'a> fn(Value, &'a mut P, &'a mut Context<P>) -> Result<Turn<'a>, EncodingError>;
+
+/// An entry of [`Process::METHODS`](crate::Process::METHODS).
+#[derive(Debug)]
+pub struct Handler<P> {
+    name: &'static str,
+    begin: Begin<P>,
+}
+
+impl<P: Send> Handler<P> {
+    /// Returns the entry for the method `M`.
+    pub const fn of<M: Method<P>>() -> Self {
+        let begin: Begin<P> = |arguments, process, cx| {
+            let arguments: M = take_on(cx.node(), arguments)?;
+            Ok(Box::pin(async move { arguments.run(process, cx).await.erase() }))
+        };
+        Self { name: M::NAME, begin }
+    }
+
+    pub(super) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    pub(super) fn begin(&self) -> Begin<P> {
+        self.begin
+    }
+}
+
+/// A reply that can come after its method has returned. The process handles other messages
+/// meanwhile, and the caller receives a plain `T`.
+///
+/// ```
+/// use ordu::Later;
+///
+/// # async fn download(url: String) -> String { url }
+/// #[derive(Default)]
+/// struct Fetcher;
+///
+/// #[ordu::process(kind = "fetcher", stateless)]
+/// impl Fetcher {
+///     fn fetch(&self, url: String) -> Later<String> {
+///         Later::new(download(url))
+///     }
+/// }
+/// ```
+#[must_use = "return it from the method"]
+pub struct Later<T>(Either<T, BoxFuture<'static, T>>);
+
+impl<T> Later<T> {
+    /// Replies with the output of `reply`, which runs as a [task](Context::spawn) of the process.
+    /// If the process ends or moves before that, the call fails with an unknown outcome.
+    pub fn new(reply: impl Future<Output = T> + Send + 'static) -> Self {
+        Self(Either::Right(Box::pin(reply)))
+    }
+
+    /// Replies at once.
+    pub fn now(reply: T) -> Self {
+        Self(Either::Left(reply))
+    }
+
+    pub(super) fn into_inner(self) -> Either<T, BoxFuture<'static, T>> {
+        self.0
+    }
+
+    fn erase(self) -> Later<Box<dyn AnyData>>
+    where
+        T: Data,
+    {
+        let erase = |reply| Box::new(reply) as Box<dyn AnyData>;
+        match self.0 {
+            Either::Left(reply) => Later::now(erase(reply)),
+            Either::Right(reply) => Later::new(reply.map(erase)),
+        }
+    }
+}
+
+impl<T> fmt::Debug for Later<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Later").finish_non_exhaustive()
+    }
+}

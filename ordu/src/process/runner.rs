@@ -1,0 +1,244 @@
+//! Runs the code of processes.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::Either;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, CallFailure, CopyTrigger, ProcessEvent, StopReason, Time};
+use tokio::select;
+use tracing::Instrument as _;
+
+use crate::copies::SAVE_TIMEOUT;
+use crate::current::{Caller, run_as};
+use crate::encoding::EncodingError;
+use crate::kind::Kind;
+use crate::node::decoder::decode_on;
+use crate::node::instance::delivery::{Delivery, ReplyCell};
+use crate::node::instance::inspection::show_state;
+use crate::node::instance::{Incoming, Instance};
+use crate::panics::Contained;
+use crate::process::context::Context;
+use crate::process::{Process, StartError, Termination};
+use crate::spans;
+
+/// Creates the future of a process, which returns how the process ended. User code only runs once
+/// the future is polled.
+pub(crate) type ProcessFn = dyn Fn(Arc<Instance>) -> BoxFuture<ProcessEvent> + Send + Sync;
+
+/// The kinds that a node can run, by name.
+pub(crate) type Kinds = BTreeMap<String, (Arc<Kind>, Arc<ProcessFn>)>;
+
+/// Returns the code of processes of type `P`.
+pub(crate) fn process_code<P: Process>() -> Arc<ProcessFn> {
+    Arc::new(|instance| {
+        let args = instance.args();
+        Box::pin(run_process::<P>(instance, args))
+    })
+}
+
+/// Returns the code of a process that is an `async fn(Context)`.
+pub(crate) fn function_code<F, Fut>(run: F) -> Arc<ProcessFn>
+where
+    F: Fn(Context) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output: Termination> + Send + 'static,
+{
+    let run = Arc::new(Contained::new(run));
+    Arc::new(move |instance| {
+        let run = Arc::clone(&run);
+        Box::pin(run_function(instance, move |context| run(context)))
+    })
+}
+
+pub(crate) async fn run_process<P: Process>(instance: Arc<Instance>, args: Blob) -> ProcessEvent {
+    let span = spans::start(&instance.process, P::KIND, instance.start.as_ref());
+    // Box the rare futures, so that an idle process stays small.
+    let start = || Box::pin(Runner::<P>::start(&instance, args).instrument(span));
+    let started = run_as(Caller::new(&instance.process, None), start().as_mut()).await;
+    let mut runner = match started {
+        Ok(runner) => runner,
+        Err(error) if error.is_ignored => return ProcessEvent::Ignored,
+        Err(error) => return ProcessEvent::StartFailed { reason: error.to_string() },
+    };
+    if P::STATE.is_some() {
+        instance.declare_state();
+    }
+    instance.accept_questions();
+    instance.report_started().await;
+    let failed = |error| ProcessEvent::Exited { failure: Some(format!("cannot encode {error}")) };
+    runner.run().await.unwrap_or_else(failed)
+}
+
+/// A process of type `P` that has started.
+struct Runner<'a, P> {
+    instance: &'a Instance,
+    /// A panic in a method drops the process while the panic unwinds.
+    process: Contained<P>,
+    cx: Context<P>,
+    trigger: Option<CopyTrigger>,
+}
+
+impl<'a, P: Process> Runner<'a, P> {
+    async fn start(instance: &'a Arc<Instance>, args: Blob) -> Result<Self, StartError> {
+        let undecodable = |what, error| {
+            StartError::new(format!("cannot decode {}", instance.report_undecodable(what, &error)))
+        };
+        let mut cx = Context::new(Arc::clone(instance));
+        let mut process = Contained::new(match instance.take_initial_state() {
+            Some(state) => cx.unpack(&state).map_err(|error| undecodable("the state", error))?,
+            None => {
+                let args = decode_on(&instance.node, &args);
+                P::create(args.map_err(|error| undecodable("the arguments", error))?, &mut cx)
+                    .await?
+            }
+        });
+        process.start(&mut cx).await?;
+        let trigger = instance.start.as_ref().and_then(|start| start.copies).map(|of| of.trigger);
+        Ok(Self { instance, process, cx, trigger })
+    }
+
+    /// Fails if the state cannot be encoded when it must be passed on.
+    async fn run(&mut self) -> Result<ProcessEvent, EncodingError> {
+        let instance = self.instance;
+        // The time at which the state must be saved in its copies, if it may have changed.
+        let mut save_at = None;
+        loop {
+            self.cx.track_unknown(&self.process);
+            let next = match save_at {
+                None => instance.next().await,
+                Some(at) => {
+                    let Some(next) = Box::pin(next_before(instance, at)).await else {
+                        save_at = None;
+                        self.save_copy(Duration::ZERO).await;
+                        continue;
+                    };
+                    next
+                }
+            };
+            save_at =
+                save_at.or_else(|| save_delay(&next, self.trigger).map(|of| self.cx.now() + of));
+            match next {
+                Ok(Incoming::Message(delivery)) => self.handle(delivery).await,
+                Ok(Incoming::Question(question)) => show_state(question, || self.process.inspect()),
+                Ok(Incoming::Merge(loser)) => {
+                    if !self.cx.merge(&mut self.process, &loser) {
+                        instance.report_unmerged();
+                    }
+                }
+                Ok(Incoming::Stop(reason)) => return Box::pin(self.stop(reason)).await,
+                Err(end) => {
+                    if instance.is_moving() {
+                        self.save_state()?;
+                    }
+                    if save_at.is_some() && end == (ProcessEvent::Exited { failure: None }) {
+                        self.save_copy(Duration::ZERO).await;
+                    }
+                    return Ok(end);
+                }
+            }
+        }
+    }
+
+    async fn handle(&mut self, Delivery { message, method, mut reply, .. }: Delivery) {
+        let (instance, handler) = (self.instance, &P::METHODS[method.0]);
+        let arguments = message.into_arguments(method.1);
+        // A panic of the decoder must not make the caller repeat the message.
+        let caller = Caller::new(&instance.process, reply.as_mut().and_then(ReplyCell::begin));
+        let result = match handler.begin()(arguments, &mut self.process, &mut self.cx) {
+            Ok(turn) => Contained::new(run_as(caller, pin!(turn)).await),
+            Err(error) => {
+                let what = format!("the arguments for the method {:?}", handler.name());
+                let reason = instance.report_undecodable(&what, &error);
+                let failure = CallFailure::Malformed { reason };
+                return match reply {
+                    Some(cell) => cell.fail(failure),
+                    None => instance.node.record_dropped_message(instance.process.number, failure),
+                };
+            }
+        };
+        if self.trigger == Some(CopyTrigger::BeforeEachReply)
+            && !self.save_copy(if reply.is_some() { SAVE_TIMEOUT } else { Duration::ZERO }).await
+            && let Some(cell) = reply.take()
+        {
+            cell.fail(CallFailure::NotCopied);
+        }
+        let answer = move |value| {
+            if let Some(cell) = reply {
+                cell.reply(value);
+            }
+        };
+        match result.into_inner().into_inner() {
+            Either::Left(value) => answer(value),
+            Either::Right(later) => self.cx.spawn(async move { answer(later.await) }),
+        }
+    }
+
+    async fn stop(&mut self, reason: StopReason) -> Result<ProcessEvent, EncodingError> {
+        if matches!(reason, StopReason::Leaving | StopReason::Moving | StopReason::Conflict(_)) {
+            // The process reads no more messages, so callers must wait for its successor.
+            self.instance.reject_calls();
+            self.save_state()?;
+            while let Some(delivery) = self.instance.take_excess_message() {
+                self.handle(delivery).await;
+                self.save_state()?;
+            }
+        }
+        let caller = Caller::new(&self.instance.process, None);
+        run_as(caller, pin!(self.process.stop(reason, &mut self.cx))).await;
+        let state = self.cx.pack(&self.process, false)?;
+        Ok(ProcessEvent::Stopped { state, is_state_lost: false })
+    }
+
+    /// Saves the state that the node passes on if the process does not return from its stop.
+    fn save_state(&mut self) -> Result<(), EncodingError> {
+        let state = self.cx.pack(&self.process, false);
+        self.instance.save_state(state.clone().unwrap_or_default());
+        state.map(drop)
+    }
+
+    /// Returns whether the copies have the state. With a timeout of zero, they are only sent.
+    async fn save_copy(&mut self, timeout: Duration) -> bool {
+        self.cx.save_copy(&self.process).timeout(timeout).await.is_ok()
+    }
+}
+
+/// Returns how long after `next` the state must be saved in its copies, if at all.
+fn save_delay(
+    next: &Result<Incoming, ProcessEvent>,
+    trigger: Option<CopyTrigger>,
+) -> Option<Duration> {
+    match (next, trigger?) {
+        (Ok(Incoming::Question(_)), _) => None,
+        (_, CopyTrigger::Every(interval)) => Some(interval),
+        // `handle` saves the state after a message.
+        (Ok(Incoming::Merge(_)), CopyTrigger::BeforeEachReply) => Some(Duration::ZERO),
+        (_, _) => None,
+    }
+}
+
+/// Waits for the next message or instruction. Returns `None` from the time `limit` on.
+async fn next_before(instance: &Instance, limit: Time) -> Option<Result<Incoming, ProcessEvent>> {
+    if limit <= instance.node.shared.runtime.now() {
+        return None;
+    }
+    instance.node.until(limit, instance.next()).await
+}
+
+/// Runs a process that is an `async fn(Context)`.
+pub(crate) async fn run_function<Fut>(
+    instance: Arc<Instance>,
+    run: impl FnOnce(Context) -> Fut,
+) -> ProcessEvent
+where
+    Fut: Future<Output: Termination>,
+{
+    instance.report_started().await;
+    let running = run(Context::new(Arc::clone(&instance)));
+    select! {
+        biased;
+        end = instance.end_requested() => end,
+        output = running => ProcessEvent::Exited { failure: output.into_result().err() },
+    }
+}

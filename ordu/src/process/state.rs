@@ -1,0 +1,162 @@
+//! The state that a process passes on when its child moves, or when it loses a conflict.
+
+use ordu_core::Blob;
+use ordu_core::limits::STATE_BYTES_MAX;
+use ordu_core::wire;
+
+use crate::encoding::parts::digest;
+use crate::encoding::unknown::Unknown;
+use crate::encoding::{Data, EncodingError, encode};
+use crate::node::Node;
+use crate::node::decoder::decode_on;
+use crate::process::Process;
+
+/// The conversion between the state of this [version](Process::VERSION) and that of the version
+/// before it.
+///
+/// ```
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct InEuros {
+///     euros: u64,
+/// }
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Account {
+///     cents: u64,
+/// }
+///
+/// #[ordu::process(kind = "account", version = 2)]
+/// impl Account {}
+///
+/// impl ordu::Upgrade for Account {
+///     type Previous = InEuros;
+///
+///     fn upgrade(previous: InEuros) -> Self {
+///         Self { cents: previous.euros * 100 }
+///     }
+///
+///     fn downgrade(&self) -> Option<InEuros> {
+///         Some(InEuros { euros: self.cents / 100 })
+///     }
+/// }
+/// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` has a higher version, but no conversion",
+    label = "implement `ordu::Upgrade` for `{Self}`"
+)]
+pub trait Upgrade: Sized {
+    /// The state of the previous version. An upgrade drops the fields that this type lacks.
+    type Previous: Data;
+
+    /// Converts a state that the previous version has written.
+    fn upgrade(previous: Self::Previous) -> Self;
+
+    /// Converts the state for the previous version, which runs the child after a failover or a
+    /// rollback. Return `None` once no node will run that version again.
+    ///
+    /// Each saved state also contains the result, but only if [`upgrade`](Self::upgrade) gives the
+    /// same state back, apart from the order within collections. Otherwise the previous version
+    /// refuses to start the child. In the example, an account of 150 cents needs version 2.
+    fn downgrade(&self) -> Option<Self::Previous>;
+}
+
+type Decode<P> = fn(&Node, &[u8]) -> Result<P, EncodingError>;
+type Downgrade<P> = fn(&P) -> Option<Vec<u8>>;
+
+/// A state as it travels: its encoding for each version that can read it, and its kind.
+type Packed = (Vec<(u32, Blob)>, String);
+
+/// Declares that the value of the process `P` is its state, in [`Process::STATE`].
+#[derive(Debug)]
+pub struct State<P> {
+    encode: fn(&P) -> Result<Vec<u8>, EncodingError>,
+    decode: Decode<P>,
+    merge: Option<fn(&mut P, P)>,
+    previous: Option<(Decode<P>, Downgrade<P>)>,
+}
+
+impl<P: Process> State<P> {
+    /// Declares a state that is not merged. The winner of a conflict keeps its own state, and its
+    /// node reports the other one as [lost](crate::Event::StateLost).
+    #[allow(clippy::new_without_default, reason = "the value belongs in a constant")]
+    pub const fn new() -> Self
+    where
+        P: Data,
+    {
+        Self { encode, decode: decode_on, merge: None, previous: None }
+    }
+
+    /// Lets the winner of a conflict add the state of the loser by `merge`.
+    pub const fn with_merge(self, merge: fn(&mut P, P)) -> Self {
+        Self { merge: Some(merge), ..self }
+    }
+
+    /// Reads and writes the state of the previous version too.
+    pub const fn with_upgrade(self) -> Self
+    where
+        P: Upgrade,
+    {
+        let upgrade: Decode<P> = |node, bytes| decode_on(node, bytes).map(P::upgrade);
+        let downgrade: Downgrade<P> = |state| encode(&state.downgrade()?).ok();
+        Self { previous: Some((upgrade, downgrade)), ..self }
+    }
+
+    pub(super) fn merge(&self) -> Option<fn(&mut P, P)> {
+        self.merge
+    }
+
+    pub(super) fn encode(
+        &self,
+        state: &P,
+        unknown: &mut Unknown,
+    ) -> Result<Vec<u8>, EncodingError> {
+        Ok(unknown.restore((self.encode)(state)?))
+    }
+
+    /// Checks that the next process could start from `encoded`.
+    pub(super) fn check(&self, node: &Node, encoded: &[u8]) -> Result<(), EncodingError> {
+        (self.decode)(node, encoded).map(drop)
+    }
+
+    /// `encoded` is the result of [`State::encode`] for `state`.
+    pub(super) fn pack(&self, node: &Node, state: &P, encoded: Vec<u8>) -> Blob {
+        let previous = self.previous.and_then(|(upgrade, downgrade)| {
+            let previous = downgrade(state)?;
+            let back = (self.encode)(&upgrade(node, &previous).ok()?).ok()?;
+            (back == encoded || digest(&back) == digest(&encoded)).then_some(previous)
+        });
+        let mut versions = vec![(P::VERSION, Blob::from(encoded))];
+        versions.extend(previous.map(|bytes| (P::VERSION - 1, Blob::from(bytes))));
+        let packed = wire::encode(&(&versions, P::KIND));
+        if STATE_BYTES_MAX < packed.len() {
+            return Blob::from(wire::encode(&(&versions[..1], P::KIND)));
+        }
+        Blob::from(packed)
+    }
+
+    /// Reads the result of [`State::pack`] of any node.
+    pub(super) fn unpack(&self, node: &Node, packed: &[u8]) -> Result<(P, Unknown), EncodingError> {
+        let error = |reason: String| EncodingError::of::<P>(reason);
+        let (versions, kind): Packed =
+            wire::decode_state(packed).map_err(EncodingError::of::<P>)?;
+        if kind != P::KIND {
+            return Err(error(format!("the state is of kind {kind:?}")));
+        }
+        let find = |version| versions.iter().find(|(of, _)| *of == version).map(|(_, bytes)| bytes);
+        if let Some(stored) = find(P::VERSION) {
+            let state = (self.decode)(node, stored)?;
+            let decodes = |bytes: &[u8]| self.check(node, bytes).is_ok();
+            let unknown = Unknown::find(stored, &(self.encode)(&state)?, decodes).map_err(error)?;
+            return Ok((state, unknown));
+        }
+        if let Some((upgrade, _)) = self.previous
+            && let Some(stored) = find(P::VERSION - 1)
+        {
+            return Ok((upgrade(node, stored)?, Unknown::default()));
+        }
+        let written = versions.first().map_or(0, |(version, _)| *version);
+        Err(error(format!("version {} cannot read this state of version {written}", P::VERSION)))
+    }
+}

@@ -1,0 +1,102 @@
+//! Unit tests of processes, without a cluster, a socket or a thread.
+//!
+//! ```
+//! # #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! # struct Cart(u64);
+//! # #[ordu::process(kind = "cart")]
+//! # impl Cart { fn add(&mut self, more: u64) -> u64 { self.0 += more; self.0 } }
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() {
+//! let cart = ordu::test::start::<Cart>((), ()).await;
+//! assert_eq!(cart.add(2).await, Ok(2));
+//! # }
+//! ```
+//!
+//! The node uses tokio's clock, so timers take no time under `#[tokio::test(start_paused = true)]`.
+//! Its wall clock begins at 2030-01-01 00:00 UTC.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
+use ordu_core::{Address, Blob, NodeId, Time, WallTime};
+use tokio::time::{Instant, sleep};
+
+use crate::builder::NodeBuilder;
+use crate::node::Node;
+use crate::process::Process;
+
+const WALL_ORIGIN_MS: u64 = 1_893_456_000_000;
+
+/// Starts a `P` as the child `test`, on a node of its own. The node ends with the tokio runtime.
+///
+/// # Panics
+///
+/// Panics if the process does not start, and outside a tokio runtime.
+pub async fn start<P: Process>(env: P::Env, args: P::Args) -> P::Handle {
+    let node = node().kind::<P>(env).start().await.expect("the node of the test starts");
+    let child = node.supervisor("default").ensure::<P>("test", args);
+    child.await.expect("the process of the test starts")
+}
+
+/// Returns the builder of a node without a network, for tests with several kinds.
+pub fn node() -> NodeBuilder {
+    let runtime = Arc::new(TokioClock(Instant::now()));
+    Node::builder("test").runtime(runtime).transport(Arc::new(NoNetwork))
+}
+
+struct TokioClock(Instant);
+
+#[allow(clippy::disallowed_methods, reason = "this is a runtime")]
+impl Runtime for TokioClock {
+    fn spawn(&self, task: BoxFuture<()>) {
+        tokio::spawn(task);
+    }
+
+    fn now(&self) -> Time {
+        Time::ZERO + self.0.elapsed()
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime::from_millis(WALL_ORIGIN_MS + self.now().as_micros() / 1_000)
+    }
+
+    fn sleep_until(&self, at: Time) -> BoxFuture<()> {
+        Box::pin(sleep(at.since(self.now())))
+    }
+
+    /// Each run of a test gets the same ids.
+    fn fill_random(&self, bytes: &mut [u8]) {
+        bytes.fill(7);
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
+}
+
+struct NoNetwork;
+
+#[async_trait]
+impl Transport for NoNetwork {
+    fn local_address(&self) -> Address {
+        Address::new("test").expect("valid address")
+    }
+
+    fn dial(&self, _: &Address) {}
+
+    fn hang_up(&self, _: &Address) {}
+
+    fn disconnect(&self, _: &NodeId) {}
+
+    fn send(&self, peer: &NodeId, _: Lane, _: Blob) -> Result<(), SendError> {
+        Err(SendError::NoSession { peer: peer.clone() })
+    }
+
+    async fn next(&self) -> Option<TransportEvent> {
+        pending().await
+    }
+
+    async fn close(&self) {}
+}

@@ -1,0 +1,66 @@
+//! Streams of what is published to a group.
+
+use std::time::Duration;
+
+use ordu::{Context, Gap, Subscription};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::virtual_cluster::{Network, pass};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Ticker(u64);
+
+#[ordu::process(kind = "ticker")]
+impl Ticker {
+    async fn tick(&mut self, cx: &Context<Self>) {
+        self.0 += 1;
+        cx.node().groups("default").publish("ticks", &self.0).await.unwrap();
+    }
+}
+
+async fn read(ticks: &mut Subscription<u64>) -> Vec<Result<u64, Gap>> {
+    let mut all = Vec::new();
+    while let Ok(Some(next)) = timeout(Duration::from_secs(10), ticks.next()).await {
+        all.push(next);
+    }
+    all
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_continues_when_the_publisher_moves() {
+    let network = Network::new();
+    let [a, b] = network.pair(|node| node.kind::<Ticker>(())).await;
+    let ticker = a.supervisor("default").ensure::<Ticker>("ticker", ()).await.unwrap();
+    let (host, reader) =
+        if ticker.process_id().unwrap().node() == a.id() { (a, b) } else { (b, a) };
+    let ticker = reader.handle::<Ticker>(&ticker);
+    let mut ticks = reader.groups("default").subscribe("ticks").await.unwrap();
+    ticker.tick().await.unwrap();
+    host.leave().await.unwrap();
+    ticker.tick().await.unwrap();
+    assert_eq!(read(&mut ticks).await, [Ok(1), Ok(2)]);
+    drop(ticks);
+    pass(1).await;
+    assert_eq!(reader.groups("default").count("ticks"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_reader_wrong_type_and_crash_are_gaps() {
+    let network = Network::new();
+    let [a, b] = network.pair(|node| node.messages_max(2)).await;
+    let mut ticks = a.groups("default").subscribe("ticks").await.unwrap();
+    for tick in 1..=5 {
+        b.groups("default").publish("ticks", &tick).await.unwrap();
+    }
+    pass(1).await;
+    assert_eq!(read(&mut ticks).await, [Err(Gap), Ok(4), Ok(5)]);
+    b.groups("default").publish("ticks", "six").await.unwrap();
+    assert_eq!(read(&mut ticks).await, [Err(Gap)]);
+    b.abort().await;
+    assert_eq!(read(&mut ticks).await, [Err(Gap)]);
+
+    let mut later = a.groups("default").subscribe::<u64>("ticks").await.unwrap();
+    a.abort().await;
+    assert_eq!(later.next().await, None);
+}
