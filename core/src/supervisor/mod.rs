@@ -51,8 +51,7 @@ use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{Outcome, Rule};
 use crate::types::limits::LOSER_STATE_BYTES_MAX;
 use crate::types::{
-    Blob, ChildId, HybridClock, Life, Map, MemberId, ProcessId, Random, Scope, Set, TableSecret,
-    Time,
+    ChildId, HybridClock, Life, Map, MemberId, ProcessId, Random, Scope, Set, TableSecret, Time,
 };
 use crate::wire::entry::{DeletionReason, EndedEntry, Key};
 use crate::wire::message::ClaimKey;
@@ -189,7 +188,7 @@ impl Supervisor {
     }
 
     #[cfg(feature = "flight")]
-    pub(crate) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut Blob)) {
+    pub(crate) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut crate::types::Blob)) {
         let instances = self.instances.values_mut().map(|instance| &mut **instance);
         let states = instances.flat_map(|of| of.state.iter_mut().chain(&mut of.own_state));
         let kept = self.kept.states.values_mut().map(|state| &mut state.bytes);
