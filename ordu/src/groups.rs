@@ -274,3 +274,25 @@ impl JoinGroup {
         self
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::groups::subscription::Gap;
+
+    #[tokio::test(start_paused = true)]
+    async fn lost_publication_is_a_gap_unless_it_preceded_the_subscription() {
+        let node = crate::test::node().start().await.unwrap();
+        let groups = node.groups("default");
+        let group = groups.key(Name::new("ticks")).unwrap();
+        let mut early = groups.subscribe::<u8>("ticks").await.unwrap();
+        // This publication gets its number, and reaches no mailbox.
+        lock(&node.shared.publications).stamp(0, &group, node.shared.runtime.now(), |_| true);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let mut late = groups.subscribe::<u8>("ticks").await.unwrap();
+        groups.publish("ticks", &2).await.unwrap();
+        assert_eq!(early.next().await, Some(Err(Gap)));
+        assert_eq!(early.next().await, Some(Ok(2)));
+        assert_eq!(late.next().await, Some(Ok(2)));
+    }
+}

@@ -28,7 +28,7 @@ pub(crate) struct Route {
     to: To,
     /// Creates the child again if it has ended.
     spec: Option<Box<ChildSpec>>,
-    /// The id of a named child is a hash, which takes half as long as a local call.
+    /// The id of a named child is a hash of its name, which a local call does not need.
     child: OnceLock<Option<(Scope, ChildId)>>,
     /// The local process that has received the last message.
     mailbox: Mutex<Option<Arc<Instance>>>,
@@ -47,6 +47,15 @@ pub(crate) struct Terms {
 impl Terms {
     fn deadline(&self) -> Time {
         self.began + self.timeout
+    }
+
+    /// `answer` is `None` if the timeout has passed, and an error if this node has stopped.
+    fn in_time<T, E>(&self, answer: Option<Result<T, E>>) -> Result<T, CallError> {
+        match answer {
+            Some(Ok(answer)) => Ok(answer),
+            Some(Err(_)) => Err(RequestError::Interrupted.into()),
+            None => Err(CallError::TimedOut { timeout: self.timeout }),
+        }
     }
 }
 
@@ -282,17 +291,6 @@ impl Route {
         );
         let reason = self.node.record_undecodable(format!("a reply of {from}: {error}"));
         CallError::MalformedReply { reason }
-    }
-}
-
-impl Terms {
-    /// `answer` is `None` if the timeout has passed, and an error if this node has stopped.
-    fn in_time<T, E>(&self, answer: Option<Result<T, E>>) -> Result<T, CallError> {
-        match answer {
-            Some(Ok(answer)) => Ok(answer),
-            Some(Err(_)) => Err(RequestError::Interrupted.into()),
-            None => Err(CallError::TimedOut { timeout: self.timeout }),
-        }
     }
 }
 

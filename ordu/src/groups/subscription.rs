@@ -28,6 +28,9 @@ use crate::publications::PublicationStamp;
 ///
 /// The values from one node arrive in their order. The stream continues when a publisher moves, and
 /// after a [`Gap`]. It ends when its own node stops, or joins the cluster anew.
+///
+/// Values from different nodes have no order. So the first value after a move can overtake the last
+/// one before it.
 #[must_use = "the subscription ends when it is dropped"]
 pub struct Subscription<T>(BoxStream<'static, Result<T, Gap>>);
 
