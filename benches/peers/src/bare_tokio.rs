@@ -44,17 +44,18 @@ impl Processes {
         Self { local, remote: forward(connect(port).await), port }
     }
 
-    pub(crate) async fn measure(&self, work: Work) -> f64 {
+    pub(crate) async fn round(&self, work: Work) -> Option<f64> {
         let Self { local, remote, port } = self;
-        match work {
+        Some(match work {
+            Work::CallByName => return None,
             Work::LocalCall | Work::LocalCalls => {
-                work.measure(|times| call(local.clone(), times)).await
+                work.round(|times| call(local.clone(), times)).await
             }
-            Work::RemoteCall => work.measure(|times| call_directly(*port, times)).await,
-            Work::RemoteCalls => work.measure(|times| call(remote.clone(), times)).await,
-            Work::RemoteSends => work.measure(|times| send(remote.clone(), times)).await,
-            Work::Starts | Work::StartsOnThreeNodes => work.measure(start).await,
-        }
+            Work::RemoteCall => work.round(|times| call_directly(*port, times)).await,
+            Work::RemoteCalls => work.round(|times| call(remote.clone(), times)).await,
+            Work::RemoteSends => work.round(|times| send(remote.clone(), times)).await,
+            Work::Starts | Work::StartsOnThreeNodes => work.round(start).await,
+        })
     }
 }
 

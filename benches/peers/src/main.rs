@@ -2,11 +2,11 @@
 //!
 //! ```sh
 //! cargo run --release --manifest-path benches/peers/Cargo.toml
-//! cargo run --release --manifest-path benches/peers/Cargo.toml -- messages
+//! cargo run --release --manifest-path benches/peers/Cargo.toml -- children names
 //! ```
 //!
-//! Measures the other projects, runs the benchmark `cluster` of Ordu with the same arguments, and
-//! prints the results of both as one table in Markdown.
+//! Measures calls and messages, and prints a table in Markdown. Arguments add these groups of
+//! Ordu's benchmark `cluster`. `TOKIO_WORKER_THREADS` sets the number of threads.
 //!
 //! All projects do the same work: a process receives numbers, and replies with their sum.
 
@@ -15,45 +15,43 @@ mod bare_tokio;
 mod comparison;
 mod table;
 mod with_kameo;
+mod with_ordu;
 mod with_ractor;
 
-use std::env;
 use std::io::{BufRead, BufReader, read_to_string, stdin};
 use std::process::{Command, Stdio};
+use std::{array, env};
 
-use crate::comparison::Work;
-use crate::table::Peer;
+use crate::comparison::{ROUNDS, Work, median};
+use crate::table::{Peer, Row};
 
 /// The argument that starts the process to which the remote measurements connect.
 const SERVER_FLAG: &str = "--server";
 
-const WORKS: [Work; 7] = [
-    Work::LocalCall,
-    Work::LocalCalls,
-    Work::RemoteCall,
-    Work::RemoteCalls,
-    Work::RemoteSends,
-    Work::Starts,
-    Work::StartsOnThreeNodes,
+/// Each work with Ordu's target. The benchmark `cluster` measures Ordu's starts.
+const WORKS: [(Work, &str); 8] = [
+    (Work::LocalCall, "less than ractor and kameo"),
+    (Work::CallByName, "≤ 1.5 × the row above"),
+    (Work::LocalCalls, "more than ractor and kameo"),
+    (Work::RemoteCall, "≤ 1.3 × bare tokio"),
+    (Work::RemoteCalls, "≥ 5 × ractor"),
+    (Work::RemoteSends, "≥ 0.25 × bare tokio"),
+    (Work::Starts, ""),
+    (Work::StartsOnThreeNodes, ""),
 ];
 
-#[tokio::main(worker_threads = 2)]
+#[tokio::main]
 async fn main() {
-    if env::args().any(|argument| argument == SERVER_FLAG) {
+    let groups = Vec::from_iter(env::args().skip(1));
+    if groups == [SERVER_FLAG] {
         return serve().await;
     }
-    // Compile first, so that both measurements take place under the same conditions.
-    let built = ordu_bench().arg("--no-run").status().expect("failed to run cargo");
-    assert!(built.success(), "the benchmark of Ordu does not compile");
-    let peers = measure_peers().await;
-    let output = ordu_bench()
-        .args(["--", "--json"])
-        .args(env::args().skip(1))
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("failed to run cargo");
-    assert!(output.status.success(), "the benchmark of Ordu failed");
-    let rows = serde_json::from_slice(&output.stdout).expect("the benchmark prints its rows");
+    let (mut rows, peers) = measure().await;
+    if !groups.is_empty() {
+        let output = ordu_bench().args(groups).output().expect("failed to run cargo");
+        assert!(output.status.success(), "the benchmark of Ordu failed");
+        rows.append(&mut serde_json::from_slice(&output.stdout).expect("the output has rows"));
+    }
     println!("{}\n\n{}", table::machine(), table::table(rows, &peers));
 }
 
@@ -61,12 +59,13 @@ async fn main() {
 fn ordu_bench() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    command.args(["bench", "--locked", "-p", "ordu", "--bench", "cluster"]);
+    command.args(["bench", "--locked", "-p", "ordu", "--bench", "cluster", "--", "--json"]);
+    command.stderr(Stdio::inherit());
     command
 }
 
-/// Measures all other projects, one directly after the other for each kind of work.
-async fn measure_peers() -> Vec<Peer> {
+/// Measures the projects in turns, so that a change in the speed of the machine affects them all.
+async fn measure() -> (Vec<Row>, Vec<Peer>) {
     let program = env::current_exe().expect("failed to find the path of this program");
     let mut server = Command::new(program)
         .arg(SERVER_FLAG)
@@ -77,28 +76,38 @@ async fn measure_peers() -> Vec<Peer> {
     let mut ports = String::new();
     let stdout = server.stdout.take().expect("the standard output is piped");
     BufReader::new(stdout).read_line(&mut ports).expect("the server has ended");
-    let (tcp, ractor): (u16, u16) = serde_json::from_str(&ports).expect("two ports");
+    let (ordu, tcp, ractor) = serde_json::from_str(&ports).expect("three addresses");
 
     let bare_tokio = bare_tokio::Processes::connect(tcp).await;
     let ractor = with_ractor::Actors::connect(ractor).await;
     let kameo = with_kameo::Actors::start();
-    let mut peers = Vec::new();
-    for work in WORKS {
-        peers.push(Peer {
-            title: work.title(),
-            bare_tokio: Some(bare_tokio.measure(work).await),
-            ractor: ractor.measure(work).await,
-            kameo: kameo.measure(work).await,
-        });
+    let ordu = with_ordu::Children::connect(ordu).await;
+    let (mut rows, mut peers) = (Vec::new(), Vec::new());
+    for (work, target) in WORKS {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            rounds.push([
+                ordu.round(work).await,
+                bare_tokio.round(work).await,
+                ractor.round(work).await,
+                kameo.round(work).await,
+            ]);
+        }
+        let [ordu, bare_tokio, ractor, kameo] =
+            array::from_fn(|project| median(rounds.iter().filter_map(|round| round[project])));
+        rows.extend(ordu.map(|value| Row::new(work, value, target)));
+        peers.push(Peer { title: work.title(), bare_tokio, ractor, kameo });
     }
     // Closes the standard input of the server, which then ends.
     server.wait().expect("the server has ended");
-    peers
+    (rows, peers)
 }
 
 /// Runs the processes that the remote measurements call, until the standard input is closed.
 async fn serve() {
-    let ports = (bare_tokio::listen().await, with_ractor::listen().await);
+    let node = with_ordu::listen().await;
+    let ports =
+        (node.local_addr().to_string(), bare_tokio::listen().await, with_ractor::listen().await);
     println!("{}", serde_json::to_string(&ports).expect("numbers are serializable"));
     // Blocks only this thread. The processes run on the worker threads.
     read_to_string(stdin()).expect("the standard input is a pipe");

@@ -5,6 +5,8 @@ use std::thread::available_parallelism;
 
 use serde::Deserialize;
 
+use crate::comparison::Work;
+
 /// A row of Ordu's benchmark.
 #[derive(Deserialize)]
 pub(crate) struct Row {
@@ -12,6 +14,13 @@ pub(crate) struct Row {
     value: f64,
     unit: String,
     target: String,
+}
+
+impl Row {
+    pub(crate) fn new(work: Work, value: f64, target: &str) -> Self {
+        let unit = if work.load().0 == 1 { "µs" } else { "/s" };
+        Self { work: work.title().into(), value, unit: unit.into(), target: target.into() }
+    }
 }
 
 /// The values of the other projects for the row with this title, in the unit of that row.
@@ -53,10 +62,10 @@ pub(crate) fn table(rows: Vec<Row>, peers: &[Peer]) -> String {
     table
 }
 
-/// Formats a number with one decimal place, or with separators if it has more than three digits.
+/// Formats a number with two decimal places, or with separators if it has more than three digits.
 fn number(value: f64) -> String {
     if value < 1_000.0 {
-        return format!("{value:.1}");
+        return format!("{value:.2}");
     }
     let digits = format!("{value:.0}");
     let mut text = String::new();
@@ -87,8 +96,8 @@ mod tests {
             rows,
             [
                 "| calls | 1,234,567 calls/s | ≥ 5 × ractor | 2,469,134 (0.50 ×) | \
-                 50.0 (24691.34 ×) |  |",
-                "| names | 999.9 calls/s | ≥ 5 × ractor |  |  |  |",
+                 50.00 (24691.34 ×) |  |",
+                "| names | 999.94 calls/s | ≥ 5 × ractor |  |  |  |",
             ]
         );
     }

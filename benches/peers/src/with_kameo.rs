@@ -28,15 +28,17 @@ impl Actors {
         Self { local: Sum::spawn(Sum(0)) }
     }
 
-    pub(crate) async fn measure(&self, work: Work) -> Option<f64> {
+    pub(crate) async fn round(&self, work: Work) -> Option<f64> {
         match work {
             Work::LocalCall | Work::LocalCalls => {
-                Some(work.measure(|times| call(self.local.clone(), times)).await)
+                Some(work.round(|times| call(self.local.clone(), times)).await)
             }
-            Work::Starts => Some(work.measure(start).await),
-            Work::RemoteCall | Work::RemoteCalls | Work::RemoteSends | Work::StartsOnThreeNodes => {
-                None
-            }
+            Work::Starts => Some(work.round(start).await),
+            Work::CallByName
+            | Work::RemoteCall
+            | Work::RemoteCalls
+            | Work::RemoteSends
+            | Work::StartsOnThreeNodes => None,
         }
     }
 }

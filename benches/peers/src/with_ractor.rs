@@ -69,18 +69,18 @@ impl Actors {
         Self { local: start_actor().await, remote }
     }
 
-    pub(crate) async fn measure(&self, work: Work) -> Option<f64> {
+    pub(crate) async fn round(&self, work: Work) -> Option<f64> {
         let Self { local, remote } = self;
         Some(match work {
             Work::LocalCall | Work::LocalCalls => {
-                work.measure(|times| call(local.clone(), times)).await
+                work.round(|times| call(local.clone(), times)).await
             }
             Work::RemoteCall | Work::RemoteCalls => {
-                work.measure(|times| call(remote.clone(), times)).await
+                work.round(|times| call(remote.clone(), times)).await
             }
-            Work::RemoteSends => work.measure(|times| send(remote.clone(), times)).await,
-            Work::Starts => work.measure(start).await,
-            Work::StartsOnThreeNodes => return None,
+            Work::RemoteSends => work.round(|times| send(remote.clone(), times)).await,
+            Work::Starts => work.round(start).await,
+            Work::CallByName | Work::StartsOnThreeNodes => return None,
         })
     }
 }

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 /// How often each [`Work`] is measured.
-pub(crate) const ROUNDS: usize = 11;
+pub(crate) const ROUNDS: usize = 21;
 
 /// An operation that is measured from one task, or from 64 tasks in parallel.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Work {
     LocalCall,
     LocalCalls,
+    CallByName,
     RemoteCall,
     RemoteCalls,
     RemoteSends,
@@ -27,6 +28,7 @@ impl Work {
         match self {
             Self::LocalCall => "local call, one caller",
             Self::LocalCalls => "local calls, 64 callers",
+            Self::CallByName => "local call by name, one caller",
             Self::RemoteCall => "remote call, one caller",
             Self::RemoteCalls => "remote calls, 64 callers",
             Self::RemoteSends => "one-way messages to another node, 64 senders",
@@ -38,7 +40,7 @@ impl Work {
     /// Returns the number of tasks, and how often each of them repeats the operation in a round.
     pub(crate) fn load(self) -> (usize, usize) {
         match self {
-            Self::LocalCall => (1, 10_000),
+            Self::LocalCall | Self::CallByName => (1, 10_000),
             Self::RemoteCall => (1, 1_000),
             Self::LocalCalls | Self::RemoteCalls => (64, 250),
             Self::RemoteSends => (64, 500),
@@ -46,23 +48,23 @@ impl Work {
         }
     }
 
-    /// Measures the operation in several rounds, and returns the median: the time of an operation
-    /// in microseconds for one task, or operations per second for 64 tasks.
+    /// Measures one round. Returns the time of an operation in microseconds for one task, or
+    /// operations per second for 64 tasks.
     ///
     /// `repeat` does the operation the given number of times, one after the other.
-    pub(crate) async fn measure<F>(self, repeat: impl Fn(usize) -> F) -> f64
+    pub(crate) async fn round<F>(self, repeat: impl Fn(usize) -> F) -> f64
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (tasks, times) = self.load();
-        let mut rounds = Vec::new();
-        for _ in 0..ROUNDS {
-            let began = Instant::now();
-            (0..tasks).map(|_| repeat(times)).collect::<JoinSet<()>>().join_all().await;
-            rounds.push(began.elapsed().as_secs_f64());
-        }
-        rounds.sort_by(f64::total_cmp);
-        let seconds = rounds[ROUNDS / 2] / (tasks * times) as f64;
+        let ((tasks, times), began) = (self.load(), Instant::now());
+        (0..tasks).map(|_| repeat(times)).collect::<JoinSet<()>>().join_all().await;
+        let seconds = began.elapsed().as_secs_f64() / (tasks * times) as f64;
         if tasks == 1 { seconds * 1e6 } else { 1.0 / seconds }
     }
+}
+
+pub(crate) fn median(rounds: impl IntoIterator<Item = f64>) -> Option<f64> {
+    let mut rounds = Vec::from_iter(rounds);
+    rounds.sort_by(f64::total_cmp);
+    rounds.get(rounds.len() / 2).copied()
 }

@@ -18,7 +18,7 @@ use ordu_transport_tcp::{Config, Tcp, TokioNet};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::comparison::{ROUNDS, Work};
+use crate::comparison::{ROUNDS, Work, median};
 use crate::counting::{ByteCounter, CountingTransport};
 use crate::protocol::{Answer, Census, Request, Setup, wall_nanos};
 
@@ -208,8 +208,7 @@ impl Bench {
             Request::CallFor { to, duration } => return self.call_for(&to, duration).await,
             Request::Incarnation => return Ok(Answer::Count(self.incarnation().await)),
             Request::Leave => self.node.leave().await?,
-            Request::Measure { work, to } => return self.measure(work, &to).await,
-            Request::CallByName => return self.measure_by_name().await,
+            Request::Measure(work) => return self.measure(work).await,
             Request::Transfer { to, count, bytes } => self.transfer(&to, count, bytes).await?,
             Request::AwaitNames { count } => {
                 let registry = self.node.registry("default");
@@ -278,27 +277,18 @@ impl Bench {
         }
     }
 
-    /// Measures `work`. Messages go to a process on the node `to`.
-    async fn measure(&self, work: Work, to: &str) -> Result<Answer, Failure> {
-        let (node, mut lost) = (&self.node, 0.0);
-        let value = match work {
-            Work::LocalCall | Work::LocalCalls | Work::RemoteCall | Work::RemoteCalls => {
-                let sum = self.sum_on(to).await?;
-                work.measure(|times| call(sum.clone(), times)).await
-            }
-            Work::RemoteSends => {
-                let sum = self.sum_on(to).await?;
-                let value = work.measure(|times| send(sum.clone(), times)).await;
-                let (tasks, times) = work.load();
-                let arrived = sum.add(0).await?;
-                lost = 1.0 - arrived as f64 / (ROUNDS * tasks * times) as f64;
-                value
-            }
-            Work::Starts | Work::StartsOnThreeNodes => {
-                work.measure(|times| start_children(node.clone(), times)).await
-            }
-        };
-        Ok(Answer::Measured { value, lost })
+    /// See [`Request::Measure`].
+    async fn measure(&self, work: Work) -> Result<Answer, Failure> {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            rounds.push(if matches!(work, Work::Starts | Work::StartsOnThreeNodes) {
+                work.round(|times| start_children(self.node.clone(), times)).await
+            } else {
+                let sum = self.sum_on("n2").await?;
+                work.round(|times| call(sum.clone(), times)).await
+            });
+        }
+        Ok(Answer::Measured { value: median(rounds).ok_or("no round ran")?, lost: 0.0 })
     }
 
     /// Calls a child on the node `to` at a fixed rate, and counts the calls that fail or take more
@@ -375,15 +365,6 @@ impl Bench {
         Ok(sum.needs_node(NodeId::new(to)?).await?)
     }
 
-    /// See [`Request::CallByName`].
-    async fn measure_by_name(&self) -> Result<Answer, Failure> {
-        const NAME: &str = "sum/local";
-        let supervisor = self.node.supervisor("default");
-        supervisor.ensure::<Sum>(NAME, ()).needs_node(self.node.id().clone()).await?;
-        let micros = Work::LocalCall.measure(|times| call_by_name(supervisor.clone(), NAME, times));
-        Ok(Answer::Mean { nanos: micros.await * 1e3 })
-    }
-
     /// Looks up names by prefix, and returns the mean time for each name found.
     fn select(&self, prefix: &str, count: usize, rounds: usize) -> Result<Answer, Failure> {
         let registry = self.node.registry("default");
@@ -418,28 +399,6 @@ impl Bench {
 async fn call(sum: SumHandle, times: usize) {
     for _ in 0..times {
         sum.add(0).await.expect("the process replies");
-    }
-}
-
-/// Calls the child `name` `times` times, each time by a new handle.
-async fn call_by_name(supervisor: Supervisor, name: &str, times: usize) {
-    for _ in 0..times {
-        supervisor.get::<Sum>(name).add(0).await.expect("the process replies");
-    }
-}
-
-/// Sends `times` messages to a process, and waits until it has handled those that arrive.
-async fn send(sum: SumHandle, times: usize) {
-    for _ in 0..times {
-        sum.add(1).send().await.expect("the nodes are connected");
-    }
-    while let Err(error) = sum.add(0).await {
-        let is_busy = matches!(
-            error,
-            CallError::Failed { failure: CallFailure::Overloaded, .. } | CallError::TimedOut { .. }
-        );
-        assert!(is_busy, "{error}");
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -73,10 +73,8 @@ pub(crate) enum Request {
     Incarnation,
     /// Leave the cluster.
     Leave,
-    /// Measure `work`. Messages go to a process on the node `to`.
-    Measure { work: Work, to: String },
-    /// Measure [`Work::LocalCall`], but find the child by its name for each call.
-    CallByName,
+    /// Measure starts, or calls to a process on the node `n2`.
+    Measure(Work),
     /// Make `count` calls of `bytes` bytes to a process on the node `to`, 16 of them in parallel.
     Transfer { to: String, count: usize, bytes: usize },
     /// Wait until all `children` run, none of them on the node `not_on`.

@@ -27,10 +27,10 @@ pub(super) fn side_by_side(report: ReportRow<'_>) {
         }
     };
     measure(titles!("remote call, one caller"), "µs", &|cluster| {
-        compare(cluster, Work::RemoteCall, "n2").0
+        compare(cluster, Work::RemoteCall)
     });
     measure(titles!("remote calls, 64 callers"), "calls/s", &|cluster| {
-        compare(cluster, Work::RemoteCalls, "n2").0
+        compare(cluster, Work::RemoteCalls)
     });
     measure(titles!("remote calls of 32 KiB, 16 callers"), "MB/s", &|cluster| {
         let request = Request::Transfer { to: "n2".to_owned(), count: COUNT, bytes: BYTES };

@@ -10,7 +10,7 @@ use crate::rows::{ReportRow, Row, compare};
 /// Measures starts on a single node.
 pub(super) fn on_one_node(report: ReportRow<'_>) {
     let work = Work::Starts;
-    let (value, _) = compare(&mut Cluster::start(1), work, "n1");
+    let value = compare(&mut Cluster::start(1), work);
     report(Row {
         work: work.title(),
         value,
@@ -23,7 +23,7 @@ pub(super) fn on_one_node(report: ReportRow<'_>) {
 /// Measures starts on three nodes, and the failover after one of them is killed.
 pub(super) fn on_three_nodes(report: ReportRow<'_>) {
     let work = Work::StartsOnThreeNodes;
-    let (value, _) = compare(&mut Cluster::start(3), work, "n1");
+    let value = compare(&mut Cluster::start(3), work);
     report(Row {
         work: work.title(),
         value,

@@ -1,8 +1,7 @@
-//! The measurements, in one module each for messages, children, states, names and channels.
+//! The measurements, in one module each for children, states, names and channels.
 
 mod channels;
 mod children;
-mod messages;
 mod names;
 mod states;
 
@@ -32,8 +31,7 @@ pub(crate) struct Row {
 type ReportRow<'a> = &'a mut dyn FnMut(Row);
 
 /// The groups of measurements.
-const GROUPS: [&str; 7] =
-    ["messages", "children", "states", "rebalancing", "names", "channels", "rotation"];
+const GROUPS: [&str; 6] = ["children", "states", "rebalancing", "names", "channels", "rotation"];
 
 /// The default number of names in a measurement.
 const COUNT: usize = 10_000;
@@ -45,9 +43,6 @@ pub(crate) fn measure(groups: &[String], mut report: impl FnMut(Row)) {
         assert!(GROUPS.contains(&group.as_str()), "unknown group {group}; choose from {GROUPS:?}");
     }
     let is_chosen = |name: &str| groups.is_empty() || groups.iter().any(|group| group == name);
-    if is_chosen("messages") {
-        messages::on_two_nodes(&mut report);
-    }
     if is_chosen("children") {
         children::on_one_node(&mut report);
         children::on_three_nodes(&mut report);
@@ -76,11 +71,10 @@ pub(crate) fn measure(groups: &[String], mut report: impl FnMut(Row)) {
     }
 }
 
-/// Measures `work` on the first node. Messages go to a process on the node `to`. Returns the value
-/// and the share of messages that were lost.
-fn compare(cluster: &mut Cluster, work: Work, to: &str) -> (f64, f64) {
-    match cluster.nodes[0].call(&Request::Measure { work, to: to.to_owned() }) {
-        Answer::Measured { value, lost } => (value, lost),
+/// Measures `work` on the first node.
+fn compare(cluster: &mut Cluster, work: Work) -> f64 {
+    match cluster.nodes[0].call(&Request::Measure(work)) {
+        Answer::Measured { value, .. } => value,
         answer @ (Answer::Elapsed { .. }
         | Answer::Mean { .. }
         | Answer::Bytes(_)
