@@ -1,6 +1,8 @@
 //! Calls of methods on any node.
 
+mod remote;
 pub(crate) mod route;
+pub(crate) mod terms;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,7 +13,8 @@ use ordu_core::CallError;
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
 
-use crate::call::route::{Route, Terms};
+use crate::call::route::Route;
+use crate::call::terms::Terms;
 use crate::current::current_call;
 use crate::encoding::Data;
 use crate::message::Message;
@@ -36,7 +39,7 @@ pub struct Call<R> {
     route: Arc<Route>,
     message: Message,
     timeout: Option<Duration>,
-    trace: Option<TraceContext>,
+    trace: Option<Box<TraceContext>>,
     fails_fast: bool,
     reply: PhantomData<fn() -> R>,
 }
@@ -53,8 +56,8 @@ impl<R: Data> Call<R> {
         self
     }
 
-    /// Does not wait for the next process of a child, and starts no child again. The call can still
-    /// wait for a session with the node of the current process.
+    /// Does not wait for the next process of a child or for room in a mailbox, and starts no child
+    /// again. The call can still wait for a session with the node of the current process.
     pub fn fail_fast(mut self) -> Self {
         self.fails_fast = true;
         self
@@ -63,33 +66,35 @@ impl<R: Data> Call<R> {
     /// Makes the call a part of a distributed trace. The process reads the position in the trace
     /// with [`Context::trace`](crate::Context::trace), and its own calls continue the trace.
     pub fn trace(mut self, trace: TraceContext) -> Self {
-        self.trace = Some(trace);
+        self.trace = Some(Box::new(trace));
         self
     }
 
     /// Sends the message, and does not wait for the method. Unread messages move with a child, in
-    /// their order.
+    /// their order. While the mailbox is full, the sender waits. At the timeout, it gets
+    /// [`Overloaded`](crate::CallFailure::Overloaded).
     ///
     /// For a process on this node, `Ok` means that the message is in its mailbox. For another node,
-    /// it means that the session has the message. That message is lost if the session ends too
-    /// early, or if the other node [drops](crate::Node::dropped_messages) it.
+    /// it means that the session has the message. That message is lost if the session or the
+    /// process ends before it arrives. Up to 768 messages to one process can be on their way.
     pub fn send(self) -> BoxFuture<Result<(), CallError>> {
         self.send_until(None)
     }
 
     /// Like [`send`](Self::send), but `Ok` means that the message is in the mailbox, on any node.
-    /// This takes a round trip. While the mailbox is full, the node tries again in intervals of 1
-    /// to 50 ms, until the timeout.
+    /// This takes a round trip.
     pub fn deliver(self) -> BoxFuture<Result<(), CallError>> {
         self.send_until(Some(AnswerWhen::Delivered))
     }
 
     fn send_until(self, until: Option<AnswerWhen>) -> BoxFuture<Result<(), CallError>> {
         self.on_machine(move |call| async move {
+            // The tasks that pass the messages on can wait behind a sender in a loop.
+            tokio::task::coop::consume_budget().await;
             let terms = call.terms(until);
             // A one-way message must be able to move with its child.
             let message = Message::Encoded(call.message.encode()?);
-            call.route.transmit(message, &terms).await.map(drop)
+            call.route.transmit(&mut Some(message), &terms).await.map(drop).map_err(|error| *error)
         })
     }
 
@@ -102,7 +107,9 @@ impl<R: Data> Call<R> {
             next = runtime.now().max(next + period);
             runtime.sleep_until(next).await;
             let terms = call.terms(Some(AnswerWhen::Handled));
-            if let Err(error) = route.transmit(Message::Encoded(message.clone()), &terms).await {
+            if let Err(error) =
+                route.transmit(&mut Some(Message::Encoded(message.clone())), &terms).await
+            {
                 tracing::debug!(%error, "a timer has skipped a message");
             }
         }
@@ -110,11 +117,12 @@ impl<R: Data> Call<R> {
 
     fn terms(&self, until: Option<AnswerWhen>) -> Terms {
         let began = self.route.node().shared.runtime.now();
-        let outer = current_call(|outer| (outer.trace, TIMEOUT.min(outer.until.since(began))));
+        let outer = current_call(|outer| (outer.trace(), TIMEOUT.min(outer.until.since(began))));
         let outer = outer.filter(|_| until == Some(AnswerWhen::Handled));
         let (trace, timeout) = outer.unwrap_or((None, TIMEOUT));
-        let (trace, timeout) = (self.trace.or(trace), self.timeout.unwrap_or(timeout));
-        Terms { until, began, timeout, trace, fails_fast: self.fails_fast }
+        let (trace, timeout) =
+            (self.trace.as_deref().copied().or(trace), self.timeout.unwrap_or(timeout));
+        Terms { until, trace, fails_fast: self.fails_fast, ..Terms::new(began, timeout) }
     }
 
     fn on_machine<T, F>(self, run: impl FnOnce(Self) -> F) -> BoxFuture<Result<T, CallError>>
@@ -138,9 +146,12 @@ impl<R: Data> IntoFuture for Call<R> {
     fn into_future(self) -> Self::IntoFuture {
         self.on_machine(|call| async move {
             let (terms, node) = (call.terms(Some(AnswerWhen::Handled)), call.route.node());
-            let reply = call.route.transmit(call.message, &terms).await.and_then(|reply| {
-                take_on(node, reply).map_err(|error| call.route.report_malformed_reply(&error))
-            });
+            let reply = match call.route.transmit(&mut Some(call.message), &terms).await {
+                Ok(reply) => {
+                    take_on(node, reply).map_err(|of| call.route.report_malformed_reply(&of))
+                }
+                Err(error) => Err(*error),
+            };
             let latency = || node.shared.runtime.now().since(terms.began);
             node.shared.counters.count_call(reply.as_ref().err(), latency);
             reply

@@ -10,6 +10,7 @@ use ordu_core::{CallError, Event, StartReason, Time};
 use tokio::sync::Notify;
 
 use crate::locks::lock;
+use crate::striped::Striped;
 
 /// What has happened on one node since its start.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -124,7 +125,7 @@ impl Histogram {
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct Counters {
-    pub(crate) calls: AtomicU64,
+    pub(crate) calls: Striped<AtomicU64>,
     pub(crate) call_latency: Mutex<Histogram>,
     pub(crate) totals: Mutex<Totals>,
     /// The last result of [`Peak::add`], in microseconds.
@@ -142,7 +143,7 @@ impl Counters {
     /// is a noticeable part of a local call.
     #[inline]
     pub(crate) fn count_call(&self, error: Option<&CallError>, latency: impl FnOnce() -> Duration) {
-        let number = self.calls.fetch_add(1, Ordering::Relaxed);
+        let number = self.calls.local().fetch_add(1, Ordering::Relaxed);
         // Multiples of the golden ratio have no period that a pattern of calls could match.
         if number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60 == 0 {
             let latency = latency();

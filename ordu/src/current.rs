@@ -35,11 +35,22 @@ pub(crate) struct Caller {
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     /// The processes that wait for the reply, from the first to the last.
-    pub(crate) path: Vec<PathEntry>,
+    path: Box<[PathEntry]>,
     /// The deadline of the call. The processes do not wait any longer.
     pub(crate) until: Time,
     /// The position of the call in a distributed trace.
-    pub(crate) trace: Option<TraceContext>,
+    trace: Option<Box<TraceContext>>,
+}
+
+impl Waiting {
+    #[inline]
+    pub(crate) fn new(path: Vec<PathEntry>, until: Time, trace: Option<TraceContext>) -> Self {
+        Self { path: path.into(), until, trace: trace.map(Box::new) }
+    }
+
+    pub(crate) fn trace(&self) -> Option<TraceContext> {
+        self.trace.as_deref().copied()
+    }
 }
 
 impl Caller {
@@ -60,7 +71,7 @@ impl Caller {
 
 /// Awaits `method`, a method of the process `caller`. Borrows the future of the method, because an
 /// `async fn` would store it twice.
-pub(crate) fn run_as<F: Future>(
+pub(crate) fn run_as<F: Future + ?Sized>(
     caller: Caller,
     mut method: Pin<&mut F>,
 ) -> impl Future<Output = F::Output> {
@@ -88,6 +99,7 @@ pub(crate) fn current_process() -> Option<PathEntry> {
 /// # Errors
 ///
 /// Fails if `process` itself waits for this call.
+#[inline]
 pub(crate) fn path_to(process: &ProcessId, now: Time) -> Result<Vec<PathEntry>, CallError> {
     let path = CURRENT.with_borrow(|caller| caller.as_ref().map(|caller| caller.path(now)));
     let Some(path) = path else { return Ok(Vec::new()) };
@@ -105,6 +117,7 @@ fn entry(process: &ProcessId) -> PathEntry {
 struct Entered<'a>(&'a mut Option<Caller>);
 
 impl<'a> Entered<'a> {
+    #[inline]
     fn new(caller: &'a mut Option<Caller>) -> Self {
         swap(caller);
         Self(caller)
@@ -112,11 +125,13 @@ impl<'a> Entered<'a> {
 }
 
 impl Drop for Entered<'_> {
+    #[inline]
     fn drop(&mut self) {
         swap(self.0);
     }
 }
 
+#[inline]
 fn swap(caller: &mut Option<Caller>) {
     CURRENT.with_borrow_mut(|current| mem::swap(current, caller));
 }
@@ -152,7 +167,7 @@ mod tests {
     fn process_in_the_path_cannot_be_called() {
         let path = || vec![entry(&process(1)), entry(&process(2))];
         let until = NOW + Duration::from_millis(1);
-        let waiting = |until| Waiting { path: path(), until, trace: None };
+        let waiting = |until| Waiting::new(path(), until, None);
         let caller = |until| Caller::new(&process(3), Some(waiting(until)));
         for to in 1..=3 {
             assert_eq!(call(caller(until), to), None, "{to} waits for this call");

@@ -141,7 +141,7 @@ impl StoreWriter {
     pub(crate) async fn finish(self, node: &Node) {
         drop(self.changes);
         let deadline = node.shared.runtime.now() + CLOSE_TIMEOUT;
-        if node.shared.timeouts.limit(0, deadline, self.closed).await.is_none() {
+        if node.shared.timeouts.limit(deadline, self.closed).await.is_none() {
             tracing::warn!("timed out while closing the store");
         }
     }

@@ -374,7 +374,7 @@ async fn wait_until_ended(processes: &[Arc<Instance>], deadline: Time, node: &No
         }
     });
     // These timeouts also expire while a process blocks the runtime.
-    node.shared.timeouts.limit(0, deadline, ended).await.is_some()
+    node.shared.timeouts.limit(deadline, ended).await.is_some()
 }
 
 impl Drop for Effects {

@@ -48,6 +48,7 @@ impl Kind {
 
     /// Returns the index of the method of `message`, and the offset of its arguments. Each kind
     /// accepts a message that names no kind.
+    #[inline]
     pub(crate) fn accept(&self, message: &Message) -> Result<(usize, usize), CallFailure> {
         let malformed = || CallFailure::Malformed { reason: "it names no method".to_owned() };
         let ((expected, method), offset) = message.header().ok_or_else(malformed)?;

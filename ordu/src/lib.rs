@@ -108,6 +108,7 @@ mod spans;
 mod spawn;
 mod stats;
 mod store;
+mod striped;
 mod supervisor;
 mod symptoms;
 pub mod test;

@@ -1,12 +1,16 @@
 //! The messages between this node and its peers.
 
+pub(crate) mod credit;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use ordu_core::CallFailure;
-use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, CallKey, EndReason, Peer, RemoteCall};
+use ordu_core::messages::{
+    AnswerWhen, Arrival, Bundle, CallInfo, CallKey, EndReason, Peer, RemoteCall,
+};
 use ordu_core::transport::{Lane, SendError, Transport};
 use ordu_core::wire::WireError;
 use ordu_core::{
@@ -16,6 +20,7 @@ use ordu_core::{
 use tokio::sync::{oneshot, watch};
 
 use crate::counters::{FrameCounter, Traffic};
+use crate::links::credit::{Credit, Credits};
 use crate::locks::{lock, read, write};
 use crate::message::Answer;
 
@@ -56,14 +61,24 @@ impl Links {
         read(&self.links).get(node).cloned()
     }
 
+    /// Sends the bundles of all links.
+    pub(crate) fn flush(&self) -> Sent<()> {
+        let full = read(&self.links).values().filter(|link| link.flush() == Ok(None)).count();
+        Ok((full == 0).then_some(()))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        read(&self.links).len()
+    }
+
     fn get_or_add(&self, node: &NodeId) -> Arc<Link> {
         if let Some(link) = self.get(node) {
             return link;
         }
         let new = || {
             let (node, transport) = (node.clone(), Arc::clone(&self.transport));
-            let (state, sent, received) = Default::default();
-            Arc::new(Link { node, transport, state, sent, received })
+            let (state, credits, sent, received) = Default::default();
+            Arc::new(Link { node, transport, state, credits, sent, received })
         };
         Arc::clone(write(&self.links).entry(node.clone()).or_insert_with(new))
     }
@@ -168,6 +183,7 @@ pub(crate) struct Link {
     transport: Arc<dyn Transport>,
     /// Frames are sent while the state is locked, because they must keep their order.
     state: Mutex<LinkState>,
+    credits: Credits,
     sent: FrameCounter,
     received: FrameCounter,
 }
@@ -175,6 +191,8 @@ pub(crate) struct Link {
 #[derive(Default)]
 struct LinkState {
     peer: Peer<Waiter>,
+    /// The one-way messages that are not in the queue of the session yet.
+    bundle: Bundle,
     /// The current incarnation of the peer, and whether it is up; `None` if the view does not
     /// contain the peer.
     member: Option<(Incarnation, bool)>,
@@ -248,6 +266,7 @@ impl Link {
     ) -> Sent<Open<Answer>> {
         let (caller, result) = oneshot::channel();
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
+        let Some(()) = self.send_bundle(&mut state)? else { return Ok(None) };
         let (key, frame) = state.peer.call(process, info, when, message, Waiter::Call(caller));
         let sent = self.send(frame);
         drop(state);
@@ -255,16 +274,42 @@ impl Link {
         Ok(sent?.map(|()| open))
     }
 
-    /// Sends a message that needs no reply.
-    pub(crate) fn cast(&self, process: &ProcessId, message: &[u8]) -> Sent<()> {
+    pub(crate) fn credit(&self, process: &ProcessId) -> Arc<Credit> {
+        self.credits.of(process)
+    }
+
+    /// Fails unless the view shows the incarnation of `process` as up.
+    pub(crate) fn check_up(&self, process: &ProcessId) -> Result<(), CallError> {
+        let is_up = lock(&self.state).member == Some((process.member_id.incarnation(), true));
+        if is_up { Ok(()) } else { Err(self.unreachable()) }
+    }
+
+    /// Sends a message that needs no reply. Returns whether it begins a bundle, which the caller
+    /// must [flush](Link::flush).
+    pub(crate) fn cast(&self, process: &ProcessId, message: &[u8]) -> Sent<bool> {
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
-        let frame = state.peer.send(process, message);
-        self.send(frame)
+        let is_first = state.bundle.is_empty();
+        if state.bundle.push(process, message) {
+            return Ok(Some(is_first));
+        }
+        let Some(()) = self.send_bundle(&mut state)? else { return Ok(None) };
+        Ok(self.send(state.peer.send(process, message))?.map(|()| false))
+    }
+
+    pub(crate) fn flush(&self) -> Sent<()> {
+        self.send_bundle(&mut lock(&self.state))
+    }
+
+    /// Later messages and replies must not overtake the bundle, so their senders call this first.
+    fn send_bundle(&self, state: &mut LinkState) -> Sent<()> {
+        let Some(frame) = state.peer.send_bundle(&state.bundle) else { return Ok(Some(())) };
+        Ok(self.send(frame)?.map(|()| state.bundle = Bundle::default()))
     }
 
     /// Sends a message to the members of a group that run on the incarnation `to` of the peer.
     pub(crate) fn publish(&self, to: MemberKey, group: &(Scope, Name), message: &[u8]) -> Sent<()> {
         let Some(mut state) = self.connected()? else { return Ok(None) };
+        let Some(()) = self.send_bundle(&mut state)? else { return Ok(None) };
         let frame = state.peer.publish(to, group, message);
         self.send(frame)
     }
@@ -316,6 +361,7 @@ impl Link {
     /// Answers a call of the peer.
     pub(crate) fn reply(&self, call: RemoteCall, result: Result<&[u8], CallFailure>) {
         let mut state = lock(&self.state);
+        drop(self.send_bundle(&mut state));
         let frame = state.peer.reply(call, result);
         self.send_all(frame);
     }
@@ -326,6 +372,7 @@ impl Link {
     /// in the next session, and learns that it has ended.
     pub(crate) fn report_end(&self, monitor: RemoteCall, reason: &EndReason) {
         let mut state = lock(&self.state);
+        drop(self.send_bundle(&mut state));
         let frame = state.peer.ended(monitor, reason);
         if let Some(Ok(None)) = frame.map(|frame| self.send(frame)) {
             self.transport.disconnect(&self.node);
@@ -346,6 +393,7 @@ impl Link {
     fn handle_disconnected(&self) {
         let mut state = lock(&self.state);
         let calls = state.peer.handle_disconnected();
+        state.bundle = Bundle::default();
         if let Some(address) = &state.address {
             self.transport.dial(address);
         }

@@ -130,6 +130,7 @@ impl Machine {
             let node = node.clone();
             self.node.shared.runtime.spawn(Box::pin(async move {
                 node.until(until, node.shared.open_calls.ended()).await;
+                drop(node.with_room(until, Duration::ZERO, || node.shared.links.flush()).await);
                 node.shared.engine.send(Mail::Input(Input::HoldLeave(false))).await;
             }));
         }

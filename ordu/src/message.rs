@@ -42,6 +42,13 @@ pub(crate) enum Value {
     Encoded(Payload, usize),
 }
 
+impl Value {
+    /// Returns the answer to a one-way message.
+    pub(crate) fn nothing() -> Self {
+        Self::Moved(Box::new(()))
+    }
+}
+
 /// The kind that a sender expects, and the method.
 pub(crate) type Names<'a> = (&'a str, &'a str);
 
@@ -66,6 +73,7 @@ impl Message {
     }
 
     /// `offset` comes from [`Message::header`].
+    #[inline]
     pub(crate) fn into_arguments(self, offset: usize) -> Value {
         match self {
             Self::Moved(_, arguments) => Value::Moved(arguments),

@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Returns how many messages to its processes this node has dropped without an error for the
-    /// sender. A message is dropped if the mailbox is full, if the process is of another kind or
+    /// sender. A publication is dropped if the mailbox is full. Each message is dropped if the process is of another kind or
     /// cannot decode the message, or if the process ends before it has read the message. Unread
     /// messages of a moving child are not dropped, but move with its state.
     /// [`Event::MessageDropped`] contains the reason.

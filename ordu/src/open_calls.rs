@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
+use crate::striped::Striped;
+
 /// The bit of [`OpenCalls::state`] that refuses new calls.
 const CLOSED: usize = 1 << (usize::BITS - 1);
 
@@ -11,38 +13,43 @@ const CLOSED: usize = 1 << (usize::BITS - 1);
 #[derive(Default)]
 pub(crate) struct OpenCalls {
     /// The number of [`OpenCall`]s, and the bit [`CLOSED`].
-    state: AtomicUsize,
+    state: Striped<AtomicUsize>,
     last_ended: Notify,
 }
 
 impl OpenCalls {
     /// Counts a call until the returned value is dropped. Returns `None` after
     /// [`OpenCalls::close`].
+    #[inline]
     pub(crate) fn open(&self) -> Option<OpenCall<'_>> {
-        let before = self.state.fetch_add(1, Ordering::AcqRel);
-        let call = OpenCall(self);
+        let call = OpenCall { state: self.state.local(), last_ended: &self.last_ended };
+        let before = call.state.fetch_add(1, Ordering::AcqRel);
         (before < CLOSED).then_some(call)
     }
 
     /// Refuses new calls. Returns `false` if they were already refused.
     pub(crate) fn close(&self) -> bool {
-        self.state.fetch_or(CLOSED, Ordering::AcqRel) < CLOSED
+        self.state.all().all(|state| state.fetch_or(CLOSED, Ordering::AcqRel) < CLOSED)
     }
 
     /// Waits until new calls are refused, and all others have ended. Only one task can wait.
     pub(crate) async fn ended(&self) {
-        while self.state.load(Ordering::Acquire) != CLOSED {
+        while self.state.all().any(|state| state.load(Ordering::Acquire) != CLOSED) {
             self.last_ended.notified().await;
         }
     }
 }
 
-pub(crate) struct OpenCall<'a>(&'a OpenCalls);
+pub(crate) struct OpenCall<'a> {
+    state: &'a AtomicUsize,
+    last_ended: &'a Notify,
+}
 
 impl Drop for OpenCall<'_> {
+    #[inline]
     fn drop(&mut self) {
-        if self.0.state.fetch_sub(1, Ordering::AcqRel) == CLOSED + 1 {
-            self.0.last_ended.notify_one();
+        if self.state.fetch_sub(1, Ordering::AcqRel) == CLOSED + 1 {
+            self.last_ended.notify_one();
         }
     }
 }

@@ -130,7 +130,7 @@ impl Node {
             machine: self.machine_stats(),
             peers: self.shared.links.traffic(),
             children_lacking_copies: self.lacking_copies(&instances).0,
-            calls: counters.calls.load(Ordering::Relaxed),
+            calls: counters.calls.all().map(|calls| calls.load(Ordering::Relaxed)).sum(),
             dropped_messages: self.dropped_messages(),
             longest_input: Duration::from_micros(counters.longest_input.load(Ordering::Relaxed)),
             totals: Totals::default(),

@@ -163,7 +163,7 @@ impl RecordSaver {
         let Self { records, finished } = self;
         drop(records);
         let deadline = node.shared.runtime.now() + Self::FINISH_TIMEOUT;
-        if node.shared.timeouts.limit(0, deadline, finished).await.is_none() {
+        if node.shared.timeouts.limit(deadline, finished).await.is_none() {
             tracing::warn!("timed out while saving the voter record");
         }
     }

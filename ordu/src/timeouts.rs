@@ -13,9 +13,7 @@ use tokio::select;
 use tokio::sync::Notify;
 
 use crate::locks::lock;
-
-/// The number of parts in which the timeouts are stored.
-const PARTS: usize = 16;
+use crate::striped::Striped;
 
 /// Timeouts are rounded up to a multiple of this time, so that few of them expire at different
 /// times. The value is in microseconds.
@@ -24,8 +22,7 @@ const STEP: u64 = 8_000;
 /// The timeouts of all calls of a node. One task wakes the callers, so that a call needs no timer.
 pub(crate) struct Timeouts {
     runtime: Arc<dyn Runtime>,
-    /// The callers, in several parts to reduce contention.
-    parts: [Mutex<Deadlines<Waker>>; PARTS],
+    parts: Striped<Mutex<Deadlines<Waker>>>,
     /// When the task wakes, in microseconds; [`u64::MAX`] if it does not.
     wakes_at: AtomicU64,
     /// Notified when the task must wake earlier than before.
@@ -38,7 +35,7 @@ impl Timeouts {
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Arc<Self> {
         Arc::new(Self {
             runtime,
-            parts: [const { Mutex::new(Deadlines::new()) }; PARTS],
+            parts: Striped::default(),
             wakes_at: AtomicU64::new(u64::MAX),
             is_earlier: Notify::new(),
             is_closed: AtomicBool::new(false),
@@ -46,20 +43,15 @@ impl Timeouts {
     }
 
     /// Waits for `future`, but at most until `at` and a few milliseconds more. Returns `None` if
-    /// the future does not complete in time. Calls with different values of `part` rarely wait for
-    /// the same lock.
-    pub(crate) fn limit<F>(&self, part: u64, at: Time, future: F) -> Limited<'_, F> {
-        Limited { timeouts: self, part, at, key: None, future }
-    }
-
-    fn part(&self, part: u64) -> &Mutex<Deadlines<Waker>> {
-        &self.parts[part as usize % PARTS]
+    /// the future does not complete in time.
+    pub(crate) fn limit<F>(&self, at: Time, future: F) -> Limited<'_, F> {
+        Limited { timeouts: self, part: self.parts.local(), at, key: None, future }
     }
 
     /// Lets all present and future timeouts expire.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
-        for part in &self.parts {
+        for part in self.parts.all() {
             let all = lock(part).pop_expired(Time::from_micros(u64::MAX));
             all.into_iter().for_each(Waker::wake);
         }
@@ -83,7 +75,7 @@ impl Timeouts {
         loop {
             self.wakes_at.store(u64::MAX, Ordering::Relaxed);
             let (now, mut next) = (self.runtime.now(), None);
-            for part in &self.parts {
+            for part in self.parts.all() {
                 let mut deadlines = lock(part);
                 let expired = deadlines.pop_expired(now);
                 next = next.into_iter().chain(deadlines.next()).min();
@@ -106,7 +98,7 @@ impl Timeouts {
 /// A future with a timeout, from [`Timeouts::limit`].
 pub(crate) struct Limited<'a, F> {
     timeouts: &'a Timeouts,
-    part: u64,
+    part: &'a Mutex<Deadlines<Waker>>,
     at: Time,
     /// The key of the timeout, once the future had to wait.
     key: Option<u64>,
@@ -121,7 +113,6 @@ impl<F: Future + Unpin> Future for Limited<'_, F> {
         if let Poll::Ready(output) = Pin::new(future).poll(context) {
             return Poll::Ready(Some(output));
         }
-        let part = timeouts.part(*part);
         let Some(key) = *key else {
             *key = Some(timeouts.insert(part, *at, context.waker()));
             // The lock of the part orders this check after an earlier `close`.
@@ -141,7 +132,7 @@ impl<F: Future + Unpin> Future for Limited<'_, F> {
 impl<F> Drop for Limited<'_, F> {
     fn drop(&mut self) {
         if let Some(key) = self.key {
-            let waker = lock(self.timeouts.part(self.part)).remove(key);
+            let waker = lock(self.part).remove(key);
             drop(waker);
         }
     }
@@ -167,18 +158,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn callers_wait_until_their_timeout() {
         let timeouts = start();
-        assert_eq!(timeouts.limit(1, Time::ZERO, ready(7)).await, Some(7));
+        assert_eq!(timeouts.limit(Time::ZERO, ready(7)).await, Some(7));
         let begin = timeouts.runtime.now();
-        let wait = |part, seconds| {
+        let wait = |seconds| {
             let timeouts = Arc::clone(&timeouts);
             tokio::spawn(async move {
                 let at = begin + Duration::from_secs(seconds);
-                assert_eq!(timeouts.limit(part, at, Box::pin(pending::<()>())).await, None);
+                assert_eq!(timeouts.limit(at, Box::pin(pending::<()>())).await, None);
                 timeouts.runtime.now().since(begin)
             })
         };
-        // A later call can have an earlier timeout, and belong to the same part.
-        let waits = [wait(1, 60), wait(2, 5), wait(17, 3), wait(18, 0)];
+        // A later call can have an earlier timeout.
+        let waits = [wait(60), wait(5), wait(3), wait(0)];
         for (waited, seconds) in waits.into_iter().zip([60, 5, 3, 0]) {
             let waited = waited.await.unwrap();
             let least = Duration::from_secs(seconds);
@@ -192,9 +183,7 @@ mod tests {
         let timeouts = Timeouts::new(test_runtime());
         let wait = || {
             let timeouts = Arc::clone(&timeouts);
-            async move {
-                timeouts.limit(1, Time::from_micros(u64::MAX), Box::pin(pending::<()>())).await
-            }
+            async move { timeouts.limit(Time::from_micros(u64::MAX), Box::pin(pending::<()>())).await }
         };
         let before = tokio::spawn(wait());
         tokio::task::yield_now().await;
@@ -206,12 +195,12 @@ mod tests {
     async fn dropped_calls_leave_nothing_behind() {
         let timeouts = start();
         let at = timeouts.runtime.now() + Duration::from_secs(5);
-        for part in 0..100 {
-            let call = timeouts.limit(part, at, Box::pin(pending::<()>()));
+        for _ in 0..100 {
+            let call = timeouts.limit(at, Box::pin(pending::<()>()));
             assert!(timeout(Duration::from_millis(1), call).await.is_err());
         }
         sleep(Duration::from_secs(10)).await;
-        assert!(timeouts.parts.iter().all(|part| lock(part).next().is_none()));
+        assert!(timeouts.parts.all().all(|part| lock(part).next().is_none()));
         assert_eq!(timeouts.wakes_at.load(Ordering::Relaxed), u64::MAX);
     }
 }

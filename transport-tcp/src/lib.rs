@@ -2,7 +2,7 @@
 //!
 //! [`Tcp`] implements [`Transport`](ordu_core::transport::Transport) on any runtime with sockets
 //! ([`Net`]). [`TokioNet`] is the implementation for tokio. With a [`Secret`], sessions use the
-//! Noise protocol (`Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s`), and peers without the secret are
+//! Noise protocol (`Noise_NNpsk0_25519_AESGCM_BLAKE2s`), and peers without the secret are
 //! rejected. With the feature `tls`, [`Credentials`] can be certificates for mutual TLS 1.3.
 //! Without either, sessions use plain text, which is allowed only on loopback.
 //! [`Tcp::set_credentials`] rotates secrets and certificates, and ends no session.

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use crate::channel::{Channel, DecryptError, Key, Proof};
 use crate::secret::Secret;
 
-const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
+const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_BLAKE2s";
 
 /// Makes the session key different from other keys that are derived from the same secret.
 const KEY_LABEL: &[u8] = b"ordu session key 1\0";

@@ -53,14 +53,16 @@ impl Outbox {
     }
 
     pub(crate) fn push(&self, lane: Lane, frame: Blob) -> Result<(), PushError> {
-        {
-            let mut lanes = self.lock();
-            if lanes.is_finishing {
-                return Err(PushError::Closed);
-            }
-            lanes.queue(lane).push(frame)?;
+        let mut lanes = self.lock();
+        if lanes.is_finishing {
+            return Err(PushError::Closed);
         }
-        self.wake.notify_one();
+        let was_empty = lanes.queue(lane).frames.is_empty();
+        lanes.queue(lane).push(frame)?;
+        drop(lanes);
+        if was_empty {
+            self.wake.notify_one();
+        }
         Ok(())
     }
 
@@ -84,8 +86,8 @@ impl Outbox {
         self.lock().is_finishing
     }
 
-    /// Waits for the next [`Outbox::push`] or [`Outbox::finish`]. Returns at once if one of them
-    /// was called since the last wait.
+    /// Waits for a frame in an empty queue, or for [`Outbox::finish`]. Returns at once if that has
+    /// happened since the last wait.
     pub(crate) async fn wait_for_change(&self) {
         self.wake.notified().await;
     }

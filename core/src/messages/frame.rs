@@ -104,6 +104,7 @@ pub struct Payload {
 impl Deref for Payload {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         self.bytes.get(self.start..).unwrap_or_default()
     }
@@ -192,6 +193,8 @@ headers! {
     69 Ended { key: CallKey, reason: EndReason, }
     /// The caller has canceled a call or monitor.
     70 Forget { key: CallKey, }
+    /// Several messages that need no answer. The payload is a [`Bundle`](super::Bundle).
+    71 Bundle { to: MemberKey, }
 }
 
 /// The part of a frame after the flags.
@@ -215,7 +218,10 @@ pub(super) fn decode(frame: &Blob) -> Result<Option<Frame>, WireError> {
     let Body { sequence, header, payload_bytes } = body;
     let has_payload = match &header {
         Header::Call { path, .. } if PATH_MAX < path.len() => return Err(WireError::Malformed),
-        Header::Call { .. } | Header::Send { .. } | Header::Publish { .. } => true,
+        Header::Call { .. }
+        | Header::Send { .. }
+        | Header::Publish { .. }
+        | Header::Bundle { .. } => true,
         Header::Reply { result, .. } => result.is_ok(),
         Header::Monitor { .. } | Header::Ended { .. } | Header::Forget { .. } => false,
     };

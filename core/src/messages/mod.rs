@@ -11,6 +11,7 @@
 //! * [`Router`] is the data plane of a whole node. It is intended for simulations, and for programs
 //!   that use this crate with their own I/O.
 
+mod bundle;
 mod deadlines;
 mod frame;
 mod interface;
@@ -20,6 +21,7 @@ mod router;
 mod slab;
 
 #[doc(hidden)]
+pub use crate::messages::bundle::Bundle;
 pub use crate::messages::deadlines::Deadlines;
 pub(crate) use crate::messages::frame::shorten;
 pub use crate::messages::frame::{AnswerWhen, CallKey, EndReason, Payload, TraceContext};

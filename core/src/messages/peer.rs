@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::codec::WireError;
+use crate::messages::bundle::{self, Bundle};
 use crate::messages::frame::{self, Frame, Header, PATH_MAX, shorten};
 use crate::messages::slab::Slab;
 use crate::messages::{AnswerWhen, CallKey, EndReason, Payload, TraceContext};
@@ -94,6 +95,13 @@ pub enum Arrival<T> {
         payload: Payload,
         /// The call, or `None` if the sender expects no answer. Use [`Peer::reply`] to answer it.
         call: Option<(RemoteCall, CallInfo, AnswerWhen)>,
+    },
+    /// Several one-way messages.
+    Bundle {
+        /// The messages in their order, each with the local id of its process.
+        messages: Vec<(u64, Payload)>,
+        /// Whether they are for another incarnation. Count them as dropped then.
+        is_misaddressed: bool,
     },
     /// A message for a group's processes on this node.
     Group {
@@ -232,6 +240,11 @@ impl<T> Peer<T> {
         self.encode(&Header::Send { to: to.member_id.key(), number: to.number }, payload)
     }
 
+    /// Returns the frame that carries the messages of `bundle`; `None` if there are none.
+    pub fn send_bundle(&mut self, bundle: &Bundle) -> Option<Blob> {
+        bundle.content().map(|(to, messages)| self.encode(&Header::Bundle { to }, messages))
+    }
+
     /// Sends a message to the processes of `group` on the peer's incarnation `to`. Returns the
     /// frame to send. `payload` has the same size limit as in [`Peer::call`].
     pub fn publish(&mut self, to: MemberKey, group: &(Scope, Name), payload: &[u8]) -> Blob {
@@ -327,6 +340,11 @@ impl<T> Peer<T> {
             Header::Publish { to, .. } if to != me => Arrival::Nothing,
             Header::Send { number, .. } => Arrival::Message { number, payload, call: None },
             Header::Publish { scope, group, .. } => Arrival::Group { scope, group, payload },
+            Header::Bundle { to } => Arrival::Bundle {
+                // A message that waits must not keep the whole frame in memory.
+                messages: bundle::split(&payload, |message| Blob::from(message).into())?,
+                is_misaddressed: to != me,
+            },
             Header::Forget { key } => match self.served.remove(&key) {
                 Some(number) => Arrival::Forget { number, dropped: self.remote_call(key) },
                 None => Arrival::Nothing,

@@ -369,6 +369,14 @@ impl<T: Clone + Ord> Router<T> {
                 }
             }
             Arrival::Message { number, payload, call: None } => self.deliver(number, payload),
+            Arrival::Bundle { messages, is_misaddressed: false } => {
+                messages.into_iter().for_each(|(number, payload)| self.deliver(number, payload));
+            }
+            Arrival::Bundle { messages, is_misaddressed: true } => {
+                let drop =
+                    |(number, _)| RouterOutput::Dropped { number, failure: CallFailure::NoProcess };
+                self.outputs.extend(messages.into_iter().map(drop));
+            }
             Arrival::Group { scope, group, payload } => {
                 let Some(me) = &self.me else { return };
                 for number in self.view.group_members(&(scope, group), me) {

@@ -38,6 +38,7 @@ const INLINE_MAX: usize = 22;
 
 impl Blob {
     /// Returns the bytes.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             Bytes::Inline(len, bytes) => &bytes[..usize::from(*len)],
@@ -85,6 +86,7 @@ impl PartialOrd for Blob {
 impl Deref for Blob {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         self.as_bytes()
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::messages::AnswerWhen;
 use ordu_core::{Blob, CallError, Conflict, Mode, ProcessId};
 use serde::Serialize;
 
 use crate::admin::Admin;
-use crate::call::route::{Route, Terms};
+use crate::call::route::Route;
+use crate::call::terms::Terms;
 use crate::encoding::Data;
 #[cfg(feature = "flight")]
 use crate::flight::{DumpFlightError, DumpSender};
@@ -136,9 +136,11 @@ async fn ask<T: Data>(
     timeout: Duration,
 ) -> Result<T, CallError> {
     let (node, message) = (route.node(), Message::Encoded(Blob::from(question).into()));
-    let (until, began, route) =
-        (Some(AnswerWhen::Handled), node.shared.runtime.now(), route.clone());
-    let terms = Terms { until, began, timeout, trace: None, fails_fast: true };
-    let answer = node.on_machine(async move { route.transmit(message, &terms).await }).await?;
+    let (terms, route) = (Terms::new(node.shared.runtime.now(), timeout), Arc::clone(route));
+    let answer = node
+        .on_machine(async move {
+            route.transmit(&mut Some(message), &terms).await.map_err(|error| *error)
+        })
+        .await?;
     take_on(node, answer).map_err(|error| CallError::MalformedReply { reason: error.to_string() })
 }

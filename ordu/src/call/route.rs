@@ -1,72 +1,63 @@
 //! The way from a handle to its process.
 
+use std::borrow::Cow;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use ordu_core::messages::{AnswerWhen, CallInfo, Payload, TraceContext};
+use ordu_core::messages::{AnswerWhen, Payload};
 use ordu_core::{
-    CallError, CallFailure, ChildId, ChildSpec, Command, ProcessId, RequestError, Scope,
-    StartChildError, StartedChild, Target, Time,
+    CallError, CallFailure, ChildId, ChildSpec, Command, RequestError, Scope, StartChildError,
+    StartedChild, Target, Time,
 };
 
+use crate::call::remote::Remote;
+use crate::call::terms::Terms;
 use crate::current::{Waiting, current_process, path_to};
 use crate::encoding::EncodingError;
 use crate::locks::lock;
 use crate::message::{Message, Value, encode_reply};
 use crate::node::Node;
 use crate::node::instance::Instance;
-use crate::node::instance::delivery::{Delivery, ReplyCell};
+use crate::node::instance::delivery::{Delivery, LocalAnswer, ReplyCell};
 use crate::recipient::To;
 
 /// The pause between two attempts is an eighth of the time waited so far, within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// What all clones of a handle share.
+/// What a handle shares with its calls.
 pub(crate) struct Route {
     node: Node,
     to: To,
     /// Creates the child again if it has ended.
-    spec: Option<Box<ChildSpec>>,
+    spec: Option<Arc<ChildSpec>>,
     /// The id of a named child is a hash of its name, which a local call does not need.
     child: OnceLock<Option<(Scope, ChildId)>>,
-    /// The local process that has received the last message.
-    mailbox: Mutex<Option<Arc<Instance>>>,
+    /// The first local process. Until it stops, a call needs no lock to find it.
+    first: OnceLock<Arc<Instance>>,
+    /// Where the last message went otherwise.
+    last: Mutex<Option<Place<'static>>>,
 }
 
-/// How a sender waits.
-pub(crate) struct Terms {
-    /// `None` if the sender waits for no answer.
-    pub(crate) until: Option<AnswerWhen>,
-    pub(crate) began: Time,
-    pub(crate) timeout: Duration,
-    pub(crate) trace: Option<TraceContext>,
-    pub(crate) fails_fast: bool,
+#[derive(Clone)]
+enum Place<'a> {
+    /// Valid until the process stops.
+    Here(Cow<'a, Arc<Instance>>),
+    /// Valid while the view has this number of changes.
+    Peer(Arc<Remote>, u64),
 }
 
-impl Terms {
-    fn deadline(&self) -> Time {
-        self.began + self.timeout
-    }
-
-    /// `answer` is `None` if the timeout has passed, and an error if this node has stopped.
-    fn in_time<T, E>(&self, answer: Option<Result<T, E>>) -> Result<T, CallError> {
-        match answer {
-            Some(Ok(answer)) => Ok(answer),
-            Some(Err(_)) => Err(RequestError::Interrupted.into()),
-            None => Err(CallError::TimedOut { timeout: self.timeout }),
-        }
-    }
-}
-
-enum Place {
-    Here(Arc<Instance>),
-    Peer(ProcessId),
+/// How far an attempt has come without a wait.
+enum Attempt<'a> {
+    Sent,
+    Called(oneshot::AsyncReceiver<LocalAnswer>, Cow<'a, Arc<Instance>>),
+    Found(Arc<Remote>),
 }
 
 impl Route {
-    pub(crate) fn new(node: Node, to: To, spec: Option<Box<ChildSpec>>) -> Arc<Self> {
-        Arc::new(Self { node, to, spec, child: OnceLock::new(), mailbox: Mutex::default() })
+    pub(crate) fn new(node: Node, to: To, spec: Option<Arc<ChildSpec>>) -> Arc<Self> {
+        let (child, first, last) = Default::default();
+        Arc::new(Self { node, to, spec, child, first, last })
     }
 
     /// Returns a route that reaches `instance` already during its start, and later its successors.
@@ -77,8 +68,15 @@ impl Route {
             (None, _) => To::Process(instance.process.clone()),
         };
         let route = Self::new(instance.node.clone(), to, None);
-        *lock(&route.mailbox) = Some(Arc::clone(instance));
+        route.first.get_or_init(|| Arc::clone(instance));
         route
+    }
+
+    /// Returns an equal route, so that two tasks do not compete for one lock and one count.
+    pub(crate) fn copy(&self) -> Arc<Self> {
+        let first = self.first_running().cloned().map(OnceLock::from).unwrap_or_default();
+        let (node, to, spec) = (self.node.clone(), self.to.clone(), self.spec.clone());
+        Arc::new(Self { node, to, spec, child: self.child.clone(), first, last: Mutex::default() })
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -97,138 +95,133 @@ impl Route {
         *self.child.get_or_init(|| self.to.child())
     }
 
-    fn find(&self) -> Result<Place, CallError> {
-        // A registered name can pass to another process while its holder runs on.
-        if matches!(self.to, To::Holder(..)) {
-            return self.look_up();
-        }
-        let mut mailbox = lock(&self.mailbox);
-        if let Some(instance) = mailbox.as_ref().filter(|instance| !instance.is_stopping()) {
-            return Ok(Place::Here(Arc::clone(instance)));
-        }
-        let place = self.look_up()?;
-        *mailbox = if let Place::Here(instance) = &place { Some(instance.clone()) } else { None };
-        Ok(place)
+    fn first_running(&self) -> Option<&Arc<Instance>> {
+        self.first.get().filter(|first| !first.is_stopping())
     }
 
-    fn look_up(&self) -> Result<Place, CallError> {
+    fn find(&self) -> Result<Place<'_>, Box<CallError>> {
+        if let Some(first) = self.first_running() {
+            return Ok(Place::Here(Cow::Borrowed(first)));
+        }
+        let mut last = lock(&self.last);
+        let current = last.as_ref().filter(|last| match last {
+            Place::Here(instance) => !instance.is_stopping(),
+            Place::Peer(_, changes) => *changes == self.node.shared.view.changes(),
+        });
+        if let Some(place) = current {
+            return Ok(place.clone());
+        }
+        Ok(match self.look_up()? {
+            // A registered name can pass to another process while its holder runs on.
+            place if matches!(self.to, To::Holder(..)) => place,
+            Place::Here(instance) if self.first.get().is_none() => {
+                Place::Here(Cow::Borrowed(self.first.get_or_init(|| instance.into_owned())))
+            }
+            place @ (Place::Here(_) | Place::Peer(..)) => last.insert(place).clone(),
+        })
+    }
+
+    fn look_up(&self) -> Result<Place<'static>, CallError> {
         let shared = &self.node.shared;
         if let To::NamedChild(scope, name) = &self.to
             && let Some(instance) = shared.processes.named(*scope, name)
             && !instance.is_stopping()
         {
-            return Ok(Place::Here(instance));
+            return Ok(Place::Here(Cow::Owned(instance)));
         }
+        let changes = shared.view.changes();
         let process = match self.child() {
             Some(child) => shared.view.process(child),
             None => self.to.process(&self.node)?,
         };
         let process = process.ok_or(CallError::NotFound)?;
         if !self.node.is_local(&process)? {
-            return Ok(Place::Peer(process));
+            return Ok(Place::Peer(Remote::new(&self.node, process)?, changes));
         }
         let instance = shared.processes.get(process.number);
-        instance.map(Place::Here).ok_or_else(|| CallFailure::NoProcess.at(process))
+        instance.map(Cow::Owned).map(Place::Here).ok_or_else(|| CallFailure::NoProcess.at(process))
     }
 
-    /// Brings `message` to the process, and returns the answer. Tries again while the receiving
-    /// child has no process.
+    /// Brings the message to the process, and returns the answer. Tries again while the receiving
+    /// child has no process. The message stays in `unread` until a local process reads it.
     ///
-    /// The futures of the rare cases are boxed, so that the future of a local call stays small.
+    /// Errors and the futures of the rare cases are boxed, so that a local call moves few bytes.
+    #[inline]
     pub(crate) async fn transmit(
         &self,
-        message: Message,
+        unread: &mut Option<Message>,
         terms: &Terms,
-    ) -> Result<Value, CallError> {
+    ) -> Result<Value, Box<CallError>> {
         let node = &self.node;
         // A leave waits for the open calls. It then admits only those between the node's own
         // processes, which can still call each other while they stop.
         let open = node.shared.open_calls.open();
-        if open.is_none() && !matches!(self.find(), Ok(Place::Here(_))) {
-            return Err(RequestError::NotReady.into());
+        let is_admitted = open.is_some() || matches!(self.find(), Ok(Place::Here(_)));
+        if !is_admitted || !node.is_ready() && node.ready_by(terms.deadline).await.is_none() {
+            return Err(Box::new(RequestError::NotReady.into()));
         }
-        node.ready_by(terms.deadline()).await.ok_or(RequestError::NotReady)?;
-        if node.shared.always_encodes {
-            message.encode()?;
-        }
-        // An attempt leaves the message here unless a local process has read it.
-        let mut unread = Some(message);
         loop {
-            let result = match self.find() {
-                Ok(Place::Here(instance)) => self.to_mailbox(&instance, &mut unread, terms).await,
-                Ok(Place::Peer(process)) => {
-                    let bytes = unread.as_ref().expect("the message is unread").encode()?;
-                    Box::pin(self.to_peer(&process, &bytes, terms)).await
+            let error = match self.begin(unread, terms) {
+                Ok(Attempt::Sent) => return Ok(Value::nothing()),
+                Ok(Attempt::Called(answered, instance)) => {
+                    let answer = node.shared.timeouts.limit(terms.deadline, answered).await;
+                    match terms.in_time(answer)? {
+                        Ok(reply) if node.shared.always_encodes => {
+                            encode_reply(&*reply).map_err(|of| of.at(instance.process.clone()))?;
+                            return Ok(Value::Moved(reply));
+                        }
+                        Ok(reply) => return Ok(Value::Moved(reply)),
+                        Err(failed) => {
+                            *unread = failed.1;
+                            Box::new(failed.0.at(instance.process.clone()))
+                        }
+                    }
                 }
-                Err(error) => Err(error),
+                Ok(Attempt::Found(remote)) => {
+                    let sending = Box::pin(remote.transmit(node, encode(unread)?, terms));
+                    match sending.await {
+                        Ok(answer) => return Ok(answer),
+                        Err(error) => Box::new(error),
+                    }
+                }
+                Err(error) => error,
             };
-            let pause = match result {
-                Err(error) if unread.is_some() => Box::pin(self.pause_before_retry(error, terms)),
-                result => return result,
-            };
-            pause.await?;
+            if unread.is_none() {
+                return Err(error);
+            }
+            Box::pin(self.pause_before_retry(*error, terms)).await?;
         }
     }
 
-    async fn to_mailbox(
+    /// Finds the process, and passes the message on if that needs no wait.
+    fn begin(
         &self,
-        instance: &Instance,
         unread: &mut Option<Message>,
         terms: &Terms,
-    ) -> Result<Value, CallError> {
-        let (process, shared, until) = (&instance.process, &self.node.shared, terms.deadline());
-        let answered = {
-            let (reply, answered) = if terms.until == Some(AnswerWhen::Handled) {
-                let path = path_to(process, terms.began)?;
-                Some(ReplyCell::local(Waiting { path, until, trace: terms.trace })).unzip()
-            } else {
-                (None, None)
-            };
-            let delivery = Delivery::new(unread.take().expect("the message is unread"), reply);
-            if let Err(rejected) = instance.deliver(delivery.since(terms.began)) {
-                *unread = Some(rejected.1.message);
-                return Err(rejected.0.at(process.clone()));
-            }
-            let Some(answered) = answered else { return Ok(Value::Moved(Box::new(()))) };
-            answered
-        };
-        match terms.in_time(shared.timeouts.limit(process.number, until, answered).await)? {
-            Ok(reply) => {
-                if shared.always_encodes {
-                    encode_reply(&*reply).map_err(|failure| failure.at(process.clone()))?;
-                }
-                Ok(Value::Moved(reply))
-            }
-            Err(failed) => {
-                *unread = failed.1;
-                Err(failed.0.at(process.clone()))
-            }
+    ) -> Result<Attempt<'_>, Box<CallError>> {
+        if self.node.shared.always_encodes {
+            encode(unread)?;
         }
-    }
-
-    async fn to_peer(
-        &self,
-        process: &ProcessId,
-        message: &Payload,
-        terms: &Terms,
-    ) -> Result<Value, CallError> {
-        let (node, deadline) = (&self.node, terms.deadline());
-        let is_call = terms.until == Some(AnswerWhen::Handled);
-        let path = if is_call { path_to(process, terms.began)? } else { Vec::new() };
-        let link = node.link(process)?;
-        let Some(when) = terms.until else {
-            node.with_room(deadline, terms.timeout, || link.cast(process, message)).await?;
-            return Ok(Value::Moved(Box::new(())));
+        let instance = match self.find()? {
+            Place::Here(instance) => instance,
+            Place::Peer(remote, _) => {
+                let is_sent = terms.until.is_none()
+                    && remote.try_send(&self.node, &encode(unread)?).is_some();
+                return Ok(if is_sent { Attempt::Sent } else { Attempt::Found(remote) });
+            }
         };
-        let call = || {
-            let remaining = deadline.since(node.shared.runtime.now());
-            let info = CallInfo { remaining, path: path.clone(), trace: terms.trace };
-            link.call(process, &info, when, message)
+        let (reply, answered) = if terms.until == Some(AnswerWhen::Handled) {
+            let path = path_to(&instance.process, terms.began)?;
+            Some(ReplyCell::local(Waiting::new(path, terms.deadline, terms.trace))).unzip()
+        } else {
+            (None, None)
         };
-        let mut call = node.with_room(deadline, terms.timeout, call).await?;
-        let answer = node.shared.timeouts.limit(process.number, deadline, &mut call.result).await;
-        let reply = terms.in_time(answer)?.map_err(|failure| failure.at(process.clone()))?;
-        Ok(Value::Encoded(reply, 0))
+        let delivery = Delivery::new(unread.take().expect("the message is unread"), reply);
+        if let Err(rejected) = instance.deliver(delivery.since(terms.began)) {
+            *unread = Some(rejected.1.message);
+            return Err(Box::new(rejected.0.at(instance.process.clone())));
+        }
+        Ok(answered.map_or(Attempt::Sent, |answered| Attempt::Called(answered, instance)))
     }
 
     /// Waits before the next attempt.
@@ -238,11 +231,12 @@ impl Route {
     /// Returns `error`, the result of the last attempt, if the message may have been delivered, if
     /// no process will receive it, or if the next attempt would be after the deadline.
     async fn pause_before_retry(&self, error: CallError, terms: &Terms) -> Result<(), CallError> {
-        let (runtime, deadline) = (&self.node.shared.runtime, terms.deadline());
+        let (runtime, deadline) = (&self.node.shared.runtime, terms.deadline);
         let now = runtime.now();
         let next = now + (now.since(terms.began) / 8).clamp(PAUSE_MIN, PAUSE_MAX);
         if let CallError::Failed { process, failure: CallFailure::Overloaded } = &error
-            && terms.until == Some(AnswerWhen::Delivered)
+            && terms.until != Some(AnswerWhen::Handled)
+            && !terms.fails_fast
         {
             // A process that waits for the current task cannot make room.
             path_to(process, now)?;
@@ -303,4 +297,8 @@ fn is_undelivered(error: &CallError) -> bool {
             | CallError::Unreachable { .. }
             | CallError::Failed { failure: CallFailure::NoProcess, .. }
     )
+}
+
+fn encode(unread: &Option<Message>) -> Result<Payload, CallError> {
+    Ok(unread.as_ref().expect("the message is unread").encode()?)
 }

@@ -134,7 +134,7 @@ struct Harness {
     test_node: TestNode,
     transport: Arc<TestTransport>,
     /// The open calls, in order.
-    calls: Vec<(u64, oneshot::Receiver<LocalAnswer>)>,
+    calls: Vec<(u64, ::oneshot::AsyncReceiver<LocalAnswer>)>,
 }
 
 impl Harness {
@@ -240,7 +240,7 @@ impl Harness {
         assert!(self.test_node.mails.try_recv().is_none(), "unexpected event");
         assert!(std::mem::take(&mut self.effects.inputs).is_empty(), "unexpected input");
         for (_, answered) in &mut self.calls {
-            assert!(answered.try_recv().is_err(), "unexpected answer");
+            assert!(answered.now_or_never().is_none(), "unexpected answer");
         }
     }
 }

@@ -33,6 +33,7 @@ pub(crate) fn decode_on<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, Encodin
 
 /// A moved value passes through its encoding if it has another type, or if the node checks that
 /// all values can travel.
+#[inline]
 pub(crate) fn take_on<T: Data>(node: &Node, value: Value) -> Result<T, EncodingError> {
     match value {
         Value::Moved(value) if !node.shared.always_encodes && (&*value as &dyn Any).is::<T>() => {

@@ -8,7 +8,8 @@ pub(crate) mod watchers;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -22,9 +23,10 @@ use tokio::sync::Notify;
 
 use crate::encoding::EncodingError;
 use crate::kind::Kind;
+use crate::links::credit::CREDITS;
 use crate::locks::{lock, wait_for};
 use crate::node::Node;
-use crate::node::instance::delivery::{Delivery, Rejected};
+use crate::node::instance::delivery::{Delivery, Rejected, ReplyCell};
 use crate::node::instance::lease_guard::Expiry;
 use crate::node::instance::luggage::Luggage;
 use crate::node::instance::watchers::Watcher;
@@ -61,8 +63,6 @@ pub(crate) struct Instance {
     is_stopping: AtomicBool,
     /// The name of the child.
     name: Option<Name>,
-    /// How many items the process has taken since the inbox was last empty.
-    streak: AtomicU32,
     /// Read-locked during each poll while `is_limited` is set, so that another thread can detect a
     /// poll in progress.
     polls: RwLock<()>,
@@ -72,9 +72,16 @@ pub(crate) struct Instance {
     deadline_changed: Notify,
 }
 
-/// The part of an [`Instance`] that changes.
+/// The part of an [`Instance`] that changes. Each message changes the first fields, which therefore
+/// lie beside the lock.
 #[derive(Debug, Default)]
+#[repr(C)]
 struct InstanceState {
+    messages: VecDeque<Delivery>,
+    /// The task that waits for the next message or instruction.
+    reader: Option<Waker>,
+    /// How many items the process has taken since it last waited.
+    streak: u32,
     phase: ProcessPhase,
     /// The deadline for the start, if there is one.
     start_by: Option<Time>,
@@ -101,13 +108,12 @@ struct InstanceState {
     departure: Option<Departure>,
     /// States of losers of conflicts, which this process has not merged yet.
     loser_states: VecDeque<Blob>,
-    messages: VecDeque<Delivery>,
     /// Whether the full mailbox of a subscriber has dropped its oldest message.
     has_overflowed: bool,
     /// Inspections that wait for the state; `None` if the process does not answer them.
     questions: Option<VecDeque<Delivery>>,
-    /// The task that waits for the next message or instruction.
-    reader: Option<Waker>,
+    /// The questions of peers for room, each with the number of messages to take before the answer.
+    senders: Vec<(usize, ReplyCell)>,
     /// Whether the process must not receive further messages, for example because another process
     /// may have taken over its child or a name.
     rejects_messages: bool,
@@ -171,7 +177,6 @@ impl Instance {
             last_copy: tokio::sync::Mutex::default(),
             state: Mutex::new(state),
             is_limited,
-            streak: AtomicU32::new(0),
             polls: RwLock::default(),
             instructed: Notify::new(),
             deadline_changed: Notify::new(),
@@ -383,7 +388,7 @@ impl Instance {
                 }
                 if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
-                } else if self.node.shared.messages_max <= state.messages.len() {
+                } else if !self.has_room(state.messages.len(), delivery.has_credit) {
                     CallFailure::Overloaded
                 } else {
                     state.messages.push_back(delivery);
@@ -396,6 +401,12 @@ impl Instance {
             }
         };
         Err(Box::new((failure, delivery)))
+    }
+
+    fn has_room(&self, unread: usize, has_credit: bool) -> bool {
+        let shared = &self.node.shared;
+        let Some(excess) = unread.checked_sub(shared.messages_max) else { return true };
+        has_credit && excess < CREDITS * shared.links.count()
     }
 
     /// Adds to the inbox the state of a process that lost a conflict. Returns `false` if this
@@ -436,6 +447,7 @@ impl Instance {
         if reason == StopReason::LeaseExpired {
             state.lease = Expiry::PASSED;
         }
+        state.senders.clear();
         state.rejects_messages |= reason.rejects_messages();
         state.record_stop(&reason, self.runtime());
         let is_final = reason == StopReason::Leaving;
@@ -535,14 +547,18 @@ impl Instance {
     /// # Errors
     ///
     /// After [`Instance::end`], returns the event that reports the end.
-    pub(crate) async fn next(&self) -> Result<Incoming, ProcessEvent> {
-        if self.streak.load(Ordering::Relaxed) == Self::STREAK_MAX {
-            // Reset the streak first, because the caller may drop this future while it yields.
-            self.streak.store(0, Ordering::Relaxed);
-            tokio::task::yield_now().await;
-        }
+    pub(crate) fn next(&self) -> impl Future<Output = Result<Incoming, ProcessEvent>> {
         poll_fn(|context| {
             let mut state = lock(&self.state);
+            if state.streak == Self::STREAK_MAX {
+                state.streak = 0;
+                drop(state);
+                // Unlike a wake, the yield lets the runtime poll its sockets and timers first.
+                if pin!(tokio::task::yield_now()).poll(context).is_ready() {
+                    context.waker().wake_by_ref();
+                }
+                return Poll::Pending;
+            }
             if let Some(next) = self.take_next(&mut state) {
                 return Poll::Ready(next);
             }
@@ -552,10 +568,10 @@ impl Instance {
             drop(earlier);
             Poll::Pending
         })
-        .await
     }
 
     /// Takes what [`Instance::next`] returns. Returns `None` if the process has to wait.
+    #[inline]
     fn take_next(&self, state: &mut InstanceState) -> Option<Result<Incoming, ProcessEvent>> {
         if state.is_closed(self.runtime()) {
             return None;
@@ -570,13 +586,14 @@ impl Instance {
         } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
             Incoming::Question(question)
         } else if let Some(delivery) = state.messages.pop_front() {
+            state.admit_senders();
             Incoming::Message(delivery)
         } else {
-            self.streak.store(0, Ordering::Relaxed);
+            state.streak = 0;
             state.messages.shrink_to(Self::SPARE_MAX);
             return None;
         };
-        self.streak.store(self.streak.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        state.streak += 1;
         Some(Ok(incoming))
     }
 

@@ -1,9 +1,10 @@
 //! Passes the messages of peers to the processes of a node.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ordu_core::CallFailure;
-use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason};
+use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Payload};
 use ordu_core::wire::WireError;
 use ordu_core::{Blob, MemberKey, NodeId};
 
@@ -11,6 +12,7 @@ use crate::current::Waiting;
 use crate::links::Waiter;
 use crate::message::Message;
 use crate::node::Node;
+use crate::node::instance::Instance;
 use crate::node::instance::delivery::{Delivery, ReplyCell};
 use crate::node::instance::watchers::Watcher;
 
@@ -27,15 +29,16 @@ impl Node {
         let me = MemberKey(self.shared.me.load(Ordering::Acquire));
         match link.handle_frame(me, frame)? {
             Arrival::Message { number, payload, call } => {
-                let payload = Message::Encoded(payload);
                 let Some((call, info, when)) = call else {
-                    return Ok(self.receive(number, Delivery::new(payload, None)));
+                    self.receive_one_way([(number, payload)]);
+                    return Ok(false);
                 };
+                let payload = Message::Encoded(payload);
                 let CallInfo { remaining, path, trace } = info;
                 let now = self.shared.runtime.now();
                 match when {
                     AnswerWhen::Handled => {
-                        let waiting = Waiting { path, until: now + remaining, trace };
+                        let waiting = Waiting::new(path, now + remaining, trace);
                         let reply = Some(ReplyCell::remote(link, call, waiting));
                         is_filling = self.receive(number, Delivery::new(payload, reply).since(now));
                     }
@@ -46,6 +49,12 @@ impl Node {
                         link.reply(call, delivered.map(|_| &[][..]).map_err(|rejected| rejected.0));
                     }
                 }
+            }
+            Arrival::Bundle { messages, is_misaddressed: false } => self.receive_one_way(messages),
+            Arrival::Bundle { messages, is_misaddressed: true } => {
+                messages
+                    .iter()
+                    .for_each(|of| self.record_dropped_message(of.0, CallFailure::NoProcess));
             }
             // The peer reports that it could not send a publication.
             Arrival::Group { payload, .. } if payload.is_empty() => self.shared.links.interrupt(),
@@ -79,6 +88,21 @@ impl Node {
             Arrival::Refuse(_) | Arrival::Nothing => (),
         }
         Ok(is_filling)
+    }
+
+    fn receive_one_way(&self, messages: impl IntoIterator<Item = (u64, Payload)>) {
+        let (now, mut last) = (self.shared.runtime.now(), None::<Arc<Instance>>);
+        for (number, payload) in messages {
+            last = last
+                .filter(|last| last.process.number == number)
+                .or_else(|| self.shared.processes.get(number));
+            let delivery = Delivery::new(Message::Encoded(payload), None).since(now);
+            match last.as_ref().map(|to| to.deliver(Delivery { has_credit: true, ..delivery })) {
+                Some(Ok(_)) => (),
+                Some(Err(rejected)) => self.record_dropped_message(number, rejected.0),
+                None => self.record_dropped_message(number, CallFailure::NoProcess),
+            }
+        }
     }
 
     /// Adds a message of a peer, or to a group, to the mailbox of a process. Returns whether the

@@ -190,7 +190,7 @@ impl<P> Context<P> {
     /// ([`Call::trace`](crate::Call::trace)). Returns `None` outside
     /// a method.
     pub fn trace(&self) -> Option<TraceContext> {
-        current_call(|call| call.trace).flatten()
+        current_call(|call| call.trace()).flatten()
     }
 
     /// Runs `task` concurrently with the process. The task is dropped when the process ends. If the

@@ -111,7 +111,7 @@ impl<P> Handle<P> {
 
 impl<P> Clone for Handle<P> {
     fn clone(&self) -> Self {
-        Self { route: Arc::clone(&self.route), started: self.started.clone(), kind: PhantomData }
+        Self { route: self.route.copy(), started: self.started.clone(), kind: PhantomData }
     }
 }
 

@@ -147,7 +147,7 @@ impl<'a, P: Process> Runner<'a, P> {
         // A panic of the decoder must not make the caller repeat the message.
         let caller = Caller::new(&instance.process, reply.as_mut().and_then(ReplyCell::begin));
         let result = match handler.begin()(arguments, &mut self.process, &mut self.cx) {
-            Ok(turn) => Contained::new(run_as(caller, pin!(turn)).await),
+            Ok(mut turn) => Contained::new(run_as(caller, turn.as_mut()).await),
             Err(error) => {
                 let what = format!("the arguments for the method {:?}", handler.name());
                 let reason = instance.report_undecodable(&what, &error);

@@ -171,7 +171,7 @@ impl<H: 'static> IntoFuture for StartChild<H> {
         let Self { supervisor: Supervisor { node, scope }, spec, timeout, handle } = self;
         Box::pin(async move {
             let spec = spec?;
-            let named = spec.name.clone().map(|name| (name, Box::new(spec.clone())));
+            let named = spec.name.clone().map(|name| (name, Arc::new(spec.clone())));
             let started: Result<StartedChild, StartChildError> =
                 node.request(Command::Start { scope, spec }, timeout).await;
             let started = started?;

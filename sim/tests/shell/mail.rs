@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::{Context, Node, Restart, StopReason};
+use ordu::{CallError, CallFailure, Context, Node, Restart, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{Host, N1, N2, seeds};
 use serde::{Deserialize, Serialize};
@@ -98,6 +98,51 @@ fn unread_messages_move_with_their_child_in_order() {
 fn moving_child_first_handles_the_messages_that_exceed_the_limit_of_a_state() {
     for seed in seeds(1) {
         simulate(seed, |log| move_with_unread_messages(log, Medium::Mem, 30, 700_000));
+    }
+}
+
+#[test]
+fn fast_sender_waits_for_a_slow_process() {
+    for (seed, medium) in seeds(1).flat_map(|seed| Medium::ALL.map(|medium| (seed, medium))) {
+        simulate(seed, async move |log| {
+            let (cluster, host, other) = boot(&log, medium).await;
+            for (sender, numbers) in [(host, 0..1_100), (other, 1_100..3_500)] {
+                for number in numbers {
+                    // Some messages do not fit into a bundle.
+                    let padding = "x".repeat(if number % 500 == 0 { 20_000 } else { 0 });
+                    let message = slow_from(&cluster.node(sender)).add(number, padding);
+                    message.timeout(Duration::from_secs(60)).send().await.expect("there is room");
+                }
+            }
+            let list = slow_from(&cluster.node(other)).list().timeout(Duration::from_secs(60));
+            assert_eq!(list.await, Ok(Vec::from_iter(0..3_500)));
+        });
+    }
+}
+
+#[test]
+fn stuck_process_refuses_only_its_own_senders() {
+    for seed in seeds(1) {
+        simulate(seed, async |log| {
+            let (cluster, host, other) = boot(&log, Medium::Tcp).await;
+            let (node, mut sent) = (cluster.node(other), 0);
+            slow_from(&node).sleep(30, String::new()).send().await.unwrap();
+            let refusal = loop {
+                match slow_from(&node).add(sent, String::new()).send().await {
+                    Ok(()) => sent += 1,
+                    Err(error) => break error,
+                }
+                assert!(sent < 2_000, "the sender never waits");
+            };
+            assert!(matches!(refusal, CallError::Failed { failure: CallFailure::Overloaded, .. }));
+
+            let free = node.supervisor("default").ensure::<Slow>("free", ());
+            let free = free.needs_node(host.id()).await.unwrap();
+            free.add(7, String::new()).send().await.unwrap();
+            assert_eq!(free.list().await, Ok(vec![7]));
+            let list = slow_from(&node).list().timeout(Duration::from_secs(60));
+            assert_eq!(list.await, Ok(Vec::from_iter(0..sent)));
+        });
     }
 }
 

@@ -54,6 +54,25 @@ fn refused([a, b]: &mut [Peer<u32>; 2], me: MemberKey, frame: &Blob) -> Arrival<
 }
 
 #[test]
+fn bundle_carries_small_messages_to_one_incarnation() {
+    let ([mut a, mut b], mut bundle) = (connected(), Bundle::default());
+    assert!(!bundle.push(&process(1), &[0; 16 << 10]));
+    assert_eq!(a.send_bundle(&bundle), None);
+    assert!(bundle.push(&process(1), b"") && bundle.push(&process(1), b"xy"));
+    assert!(!bundle.push(&process(0), b"z"));
+    for (me, is_misaddressed) in [(key(1), false), (key(0), true)] {
+        let messages = ["", "xy"].map(|text| (NUMBER, Blob::from(text).into())).into();
+        let arrival = b.handle_frame(me, &a.send_bundle(&bundle).unwrap());
+        assert_eq!(arrival, Ok(Arrival::Bundle { messages, is_misaddressed }));
+    }
+    for missing in 1..12 {
+        let frame = a.send_bundle(&bundle).unwrap();
+        let cut = Blob::from(&frame[..frame.len() - missing]);
+        assert_eq!(b.handle_frame(key(1), &cut), Err(WireError::Malformed));
+    }
+}
+
+#[test]
 fn messages_for_other_incarnations_are_refused() {
     let mut peers = connected();
     let other = MemberKey(1);

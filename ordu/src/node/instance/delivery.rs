@@ -5,7 +5,6 @@ use std::sync::Arc;
 use ordu_core::CallFailure;
 use ordu_core::Time;
 use ordu_core::messages::RemoteCall;
-use tokio::sync::oneshot;
 
 use crate::current::Waiting;
 use crate::links::Link;
@@ -21,11 +20,13 @@ pub(crate) struct Delivery {
     pub(crate) reply: Option<ReplyCell>,
     /// When the message began to wait. If this is `None`, the mailbox reads the clock.
     pub(crate) since: Option<Time>,
+    /// Whether a peer has spent a [credit](crate::links::credit) on the message.
+    pub(crate) has_credit: bool,
 }
 
 impl Delivery {
     pub(crate) fn new(message: Message, reply: Option<ReplyCell>) -> Self {
-        Self { message, method: (0, 0), reply, since: None }
+        Self { message, method: (0, 0), reply, since: None, has_credit: false }
     }
 
     /// Sets when the message began to wait, which saves a reading of the clock.
@@ -71,8 +72,9 @@ enum ReplyTo {
 
 impl ReplyCell {
     /// Returns the cell for a call of this node, and the receiver of the answer.
-    pub(crate) fn local(waiting: Waiting) -> (Self, oneshot::Receiver<LocalAnswer>) {
-        let (answer, answered) = oneshot::channel();
+    #[inline]
+    pub(crate) fn local(waiting: Waiting) -> (Self, oneshot::AsyncReceiver<LocalAnswer>) {
+        let (answer, answered) = oneshot::async_channel();
         (Self { to: Some(ReplyTo::Local(answer)), waiting: Some(waiting) }, answered)
     }
 
@@ -84,6 +86,13 @@ impl ReplyCell {
     /// Records that the method begins. From now on, a dropped call has an unknown outcome.
     pub(crate) fn begin(&mut self) -> Option<Waiting> {
         self.waiting.take()
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        self.to.as_ref().is_some_and(|to| match to {
+            ReplyTo::Local(caller) => !caller.is_closed(),
+            ReplyTo::Remote { link, call } => link.is_open(*call),
+        })
     }
 
     pub(crate) fn reply(mut self, reply: Box<dyn AnyData>) {
@@ -111,6 +120,7 @@ impl ReplyCell {
 }
 
 impl Drop for ReplyCell {
+    #[inline]
     fn drop(&mut self) {
         if self.to.is_some() {
             let has_begun = self.waiting.is_none();

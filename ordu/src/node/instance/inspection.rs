@@ -1,4 +1,4 @@
-//! Answers inspections of a process.
+//! Answers questions about a process: inspections, and those of senders for room.
 //!
 //! A question travels like a call. It begins with the byte 255, with which no encoded kind begins.
 //! Therefore, no message of a user looks like a question.
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::encoding::Data;
 use crate::locks::lock;
 use crate::node::instance::delivery::Delivery;
-use crate::node::instance::{Instance, ProcessPhase};
+use crate::node::instance::{Instance, InstanceState, ProcessPhase};
 use crate::panics::catch;
 
 /// The answer is the result of [`Instance::mailbox`].
@@ -20,6 +20,10 @@ pub(crate) const ASK_MAILBOX: &[u8] = &[255, 0];
 
 /// The answer is a `Result<String, NoState>`.
 pub(crate) const ASK_STATE: &[u8] = &[255, 1];
+
+/// The answer is `()`, once the earlier messages fill at most an eighth of the mailbox. A process
+/// that stops refuses the question.
+pub(crate) const ASK_ROOM: &[u8] = &[255, 2];
 
 /// The maximum length of a shown state.
 const SHOWN_BYTES_MAX: usize = 64 << 10;
@@ -62,6 +66,19 @@ impl Delivery {
     }
 }
 
+impl InstanceState {
+    /// Answers the questions for room that are due, after the process has taken a message.
+    #[inline]
+    pub(super) fn admit_senders(&mut self) {
+        if self.senders.is_empty() {
+            return;
+        }
+        self.senders.iter_mut().for_each(|(excess, _)| *excess -= 1);
+        let due = self.senders.extract_if(.., |(excess, _)| *excess == 0);
+        due.for_each(|(_, cell)| cell.reply(Box::new(())));
+    }
+}
+
 impl Instance {
     /// Returns the number of unread messages, and how long the next one has waited at `now`.
     pub(crate) fn mailbox(&self, now: Time) -> (usize, Duration) {
@@ -85,6 +102,17 @@ impl Instance {
         if question.message.bytes() == ASK_MAILBOX {
             drop(state);
             return question.answer(self.mailbox(self.runtime().now()));
+        }
+        if question.message.bytes() == ASK_ROOM {
+            let Some(cell) = question.reply.filter(|_| !self.is_stopping()) else { return };
+            let excess = state.messages.len().saturating_sub(self.node.shared.messages_max / 8);
+            if excess == 0 {
+                return cell.reply(Box::new(()));
+            }
+            if state.senders.len() == state.senders.capacity() {
+                state.senders.retain(|(_, earlier)| earlier.is_awaited());
+            }
+            return state.senders.push((excess, cell));
         }
         let Some(questions) = &mut state.questions else {
             drop(state);

@@ -49,6 +49,7 @@ impl Expiry {
 impl InstanceState {
     /// Returns whether the process must not be polled any more. Reads the clock only if there is a
     /// deadline or a lease.
+    #[inline]
     pub(super) fn is_closed(&mut self, runtime: &dyn Runtime) -> bool {
         self.deadline().is_some_and(|deadline| deadline <= runtime.now())
             || self.lease.has_passed(runtime)
@@ -215,6 +216,7 @@ mod tests {
         tokio::spawn(async move { instance.guarded(future).await })
     }
 
+    #[inline]
     fn is_closed(instance: &Instance) -> bool {
         lock(&instance.state).is_closed(instance.runtime())
     }

@@ -169,7 +169,7 @@ async fn dropped_calls_are_answered() {
     drop(instance.close());
 
     let answers: Vec<_> =
-        calls.iter_mut().map(|call| number_in(call.try_recv().unwrap())).collect();
+        calls.iter_mut().map(|call| number_in(call.now_or_never().unwrap().unwrap())).collect();
     let [dropped, unread] = [CallFailure::Ended, CallFailure::NoProcess];
     assert_eq!(answers, [Ok(7), Err(dropped), Err(unread)]);
 }

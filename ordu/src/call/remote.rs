@@ -1,0 +1,146 @@
+//! The way to a process on a peer.
+
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::select;
+use ordu_core::messages::{AnswerWhen, CallInfo, Payload};
+use ordu_core::{CallError, CallFailure, ProcessId, Time};
+use tokio::sync::SemaphorePermit;
+
+use crate::call::terms::Terms;
+use crate::current::path_to;
+use crate::links::Link;
+use crate::links::credit::Credit;
+use crate::message::Value;
+use crate::node::Node;
+use crate::node::instance::inspection::ASK_ROOM;
+
+/// How long a batch of one-way messages stays open.
+const BATCH_PERIOD: Duration = Duration::from_secs(1);
+
+/// When a question for room is repeated, because it or its answer may be lost.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Remote {
+    process: ProcessId,
+    link: Arc<Link>,
+    credit: OnceLock<Arc<Credit>>,
+}
+
+impl Remote {
+    pub(super) fn new(node: &Node, process: ProcessId) -> Result<Arc<Self>, CallError> {
+        Ok(Arc::new(Self { link: node.link(&process)?, process, credit: OnceLock::new() }))
+    }
+
+    pub(super) async fn transmit(
+        self: Arc<Self>,
+        node: &Node,
+        message: Payload,
+        terms: &Terms,
+    ) -> Result<Value, CallError> {
+        match terms.until {
+            Some(when) => Ok(Value::Encoded(self.call(node, &message, when, terms).await?, 0)),
+            None => self.send(node, &message, terms).await.map(|()| Value::nothing()),
+        }
+    }
+
+    async fn call(
+        &self,
+        node: &Node,
+        message: &[u8],
+        when: AnswerWhen,
+        terms: &Terms,
+    ) -> Result<Payload, CallError> {
+        let (process, deadline) = (&self.process, terms.deadline);
+        let is_call = when == AnswerWhen::Handled;
+        let path = if is_call { path_to(process, terms.began)? } else { Vec::new() };
+        let call = || {
+            let remaining = deadline.since(node.shared.runtime.now());
+            let info = CallInfo { remaining, path: path.clone(), trace: terms.trace };
+            self.link.call(process, &info, when, message)
+        };
+        let mut call = node.with_room(deadline, terms.timeout, call).await?;
+        let answer = node.shared.timeouts.limit(deadline, &mut call.result).await;
+        terms.in_time(answer)?.map_err(|failure| failure.at(process.clone()))
+    }
+
+    async fn send(
+        self: &Arc<Self>,
+        node: &Node,
+        message: &[u8],
+        terms: &Terms,
+    ) -> Result<(), CallError> {
+        let taken = self.wait_for_credit(node, terms).await?;
+        let cast = || self.link.cast(&self.process, message);
+        let begins_bundle = node.with_room(terms.deadline, terms.timeout, cast).await?;
+        self.record_sent(node, taken, begins_bundle);
+        Ok(())
+    }
+
+    /// Sends a one-way message if that needs no wait.
+    pub(super) fn try_send(self: &Arc<Self>, node: &Node, message: &[u8]) -> Option<()> {
+        let taken = self.credit().try_take()?;
+        self.record_sent(node, taken, self.link.cast(&self.process, message).ok()??);
+        Some(())
+    }
+
+    fn record_sent(self: &Arc<Self>, node: &Node, taken: SemaphorePermit<'_>, begins_bundle: bool) {
+        let runtime = &node.shared.runtime;
+        if self.credit().spend(taken) {
+            runtime.spawn(Box::pin(Arc::clone(self).end_batch(node.clone())));
+        }
+        if begins_bundle {
+            let (node, link) = (node.clone(), Arc::clone(&self.link));
+            // Under load, other senders are about to add their messages.
+            let is_busy = self.credit().is_scarce();
+            runtime.spawn(Box::pin(async move {
+                if is_busy {
+                    tokio::task::yield_now().await;
+                }
+                // The end of the session or of the node ends the wait.
+                drop(
+                    node.with_room(Time::from_micros(u64::MAX), Duration::MAX, || link.flush())
+                        .await,
+                );
+            }));
+        }
+    }
+
+    fn credit(&self) -> &Credit {
+        self.credit.get_or_init(|| self.link.credit(&self.process))
+    }
+
+    async fn wait_for_credit(
+        &self,
+        node: &Node,
+        terms: &Terms,
+    ) -> Result<SemaphorePermit<'_>, CallError> {
+        let until = if terms.fails_fast { terms.began } else { terms.deadline };
+        match node.shared.timeouts.limit(until, pin!(self.credit().take())).await {
+            Some(Some(taken)) => self.link.check_up(&self.process).map(|()| taken),
+            Some(None) => Err(CallFailure::NoProcess.at(self.process.clone())),
+            None => Err(CallFailure::Overloaded.at(self.process.clone())),
+        }
+    }
+
+    /// Returns the credits of a batch once the mailbox has room, or the session has ended.
+    async fn end_batch(self: Arc<Self>, node: Node) {
+        let (credit, runtime) = (self.credit(), &node.shared.runtime);
+        let (filled, stopped) = (pin!(credit.batch_filled()), pin!(node.stopped()));
+        node.until(runtime.now() + BATCH_PERIOD, select(filled, stopped)).await;
+        let count = credit.end_batch();
+        loop {
+            let terms = Terms::new(runtime.now(), ROOM_TIMEOUT);
+            match self.call(&node, ASK_ROOM, AnswerWhen::Handled, &terms).await {
+                Err(CallError::TimedOut { .. }) if node.is_ready() => (),
+                Err(CallError::Failed { failure: CallFailure::NoProcess, .. }) => break,
+                Ok(_) | Err(_) => return credit.refund(count),
+            }
+        }
+        credit.close();
+        // New handles must get the refusal too, until the view shows that the process has ended.
+        node.until(runtime.now() + BATCH_PERIOD, node.stopped()).await;
+    }
+}
