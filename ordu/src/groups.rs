@@ -15,6 +15,7 @@ use ordu_core::{
 use serde::Serialize;
 use tokio::sync::oneshot;
 
+use crate::current::current_process;
 use crate::encoding::{Data, encode_onto};
 use crate::groups::subscription::{GroupReader, Subscription};
 use crate::kind::Kind;
@@ -26,6 +27,7 @@ use crate::node::instance::delivery::Delivery;
 use crate::node::mail::ProcessFnOnce;
 use crate::operation::{Operation, TIMEOUT};
 use crate::process::runner::run_function;
+use crate::publications::Author;
 use crate::recipient::Recipient;
 
 /// A namespace of process groups, as seen by one node. Clones refer to the same namespace.
@@ -205,20 +207,31 @@ impl Groups {
         let (this, key) = (self.clone(), self.key(Name::new(group)));
         let mut message = vec![0; PUBLICATION_HEADER_BYTES];
         let encoded = encode_onto(value, &mut message);
-        Operation::new((), TIMEOUT, |(), timeout| async move {
+        let author = self.author().unwrap_or_default();
+        Operation::new((), TIMEOUT, move |(), timeout| async move {
             encoded?;
             check_length(&message)?;
             let node = this.node.clone();
             let publish = async move {
                 let (group, deadline) = (key?, this.node.shared.runtime.now() + timeout);
                 this.node.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
-                Ok(this.send_to_members(&group, message))
+                Ok(this.send_to_members(&group, author, message))
             };
             node.on_machine(publish).await
         })
     }
 
-    fn send_to_members(&self, group: &(Scope, Name), mut message: Vec<u8>) -> Published {
+    fn author(&self) -> Option<Author> {
+        let (_, number) = current_process().filter(|(key, _)| self.node.is_own_key(*key))?;
+        self.node.shared.processes.get(number)?.start.as_ref().map(Author::of)
+    }
+
+    fn send_to_members(
+        &self,
+        group: &(Scope, Name),
+        author: Author,
+        mut message: Vec<u8>,
+    ) -> Published {
         let shared = &self.node.shared;
         let has_members = |(scope, name): &(Scope, Name)| {
             shared.view.read().scope(*scope).groups.contains_key(name)
@@ -226,7 +239,7 @@ impl Groups {
         // The lock makes the publications leave in the order of their numbers.
         let mut publications = lock(&shared.publications);
         let (me, now) = (shared.me.load(Ordering::Acquire), shared.runtime.now());
-        publications.stamp(me, group, now, has_members).write(&mut message);
+        publications.stamp(me, author, group, now, has_members).write(&mut message);
         let (message, mut published) = (Payload::from(Blob::from(message)), Published::default());
         for (member_id, numbers) in shared.view.members_by_node(group.0, &group.1) {
             if self.node.is_me(&member_id) {
@@ -287,7 +300,8 @@ mod tests {
         let group = groups.key(Name::new("ticks")).unwrap();
         let mut early = groups.subscribe::<u8>("ticks").await.unwrap();
         // This publication gets its number, and reaches no mailbox.
-        lock(&node.shared.publications).stamp(0, &group, node.shared.runtime.now(), |_| true);
+        let now = node.shared.runtime.now();
+        lock(&node.shared.publications).stamp(0, Author::default(), &group, now, |_| true);
         tokio::time::sleep(Duration::from_secs(1)).await;
         let mut late = groups.subscribe::<u8>("ticks").await.unwrap();
         groups.publish("ticks", &2).await.unwrap();

@@ -13,8 +13,8 @@ use ordu_core::{Blob, CallFailure, RequestError};
 
 use crate::encoding::{Data, EncodingError, encode_onto};
 
-/// The bytes of a publication before its value: two empty names, and four numbers.
-pub(crate) const PUBLICATION_HEADER_BYTES: usize = 2 + 4 * 8;
+/// The bytes of a publication before its value: two empty names, and six numbers.
+pub(crate) const PUBLICATION_HEADER_BYTES: usize = 2 + 6 * 8;
 
 /// [`Data`] without its type.
 pub(crate) trait AnyData: Any + Send {

@@ -251,6 +251,7 @@ pub(crate) fn start() -> Start {
         scope: Scope::named("default"),
         child: ChildId::from_bytes([3; 16]),
         life: ordu_core::Life::default(),
+        claimed: ordu_core::Stamp::default(),
         parent: None,
         kind: "puppet".into(),
         args: Blob::default(),

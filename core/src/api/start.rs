@@ -6,7 +6,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::spec::{Copies, FencingToken};
-use crate::types::{Blob, ChildId, Life, Scope, Time};
+use crate::types::{Blob, ChildId, Life, Scope, Stamp, Time};
 
 /// A process to start.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -19,6 +19,8 @@ pub struct Start {
     pub child: ChildId,
     /// The life of the child that the process runs.
     pub life: Life,
+    /// When this node has claimed the child. After a move, the stamp is higher than before.
+    pub claimed: Stamp,
     /// The parent of the child, if it has one.
     pub parent: Option<ChildId>,
     /// The name under which the process's code is registered.

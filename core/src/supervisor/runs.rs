@@ -364,6 +364,7 @@ impl Supervisor {
             scope: instance.key.0,
             child: instance.key.1,
             life: instance.claim.life(),
+            claimed: rank_inputs.stamp,
             parent: instance.spec.parent,
             kind: instance.spec.kind.clone(),
             args: instance.spec.args.clone(),

@@ -21,23 +21,24 @@ use crate::encoding::Data;
 use crate::node::decoder::take_on;
 use crate::node::instance::delivery::Delivery;
 use crate::node::instance::{Incoming, Instance};
-use crate::publications::PublicationStamp;
+use crate::publications::{Author, PublicationStamp};
+
+/// How many children a subscription remembers. To forget them is a gap.
+const AUTHORS_MAX: usize = 1 << 16;
 
 /// The values that are published to a group, from [`Groups::subscribe`](crate::Groups::subscribe).
 /// Any task can read this stream. Dropping it ends the subscription.
 ///
-/// The values from one node arrive in their order. The stream continues when a publisher moves, and
-/// after a [`Gap`]. It ends when its own node stops, or joins the cluster anew.
-///
-/// Values from different nodes have no order. So the first value after a move can overtake the last
-/// one before it.
+/// The values from one node arrive in their order. So do the values from the methods of one child,
+/// wherever it runs, or else a [`Gap`] lies between them. The stream continues after a gap. It ends
+/// when its own node stops, or joins the cluster anew.
 #[must_use = "the subscription ends when it is dropped"]
 pub struct Subscription<T>(BoxStream<'static, Result<T, Gap>>);
 
 /// A subscriber may have missed values, and should read the current state from its source.
 ///
 /// The reader was slower than its [mailbox](crate::NodeBuilder::messages_max) allows, a value had
-/// another type, or a member was out of reach.
+/// another type or was overtaken, or a member was out of reach.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the subscription may have missed values; read the current state again")]
 pub struct Gap;
@@ -76,6 +77,8 @@ pub(super) struct GroupReader {
     since: Time,
     /// The number of the last publication of each incarnation.
     seen: BTreeMap<u64, u64>,
+    /// The claim under which each child has published its last value.
+    authors: BTreeMap<u64, u64>,
     /// The publication that has revealed the gap that was reported last.
     held: Option<Delivery>,
 }
@@ -83,7 +86,8 @@ pub(super) struct GroupReader {
 impl GroupReader {
     pub(super) fn new(instance: Arc<Instance>) -> Self {
         let interruptions = instance.node.shared.links.interruptions();
-        Self { instance, interruptions, since: Time::ZERO, seen: BTreeMap::new(), held: None }
+        let (seen, authors) = Default::default();
+        Self { instance, interruptions, since: Time::ZERO, seen, authors, held: None }
     }
 
     async fn next<T: Data>(&mut self) -> Option<Result<T, Gap>> {
@@ -108,15 +112,24 @@ impl GroupReader {
         }))
     }
 
-    /// Returns whether no publication is missing before `delivery`.
+    /// Returns whether no publication is missing before `delivery`, and none has overtaken it.
     fn follows(&mut self, delivery: &Delivery) -> bool {
         let Some(stamp) = PublicationStamp::read(delivery.message.bytes()) else { return false };
         if MEMBERS_MAX < self.seen.len() {
             self.seen.clear();
         }
         let subscribed_for = delivery.since.unwrap_or(self.since).since(self.since);
-        self.seen.insert(stamp.publisher, stamp.number) == Some(stamp.previous)
-            || subscribed_for < stamp.pause
+        let is_complete = self.seen.insert(stamp.publisher, stamp.number) == Some(stamp.previous)
+            || subscribed_for < stamp.pause;
+        self.is_in_order(stamp.author) && is_complete
+    }
+
+    fn is_in_order(&mut self, Author { life, claimed }: Author) -> bool {
+        let is_full = AUTHORS_MAX < self.authors.len();
+        if is_full {
+            self.authors.clear();
+        }
+        self.authors.insert(life, claimed) <= Some(claimed) && !is_full
     }
 }
 

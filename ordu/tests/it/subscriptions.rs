@@ -6,6 +6,7 @@ use ordu::{Context, Gap, Subscription};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use crate::cluster::started;
 use crate::virtual_cluster::{Network, pass};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -63,4 +64,42 @@ async fn slow_reader_wrong_type_and_crash_are_gaps() {
     let mut later = a.groups("default").subscribe::<u64>("ticks").await.unwrap();
     a.abort().await;
     assert_eq!(later.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_that_is_overtaken_in_a_move_follows_a_gap() {
+    let network = Network::new();
+    let [a, b] = network.pair(|node| node.kind::<Ticker>(())).await;
+    let reader = started(network.node("c").seeds(["a"])).await;
+    reader.wait_converged().await.unwrap();
+    let ticker = a.supervisor("default").ensure::<Ticker>("ticker", ()).await.unwrap();
+    let host = if ticker.process_id().unwrap().node() == a.id() { &a } else { &b };
+    let mut ticks = reader.groups("default").subscribe("ticks").await.unwrap();
+    network.hub.delay(host.id(), reader.id(), Duration::from_secs(1));
+    ticker.tick().await.unwrap();
+    let (drained, second) = tokio::join!(host.admin().drain(host.id()), async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        ticker.tick().await
+    });
+    assert!(drained.is_ok() && second.is_ok());
+    assert_eq!(read(&mut ticks).await, [Ok(2), Err(Gap), Ok(1)]);
+}
+
+/// No later publication reveals this loss.
+#[tokio::test(start_paused = true)]
+async fn full_send_queue_is_a_gap() {
+    let network = Network::new();
+    let [a, b] = network.pair(|node| node).await;
+    let mut texts = a.groups("default").subscribe::<String>("texts").await.unwrap();
+    network.hub.delay(b.id(), a.id(), Duration::from_millis(100));
+    let (groups, mut sent) = (b.groups("default"), 0);
+    while groups.publish("texts", &"x".repeat(100_000)).await.unwrap().unreachable == 0 {
+        sent += 1;
+    }
+    let mut all = Vec::new();
+    while let Ok(Some(next)) = timeout(Duration::from_secs(10), texts.next()).await {
+        all.push(next);
+    }
+    assert_eq!(all.iter().flatten().count(), sent);
+    assert!(all.contains(&Err(Gap)));
 }

@@ -143,6 +143,7 @@ impl Toy {
                     scope,
                     child,
                     life: Default::default(),
+                    claimed: Stamp::default(),
                     parent: None,
                     kind: spec.kind.clone(),
                     args: spec.args,
