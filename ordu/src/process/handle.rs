@@ -67,7 +67,8 @@ impl<P> Handle<P> {
 
     /// Returns whether a second member had the child's specification when its start completed.
     /// With `Some(false)`, the child can be lost if a node fails directly after the start. Returns
-    /// `None` unless the operation that returned this handle has created the child.
+    /// `None` unless the operation that returned this handle has created the child, and seen it
+    /// run.
     pub fn was_replicated(&self) -> Option<bool> {
         self.started.as_ref().filter(|started| !started.found).map(|started| started.replicated)
     }

@@ -8,8 +8,8 @@ use ordu_core::limits::PRECEDENCE_BYTES_MAX;
 use ordu_core::placement::{Placement, Requirement};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
-    Blob, Budget, ChildId, ChildSpec, Command, Copies, Name, NameError, NodeId, Precedence,
-    RequestError, Restart, StartChildError, StartedChild,
+    Blob, Budget, ChildId, ChildSpec, Command, Copies, Name, NameError, NodeId, Outcome,
+    Precedence, RequestError, Restart, StartChildError, StartedChild,
 };
 use serde::Serialize;
 
@@ -27,7 +27,7 @@ pub struct StartChild<H> {
     /// The start reports the first invalid setting.
     spec: Result<ChildSpec, RequestError>,
     timeout: Duration,
-    handle: fn(Arc<Route>, StartedChild) -> H,
+    handle: fn(Arc<Route>, Option<StartedChild>) -> H,
 }
 
 impl<H> StartChild<H> {
@@ -36,7 +36,7 @@ impl<H> StartChild<H> {
         H: From<Handle<P>>,
     {
         let spec = encode(args).map(|args| ChildSpec::new(kind, args)).map_err(RequestError::from);
-        let handle = |route, started| Handle::new(route, Some(started)).into();
+        let handle = |route, started| Handle::new(route, started).into();
         Self { supervisor, spec, timeout: CHILD_TIMEOUT, handle }
     }
 
@@ -174,12 +174,19 @@ impl<H: 'static> IntoFuture for StartChild<H> {
             let named = spec.name.clone().map(|name| (name, Arc::new(spec.clone())));
             let started: Result<StartedChild, StartChildError> =
                 node.request(Command::Start { scope, spec }, timeout).await;
-            let started = started?;
-            let route = match named {
-                Some((name, spec)) => Route::new(node, To::NamedChild(scope, name), Some(spec)),
-                None => Route::new(node, To::Child(scope, started.child), None),
+            let Some((name, spec)) = named else {
+                let started = started?;
+                let route = Route::new(node, To::Child(scope, started.child), None);
+                return Ok(handle(route, Some(started)));
             };
-            Ok(handle(route, started))
+            let started = match started {
+                // The same end could come a moment later. A call creates the child again.
+                Err(StartChildError::Ended {
+                    outcome: Outcome::Finished | Outcome::Terminated,
+                }) => None,
+                started => Some(started?),
+            };
+            Ok(handle(Route::new(node, To::NamedChild(scope, name), Some(spec)), started))
         })
     }
 }

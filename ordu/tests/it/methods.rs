@@ -1,5 +1,6 @@
 //! Processes that are written with the attribute, and their handles.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ordu::{CallError, Context, Restart};
@@ -80,6 +81,34 @@ async fn call_after_ensure_reaches_a_child_that_has_ended_in_between() {
         room.close().await.unwrap();
         pass(1).await;
         assert_eq!(supervisor.get::<Room>("room").date().await, Err(CallError::NotFound));
+    }
+}
+
+/// Ends at once in its first life.
+#[derive(Default)]
+struct Brief;
+
+#[ordu::process(kind = "brief", env = AtomicBool, stateless)]
+impl Brief {
+    #[ordu(start)]
+    fn start(&mut self, cx: &mut Context<Self>) {
+        if cx.env().swap(false, Ordering::Relaxed) {
+            cx.stop();
+        }
+    }
+
+    fn ping(&self) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn ensure_succeeds_if_the_child_ends_at_once() {
+    let network = Network::new();
+    let [a, b] = network.pair(|node| node.kind::<Brief>(true.into())).await;
+    network.hub.delay(b.id(), a.id(), Duration::from_millis(10));
+    for host in [a.id(), b.id()] {
+        let brief = a.supervisor("default").ensure::<Brief>(host.as_str(), ());
+        let brief = brief.restart(Restart::Transient).needs_node(host.clone()).await.unwrap();
+        assert_eq!(brief.ping().await, Ok(()));
     }
 }
 
