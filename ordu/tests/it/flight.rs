@@ -2,17 +2,16 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
+use ordu::Node;
 use ordu::admin::DumpFlightError;
 use ordu::config::{FlightRecorder, Payloads};
-use ordu::{Address, Node, NodeId};
 use ordu_core::flight::{Dump, DumpReason};
-use ordu_transport_mem::{Config, Hub, Mem};
+use ordu_transport_mem::Hub;
 
-use crate::isolated::{isolated_node, runtime};
 use crate::names::idle;
+use crate::virtual_cluster::{Network, isolated_node};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -33,21 +32,17 @@ fn dumps_in(directory: &Path) -> Vec<(PathBuf, Dump)> {
 
 /// Starts two nodes with flight recorders, on a network that can be cut.
 async fn two_nodes(directory: &Path, payloads: Payloads) -> (Hub, [Node; 2]) {
-    let (hub, runtime) = (Hub::new(1), runtime());
+    let network = Network::new();
     let mut nodes = Vec::new();
     for id in ["a", "b"] {
-        let (node, address) = (NodeId::new(id).unwrap(), Address::new(id).unwrap());
-        let config = Config { cluster: "shop".to_owned(), node, address };
-        let transport = Arc::new(Mem::bind(&hub, Arc::clone(&runtime), config).unwrap());
         let recorder = FlightRecorder::new(directory).payloads(payloads);
-        let node = Node::builder(id).transport(transport).runtime(Arc::clone(&runtime));
-        let node = node.seeds((id != "a").then_some("a")).flight_recorder(recorder);
+        let node = network.node(id).seeds((id != "a").then_some("a")).flight_recorder(recorder);
         let node = node.start().await.unwrap();
         node.wait_ready().timeout(TIMEOUT).await.unwrap();
         nodes.push(node);
     }
     nodes[1].wait_converged().timeout(TIMEOUT).await.unwrap();
-    (hub, nodes.try_into().unwrap())
+    (network.hub, nodes.try_into().unwrap())
 }
 
 #[tokio::test]

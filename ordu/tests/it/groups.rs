@@ -5,9 +5,9 @@ use std::time::Duration;
 use ordu::{Blob, Context, Groups, Name, Node, ProcessId, RequestError, WriteError};
 use tokio::sync::mpsc;
 
-use crate::isolated::isolated_node;
 use crate::names::{idle, ready};
 use crate::not_ready::some_process;
+use crate::virtual_cluster::isolated_node;
 
 fn member(process: &ProcessId, metadata: &str) -> (ProcessId, Blob) {
     (process.clone(), Blob::from(metadata))

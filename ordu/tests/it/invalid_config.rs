@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu::config::{ConfigError, IdError, LabelError, Quorum, Role, Voters, VotersError};
 use ordu::{Context, Node, NodeId, StartNodeError, SupervisorConfig};
 
-use crate::isolated::isolated_node;
+use crate::virtual_cluster::isolated_node;
 
 #[tokio::test]
 async fn invalid_names_are_refused() {

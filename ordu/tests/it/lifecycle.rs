@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ordu::{CallError, Context, Node, ProcessId, Restart, StartChildError, StartError, StopReason};
 
-use crate::isolated::isolated_node;
 use crate::not_ready::Echo;
+use crate::virtual_cluster::isolated_node;
 
 /// For each [`Guest`] that has stopped, its name and whether its operations during the stop
 /// succeeded.

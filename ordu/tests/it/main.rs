@@ -17,7 +17,6 @@ mod groups;
 mod health;
 mod inspection;
 mod invalid_config;
-mod isolated;
 mod kinds;
 mod lifecycle;
 mod links;

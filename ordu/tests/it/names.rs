@@ -5,8 +5,8 @@ use std::time::Duration;
 use ordu::registry::{NameError, UnknownRegistry};
 use ordu::{Context, Node, ProcessId, RequestError};
 
-use crate::isolated::isolated_node;
 use crate::not_ready::Echo;
+use crate::virtual_cluster::isolated_node;
 
 /// Starts a node with the registries `default` and `carts`, and waits until it is ready.
 pub(crate) async fn ready() -> Node {

@@ -7,8 +7,7 @@ use ordu::{ChildId, Context, Node, NodeId, ProcessId, RequestError, WaitError};
 
 use crate::cluster::started;
 use crate::health::codes;
-use crate::isolated::isolated_node;
-use crate::virtual_cluster::Network;
+use crate::virtual_cluster::{Network, isolated_node};
 
 #[derive(Default)]
 pub(crate) struct Echo;

@@ -8,18 +8,19 @@ use ordu::config::{BoxFuture, Runtime};
 use ordu::{Address, Context, Node, NodeBuilder, NodeId, Time, WallTime};
 use ordu_transport_mem::{Config, Hub, Mem};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::cluster::started;
 
 pub(crate) struct Network {
     pub(crate) hub: Hub,
-    clock: Arc<dyn Runtime>,
+    origin: Instant,
     nodes: AtomicU8,
 }
 
 impl Network {
     pub(crate) fn new() -> Self {
-        Self { hub: Hub::new(1), clock: crate::isolated::runtime(), nodes: AtomicU8::new(0) }
+        Self { hub: Hub::new(1), origin: Instant::now(), nodes: AtomicU8::new(0) }
     }
 
     /// Returns a node that listens at the address `name`.
@@ -30,7 +31,7 @@ impl Network {
     /// Returns a node with a wall clock that is `ahead_ms` ahead.
     pub(crate) fn node_at(&self, name: &str, at: &str, ahead_ms: Arc<AtomicU64>) -> NodeBuilder {
         let random = self.nodes.fetch_add(1, Ordering::Relaxed) + 1;
-        let runtime = Arc::new(Machine { clock: Arc::clone(&self.clock), random, ahead_ms });
+        let runtime = Arc::new(Machine { origin: self.origin, random, ahead_ms });
         let (node, address) = (NodeId::new(name).unwrap(), Address::new(at).unwrap());
         let config = Config { cluster: "ordu".into(), node, address };
         let transport = Mem::bind(&self.hub, runtime.clone(), config).unwrap();
@@ -46,27 +47,34 @@ impl Network {
     }
 }
 
+/// Returns the builder of a node that waits forever for an unreachable seed.
+pub(crate) fn isolated_node() -> NodeBuilder {
+    Network::new().node("a").seeds(["unreachable:1"])
+}
+
 struct Machine {
-    clock: Arc<dyn Runtime>,
+    origin: Instant,
     random: u8,
     ahead_ms: Arc<AtomicU64>,
 }
 
 impl Runtime for Machine {
     fn spawn(&self, task: BoxFuture<()>) {
-        self.clock.spawn(task);
+        tokio::spawn(task);
     }
 
     fn now(&self) -> Time {
-        self.clock.now()
+        Time::ZERO + self.origin.elapsed()
     }
 
     fn wall(&self) -> WallTime {
-        WallTime::from_millis(self.clock.wall().as_millis() + self.ahead_ms.load(Ordering::Relaxed))
+        let millis = 1_000_000 + self.now().as_micros() / 1_000;
+        WallTime::from_millis(millis + self.ahead_ms.load(Ordering::Relaxed))
     }
 
     fn sleep_until(&self, at: Time) -> BoxFuture<()> {
-        self.clock.sleep_until(at)
+        let wait = at.since(self.now()).max(Duration::from_micros(1));
+        Box::pin(async move { tokio::time::sleep(wait).await })
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
