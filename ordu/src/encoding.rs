@@ -6,7 +6,9 @@
 //! could otherwise be written, but not read.
 
 pub(crate) mod parts;
+mod reader;
 pub(crate) mod unknown;
+mod writer;
 
 use std::any::type_name;
 use std::fmt;
@@ -22,7 +24,6 @@ const REASON_CHARS_MAX: usize = 200;
 /// trait.
 ///
 /// The encoding contains the names of fields and variants. A value can be nested 128 levels deep.
-/// As in JSON, `Some(None)` and `Some(())` arrive as `None`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel between nodes",
     label = "add `#[derive(Serialize, Deserialize)]` to this type",
@@ -56,18 +57,22 @@ pub(crate) fn encode_onto<T: Serialize + ?Sized>(
     bytes: &mut Vec<u8>,
 ) -> Result<(), EncodingError> {
     let mut serializer = Serializer::new(bytes).with_struct_map().with_human_readable();
-    value.serialize(&mut serializer).map_err(EncodingError::of::<T>)
+    writer::Exact::at(0, value).serialize(&mut serializer).map_err(EncodingError::of::<T>)
 }
 
 /// Takes time and memory in proportion to the length of `bytes`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     // The library limits the depth of lists and maps, but not of enums.
     parts::check(bytes).map_err(EncodingError::of::<T>)?;
-    let deserializer = || Deserializer::from_read_ref(bytes).with_human_readable();
+    let mut library = Deserializer::from_read_ref(bytes).with_human_readable();
+    if !parts::has_some(bytes)
+        && let Ok(value) = T::deserialize(&mut library)
+    {
+        return Ok(value);
+    }
     // To track the field costs an allocation for each name, so only a second attempt does it.
-    T::deserialize(&mut deserializer()).or_else(|_| {
-        serde_path_to_error::deserialize(&mut deserializer()).map_err(EncodingError::of::<T>)
-    })
+    serde_path_to_error::deserialize(reader::ValueReader::new(bytes))
+        .map_err(EncodingError::of::<T>)
 }
 
 #[cfg(test)]

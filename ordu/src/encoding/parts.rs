@@ -4,7 +4,14 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 use rmp::Marker;
 
-const DEPTH_MAX: usize = 128;
+pub(super) const DEPTH_MAX: usize = 128;
+
+pub(super) const NIL: &[u8] = &[0xc0];
+
+/// The header of an extension that stands for a nil within `Some`. Its one byte counts the `Some`.
+pub(super) const SOME: &[u8] = &[0xd4, b'S'];
+
+pub(super) const TOO_DEEP: &str = "the value has more than 128 levels";
 
 const TRUNCATED: &str = "the bytes end within a value";
 
@@ -65,7 +72,7 @@ fn take_value<'a>(bytes: &mut &'a [u8], depth: usize) -> Result<&'a [u8], &'stat
         Content::Entries(count) => count.saturating_mul(2),
     };
     for _ in 0..values {
-        take_value(bytes, depth.checked_sub(1).ok_or("the value has more than 128 levels")?)?;
+        take_value(bytes, depth.checked_sub(1).ok_or(TOO_DEEP)?)?;
     }
     Ok(&all[..all.len() - bytes.len()])
 }
@@ -74,6 +81,20 @@ fn take_value<'a>(bytes: &mut &'a [u8], depth: usize) -> Result<&'a [u8], &'stat
 pub(super) fn check(mut bytes: &[u8]) -> Result<(), &'static str> {
     take_value(&mut bytes, DEPTH_MAX)?;
     if bytes.is_empty() { Ok(()) } else { Err("more bytes follow the value") }
+}
+
+pub(super) fn has_some(mut bytes: &[u8]) -> bool {
+    if !bytes.contains(&SOME[0]) {
+        return false;
+    }
+    while !bytes.starts_with(SOME) {
+        match take_header(&mut bytes) {
+            Some(Content::Bytes(length)) => bytes = bytes.get(length..).unwrap_or_default(),
+            Some(Content::Elements(_) | Content::Entries(_)) => (),
+            None => return false,
+        }
+    }
+    true
 }
 
 /// Bytes that are no valid value count as a scalar.

@@ -97,6 +97,43 @@ fn deep_value_is_refused() {
     }
     let nested = |depth| decode::<Chain>(&[&b"\x81\xa1A".repeat(depth), &b"\xa1B"[..]].concat());
     assert!(nested(128).is_ok() && nested(129).is_err() && nested(300_000).is_err());
+    let deepest = nested(128).unwrap();
+    assert!(encode(&deepest).is_ok() && encode(&[&deepest]).is_err());
+    assert!(encode(&Chain::A(Box::new(deepest))).is_err());
+}
+
+/// Each value travels alone, and beside one that the library cannot read.
+fn assert_travels<T: Data + PartialEq + fmt::Debug>(value: T) {
+    assert_eq!(decode(&encode(&value).unwrap()).as_ref(), Ok(&value));
+    let pair = (value, Some(()));
+    assert_eq!(decode(&encode(&pair).unwrap()), Ok(pair));
+}
+
+#[test]
+fn values_arrive_unchanged() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Unit;
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Maybe(Option<u8>);
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Reply {
+        One(Option<Maybe>),
+        Two(Option<Unit>, i128),
+        Named { done: Option<()> },
+    }
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Buffered {
+        Only { unit: Unit, limit: Option<Option<u8>> },
+    }
+    assert_travels(Some(()));
+    assert_travels([None, Some(None), Some(Some(None)), Some(Some(Some(())))]);
+    assert_travels([Reply::One(Some(Maybe(None))), Reply::Two(Some(Unit), i128::MIN)]);
+    assert_travels(Some(Reply::Named { done: Some(()) }));
+    assert_travels([None, Some(None)].map(|limit| Buffered::Only { unit: Unit, limit }));
+    assert_travels(BTreeMap::from([((1, Some(())), Some(Value::Null)), ((1, None), None)]));
+    assert_travels((u128::MAX, f64::INFINITY, 0.1_f32, 'ß', 0xd453_u16, Some(()), tagged()));
+    assert!(decode::<f64>(&encode(&f64::NAN).unwrap()).unwrap().is_nan());
 }
 
 #[test]

@@ -1,0 +1,165 @@
+//! Adapts the serializer, so that the decoder gives back what was written.
+
+use serde::ser::{self, Error as _, Serialize, Serializer};
+
+use crate::encoding::parts::{DEPTH_MAX, SOME, TOO_DEEP};
+
+/// Wraps a value or a serializer. It limits the depth, and marks each nil within a `Some`.
+pub(super) struct Exact<T> {
+    inner: T,
+    depth: usize,
+    /// How many `Some` lie directly around the value.
+    somes: u8,
+}
+
+impl<T> Exact<T> {
+    pub(super) fn at(depth: usize, inner: T) -> Self {
+        Self { inner, depth, somes: 0 }
+    }
+}
+
+impl<S: Serializer> Exact<S> {
+    #[inline]
+    fn deeper(&self, levels: usize) -> Result<usize, S::Error> {
+        let depth = self.depth + levels;
+        if DEPTH_MAX < depth { Err(S::Error::custom(TOO_DEEP)) } else { Ok(depth) }
+    }
+}
+
+impl<T: Serialize + ?Sized> Serialize for Exact<&T> {
+    #[inline]
+    fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
+        self.inner.serialize(Exact { inner, depth: self.depth, somes: self.somes })
+    }
+}
+
+struct OneByte(u8);
+
+impl Serialize for OneByte {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&[self.0])
+    }
+}
+
+type Label = &'static str;
+
+macro_rules! scalars {
+    ($($method:ident($type:ty))*) => {$(
+        #[inline]
+        fn $method(self, value: $type) -> Result<S::Ok, S::Error> {
+            self.inner.$method(value)
+        }
+    )*};
+}
+
+/// The number says how many levels deeper the elements lie.
+macro_rules! collections {
+    ($($levels:literal $trait:ident $method:ident($($name:ident: $type:ty),*))*) => {$(
+        type $trait = Exact<S::$trait>;
+
+        #[inline]
+        fn $method(self, $($name: $type),*) -> Result<Self::$trait, S::Error> {
+            Ok(Exact::at(self.deeper($levels)?, self.inner.$method($($name),*)?))
+        }
+    )*};
+}
+
+impl<S: Serializer> Serializer for Exact<S> {
+    type Ok = S::Ok;
+    type Error = S::Error;
+
+    scalars! {
+        serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64)
+        serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64)
+        serialize_i128(i128) serialize_u128(u128) serialize_f32(f32) serialize_f64(f64)
+        serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
+    }
+
+    collections! {
+        1 SerializeSeq serialize_seq(len: Option<usize>)
+        1 SerializeMap serialize_map(len: Option<usize>)
+        1 SerializeTuple serialize_tuple(len: usize)
+        1 SerializeStruct serialize_struct(name: Label, len: usize)
+        1 SerializeTupleStruct serialize_tuple_struct(name: Label, len: usize)
+        2 SerializeTupleVariant serialize_tuple_variant(of: Label, i: u32, name: Label, n: usize)
+        2 SerializeStructVariant serialize_struct_variant(of: Label, i: u32, name: Label, n: usize)
+    }
+
+    #[inline]
+    fn serialize_some<T: Serialize + ?Sized>(self, inner: &T) -> Result<S::Ok, S::Error> {
+        let somes = self.somes.checked_add(1).ok_or_else(|| S::Error::custom(TOO_DEEP))?;
+        Exact { inner, depth: self.depth, somes }.serialize(self.inner)
+    }
+
+    fn serialize_none(self) -> Result<S::Ok, S::Error> {
+        if self.somes == 0 {
+            return self.inner.serialize_none();
+        }
+        let extension = (SOME[1].cast_signed(), OneByte(self.somes));
+        self.inner.serialize_newtype_struct(rmp_serde::MSGPACK_EXT_STRUCT_NAME, &extension)
+    }
+
+    fn serialize_unit(self) -> Result<S::Ok, S::Error> {
+        self.serialize_none()
+    }
+
+    /// The library writes an empty list, which an untagged enum cannot read.
+    fn serialize_unit_struct(self, _: Label) -> Result<S::Ok, S::Error> {
+        self.serialize_none()
+    }
+
+    fn serialize_unit_variant(self, of: Label, index: u32, name: Label) -> Result<S::Ok, S::Error> {
+        self.inner.serialize_unit_variant(of, index, name)
+    }
+
+    fn serialize_newtype_struct<T>(self, name: Label, inner: &T) -> Result<S::Ok, S::Error>
+    where
+        T: Serialize + ?Sized,
+    {
+        let value = Exact { inner, depth: self.depth, somes: self.somes };
+        self.inner.serialize_newtype_struct(name, &value)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        of: Label,
+        index: u32,
+        name: Label,
+        value: &T,
+    ) -> Result<S::Ok, S::Error> {
+        let value = Exact::at(self.deeper(1)?, value);
+        self.inner.serialize_newtype_variant(of, index, name, &value)
+    }
+}
+
+macro_rules! elements {
+    ($($trait:ident: $($method:ident($($key:ident)?))*;)*) => {$(
+        impl<S: ser::$trait> ser::$trait for Exact<S> {
+            type Ok = S::Ok;
+            type Error = S::Error;
+
+            $(#[inline]
+            fn $method<T>(&mut self, $($key: Label,)? value: &T) -> Result<(), S::Error>
+            where
+                T: Serialize + ?Sized,
+            {
+                self.inner.$method($($key,)? &Exact::at(self.depth, value))
+            })*
+
+            #[inline]
+            fn end(self) -> Result<S::Ok, S::Error> {
+                self.inner.end()
+            }
+        }
+    )*};
+}
+
+elements! {
+    SerializeSeq: serialize_element();
+    SerializeMap: serialize_key() serialize_value();
+    SerializeTuple: serialize_element();
+    SerializeStruct: serialize_field(key);
+    SerializeTupleStruct: serialize_field();
+    SerializeTupleVariant: serialize_field();
+    SerializeStructVariant: serialize_field(key);
+}
