@@ -232,6 +232,15 @@ pub enum Problem {
         /// The kind, the child, the type and the field of the last value.
         reason: String,
     },
+    /// Within the last minute, the node could not tell to which value of a state an unknown field
+    /// belongs.
+    #[error("{reason} ({count} in all); run the release that knows the field")]
+    UnknownFields {
+        /// The number of such changes of a state since the problem began.
+        count: u64,
+        /// The kind, the child and the field of the last change, and what became of the field.
+        reason: String,
+    },
     /// The wall clock of a peer differs by more than
     /// [`Config::clock_tolerance`](crate::Config::clock_tolerance).
     #[error(
@@ -298,6 +307,7 @@ impl Problem {
             Self::Quarantined { .. } => "quarantined",
             Self::StateTooLarge { .. } => "state-too-large",
             Self::Undecodable { .. } => "undecodable",
+            Self::UnknownFields { .. } => "unknown-fields",
             Self::ClocksApart { .. } => "clocks-apart",
             Self::CopiesMissing { .. } => "copies-missing",
             Self::JournalFull { .. } => "journal-full",

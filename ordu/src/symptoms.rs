@@ -53,6 +53,8 @@ struct Observed {
     retired: VecDeque<MemberId>,
     /// When the last value could not be decoded, how many could not, and the last reason.
     undecodable: Option<(Time, u64, String)>,
+    /// The same for unknown fields that were dropped or may be misplaced.
+    unknown_fields: Option<(Time, u64, String)>,
 }
 
 #[derive(Debug)]
@@ -180,13 +182,17 @@ impl Symptoms {
     }
 
     pub(crate) fn add_undecodable(&self, now: Time, reason: &str) {
-        let last = &mut lock(&self.observed).undecodable;
-        let recent = last.take().filter(|(at, ..)| now.since(*at) < UNDECODABLE_TIMEOUT);
-        let count = recent.map_or(1, |(_, count, _)| count + 1);
+        let count = count_recent(&mut lock(&self.observed).undecodable, now, reason);
         if count.is_power_of_two() {
             tracing::warn!(count, "cannot decode {reason}");
         }
-        *last = Some((now, count, reason.to_owned()));
+    }
+
+    pub(crate) fn add_unknown_field(&self, now: Time, reason: &str) {
+        let count = count_recent(&mut lock(&self.observed).unknown_fields, now, reason);
+        if count.is_power_of_two() {
+            tracing::warn!(count, "{reason}");
+        }
     }
 
     fn add_refusal(&self, at: Time, peer: Option<String>, problem: Problem) {
@@ -253,6 +259,11 @@ impl Symptoms {
         {
             problems.push(Problem::Undecodable { count, reason });
         }
+        if let Some((at, count, reason)) = observed.unknown_fields.clone()
+            && now.since(at) < UNDECODABLE_TIMEOUT
+        {
+            problems.push(Problem::UnknownFields { count, reason });
+        }
         let error = observed.credentials_error.clone();
         problems.extend(error.map(|error| Problem::InvalidCredentials { error }));
         problems.extend(observed.validity.as_ref().and_then(|of| expiry(of, wall)));
@@ -276,4 +287,9 @@ fn push_recent<T>(recent: &mut VecDeque<T>, latest: T) {
         recent.pop_front();
     }
     recent.push_back(latest);
+}
+
+fn count_recent(last: &mut Option<(Time, u64, String)>, now: Time, reason: &str) -> u64 {
+    let recent = last.take().filter(|(at, ..)| now.since(*at) < UNDECODABLE_TIMEOUT);
+    last.insert((now, recent.map_or(1, |(_, count, _)| count + 1), reason.to_owned())).1
 }

@@ -114,17 +114,29 @@ pub(super) fn split(mut bytes: &[u8]) -> Parts<'_> {
 }
 
 /// Returns a hash that ignores the order within maps and lists. Equal hash maps and hash sets are
-/// encoded in different orders.
-pub(crate) fn digest(bytes: &[u8]) -> u64 {
-    fn hash(value: impl Hash) -> u64 {
-        BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
-    }
-    match split(bytes) {
-        Parts::Scalar => hash(bytes),
-        Parts::List(elements) => hash(elements.into_iter().map(digest).fold(0, u64::wrapping_add)),
-        Parts::Map(entries) => {
-            let entries = entries.into_iter().map(|(key, value)| hash((key, digest(value))));
-            hash(entries.fold(1, u64::wrapping_add))
+/// encoded in different orders. `bytes` must be a valid value.
+pub(crate) fn digest(mut bytes: &[u8]) -> u64 {
+    take_digest(&mut bytes)
+}
+
+fn take_digest(bytes: &mut &[u8]) -> u64 {
+    let all = *bytes;
+    match take_header(bytes) {
+        None => 0,
+        Some(Content::Bytes(length)) => {
+            *bytes = &bytes[length..];
+            hash(&all[..all.len() - bytes.len()])
+        }
+        Some(Content::Elements(count)) => {
+            hash((0..count).map(|_| take_digest(bytes)).fold(0, u64::wrapping_add))
+        }
+        Some(Content::Entries(count)) => {
+            let entry = |_| hash((take_value(bytes, DEPTH_MAX), take_digest(bytes)));
+            hash((0..count).map(entry).fold(1, u64::wrapping_add))
         }
     }
+}
+
+pub(super) fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }

@@ -1,67 +1,14 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::unknown::Unknown;
 use super::*;
 
-#[derive(Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Item {
-    #[serde(alias = "title")]
     name: String,
-}
-
-/// Returns what old code with the type `T` writes after it has changed the state `stored`.
-fn rewritten<T: Data>(stored: &Value, change: impl FnOnce(&mut T)) -> Result<Value, String> {
-    let stored = encode(stored).unwrap();
-    let mut state: T = decode(&stored).unwrap();
-    let decodes = |bytes: &[u8]| decode::<T>(bytes).is_ok();
-    let mut unknown = Unknown::find(&stored, &encode(&state).unwrap(), decodes)?;
-    change(&mut state);
-    Ok(decode(&unknown.restore(encode(&state).unwrap())).unwrap())
-}
-
-#[test]
-fn unknown_fields_follow_their_elements() {
-    let [a, b] = [json!({"name": "a", "gift": 1}), json!({"name": "b", "gift": 2})];
-    let after = |change: fn(&mut Vec<Item>)| rewritten(&json!([a, b]), change).unwrap();
-    assert_eq!(after(|items| items.reverse()), json!([b, a]));
-    assert_eq!(after(|items| items[1].name.push('2')), json!([a, {"name": "b2", "gift": 2}]));
-    let shifted = after(|items| {
-        items.remove(0);
-        items.push(Item { name: "c".into() });
-    });
-    assert_eq!(shifted, json!([b, {"name": "c"}]));
-    let remove = |items: &mut BTreeMap<String, Item>| drop(items.remove("x"));
-    assert_eq!(rewritten(&json!({"x": a, "y": b}), remove), Ok(json!({"y": b})));
-}
-
-#[test]
-fn equal_elements_keep_their_own_unknown_fields() {
-    let item = |(by, name)| json!({"name": name, "by": by});
-    let all: Vec<Value> = "aabaaabbab".chars().enumerate().map(item).collect();
-    let after = |change: fn(&mut Vec<Item>)| rewritten(&json!(all), change).unwrap();
-    let shifted = after(|items| {
-        items.remove(0);
-        items.push(Item { name: "c".into() });
-    });
-    assert_eq!(shifted, json!([&all[1..], &[json!({"name": "c"})]].concat()));
-    assert_eq!(after(|items| drop(items.remove(2))), json!([&all[..2], &all[3..]].concat()));
-}
-
-#[test]
-fn alias_is_no_unknown_field() {
-    let written = rewritten(&json!({"title": "a", "gift": 1}), |_: &mut Item| ());
-    assert_eq!(written, Ok(json!({"name": "a", "gift": 1})));
-}
-
-#[test]
-fn field_without_a_place_is_refused() {
-    let sorted = |stored| rewritten(&stored, |_: &mut BTreeSet<Item>| ());
-    assert!(sorted(json!([{"name": "b"}, {"name": "a"}])).is_ok());
-    assert!(sorted(json!([{"name": "b", "gift": 1}, {"name": "a"}])).unwrap_err().contains("gift"));
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -134,20 +81,4 @@ fn values_arrive_unchanged() {
     assert_travels(BTreeMap::from([((1, Some(())), Some(Value::Null)), ((1, None), None)]));
     assert_travels((u128::MAX, f64::INFINITY, 0.1_f32, 'ß', 0xd453_u16, Some(()), tagged()));
     assert!(decode::<f64>(&encode(&f64::NAN).unwrap()).unwrap().is_nan());
-}
-
-#[test]
-fn no_changed_byte_causes_a_panic() {
-    let valid = encode(&tagged()).unwrap();
-    for index in 0..valid.len() {
-        assert!(decode::<Vec<Tagged>>(&valid[..index]).is_err());
-        for byte in 0..=u8::MAX {
-            let stored = [&valid[..index], &[byte], &valid[index + 1..]].concat();
-            let Ok(state) = decode::<Vec<Tagged>>(&stored) else { continue };
-            let known = encode(&state).unwrap();
-            if let Ok(mut unknown) = Unknown::find(&stored, &known, |_| true) {
-                assert_eq!(parts::check(&unknown.restore(known)), Ok(()));
-            }
-        }
-    }
 }

@@ -201,11 +201,14 @@ impl Instance {
 
     /// Shows in the node's health that the process cannot decode `what`. Returns that text.
     pub(crate) fn report_undecodable(&self, what: &str, error: &EncodingError) -> String {
-        let owner = match self.child() {
+        self.node.record_undecodable(format!("{what} of {}: {error}", self.describe()))
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        match self.child() {
             Some((_, id)) => Self::describe_child(self.kind.name(), id, self.name()),
             None => format!("process {} of kind {:?}", self.process, self.kind.name()),
-        };
-        self.node.record_undecodable(format!("{what} of {owner}: {error}"))
+        }
     }
 
     /// Returns whether the mailbox of a subscriber has dropped a message since the last call.

@@ -80,7 +80,9 @@ impl<P: Process> Context<P> {
     ) -> Result<Option<Blob>, EncodingError> {
         let (Some(codec), node) = (P::STATE, &self.instance.node) else { return Ok(None) };
         let report = |error: &_| drop(self.instance.report_undecodable("the state", error));
-        let encoded = codec.encode(state, &mut self.unknown).inspect_err(report)?;
+        let known = codec.encode(state).inspect_err(report)?;
+        follow(&mut self.unknown, &known, &self.instance);
+        let encoded = self.unknown.restore().unwrap_or(known);
         if must_decode {
             codec.check(node, &encoded).inspect_err(report)?;
         }
@@ -104,14 +106,23 @@ impl<P: Process> Context<P> {
             return false;
         };
         merge(state, other);
-        unknown.is_empty() || unknown == self.unknown
+        self.unknown.covers(&unknown)
     }
 
     /// Lets the unknown fields follow the parts of `state` that a method has moved or removed.
     pub(super) fn track_unknown(&mut self, state: &P) {
-        if let Some(codec) = P::STATE.filter(|_| self.unknown.is_nested()) {
-            drop(codec.encode(state, &mut self.unknown));
+        if let Some(codec) = P::STATE.filter(|_| self.unknown.is_nested())
+            && let Ok(known) = codec.encode(state)
+        {
+            follow(&mut self.unknown, &known, &self.instance);
         }
+    }
+}
+
+fn follow(unknown: &mut Unknown, known: &[u8], instance: &Instance) {
+    if let Some(what) = unknown.follow(known) {
+        let (shared, reason) = (&instance.node.shared, format!("{} {what}", instance.describe()));
+        shared.symptoms.add_unknown_field(shared.runtime.now(), &reason);
     }
 }
 

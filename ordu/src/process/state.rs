@@ -47,7 +47,7 @@ use crate::process::Process;
     label = "implement `ordu::Upgrade` for `{Self}`"
 )]
 pub trait Upgrade: Sized {
-    /// The state of the previous version. An upgrade drops the fields that this type lacks.
+    /// The state of the previous version. A state with a field that this type lacks is refused.
     type Previous: Data;
 
     /// Converts a state that the previous version has written.
@@ -98,7 +98,7 @@ impl<P: Process> State<P> {
     where
         P: Upgrade,
     {
-        let upgrade: Decode<P> = |node, bytes| decode_on(node, bytes).map(P::upgrade);
+        let upgrade: Decode<P> = |node, bytes| decode_whole(node, bytes).map(P::upgrade);
         let downgrade: Downgrade<P> = |state| encode(&state.downgrade()?).ok();
         Self { previous: Some((upgrade, downgrade)), ..self }
     }
@@ -107,12 +107,8 @@ impl<P: Process> State<P> {
         self.merge
     }
 
-    pub(super) fn encode(
-        &self,
-        state: &P,
-        unknown: &mut Unknown,
-    ) -> Result<Vec<u8>, EncodingError> {
-        Ok(unknown.restore((self.encode)(state)?))
+    pub(super) fn encode(&self, state: &P) -> Result<Vec<u8>, EncodingError> {
+        (self.encode)(state)
     }
 
     /// Checks that the next process could start from `encoded`.
@@ -120,7 +116,7 @@ impl<P: Process> State<P> {
         (self.decode)(node, encoded).map(drop)
     }
 
-    /// `encoded` is the result of [`State::encode`] for `state`.
+    /// `encoded` is `state` with its unknown fields.
     pub(super) fn pack(&self, node: &Node, state: &P, encoded: Vec<u8>) -> Blob {
         let previous = self.previous.and_then(|(upgrade, downgrade)| {
             let previous = downgrade(state)?;
@@ -148,7 +144,7 @@ impl<P: Process> State<P> {
         if let Some(stored) = find(P::VERSION) {
             let state = (self.decode)(node, stored)?;
             let decodes = |bytes: &[u8]| self.check(node, bytes).is_ok();
-            let unknown = Unknown::find(stored, &(self.encode)(&state)?, decodes).map_err(error)?;
+            let unknown = Unknown::find(stored, self.encode(&state)?, &decodes).map_err(error)?;
             return Ok((state, unknown));
         }
         if let Some((upgrade, _)) = self.previous
@@ -158,5 +154,17 @@ impl<P: Process> State<P> {
         }
         let written = versions.first().map_or(0, |(version, _)| *version);
         Err(error(format!("version {} cannot read this state of version {written}", P::VERSION)))
+    }
+}
+
+/// Fails if `T` lacks a field of `stored`. A conversion has no place for it.
+fn decode_whole<T: Data>(node: &Node, stored: &[u8]) -> Result<T, EncodingError> {
+    let value = decode_on(node, stored)?;
+    let decodes = |bytes: &[u8]| decode_on::<T>(node, bytes).is_ok();
+    match Unknown::find(stored, encode(&value)?, &decodes).map_err(EncodingError::of::<T>)?.name() {
+        Some(name) => {
+            Err(EncodingError::of::<T>(format!("add the field `{name}` for the upgrade")))
+        }
+        None => Ok(value),
     }
 }

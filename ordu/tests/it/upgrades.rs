@@ -29,8 +29,8 @@ impl Old {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 enum SortedStatus {
-    #[default]
     Cancelled,
+    #[default]
     Open,
     Paid,
 }
@@ -172,4 +172,57 @@ async fn higher_version_rolls_out_and_back_but_never_with_a_loss() {
     assert!(undecodable(&old).await.contains("version 2"));
     let (_next, by_new) = join::<InCents>(&network, "next").await;
     assert_eq!(by_new.add_cents(0).await, Ok(750));
+}
+
+#[tokio::test(start_paused = true)]
+async fn upgrade_refuses_a_field_that_it_would_drop() {
+    let network = Network::new();
+    let old = started(network.node("old").kind::<Extended>(())).await;
+    let order = old.supervisor("default").ensure::<Extended>("order/7", ()).await.unwrap();
+    order.redeem(1).await.unwrap();
+    let (new, _) = join::<InCents>(&network, "new").await;
+    old.admin().set_rollout("order", 100).await.unwrap();
+    pass(30).await;
+    assert!(undecodable(&new).await.contains("`coupons`"));
+    assert_eq!(order.redeem(2).await.unwrap().0, [1, 2]);
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct OldQueue(Vec<Old>);
+
+#[ordu::process(kind = "order")]
+impl OldQueue {
+    fn postpone(&mut self, fee: u64) {
+        self.0[0].euros += fee;
+        self.0.rotate_left(1);
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Queue(Vec<Extended>);
+
+#[ordu::process(kind = "order")]
+impl Queue {
+    fn new() -> Self {
+        let order = |euros| Extended { coupons: vec![1], euros, status: SortedStatus::Open };
+        Self(vec![order(10), order(20)])
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn field_that_old_code_cannot_follow_is_reported() {
+    let network = Network::new();
+    let first = started(network.node("old").kind::<Queue>(())).await;
+    first.supervisor("default").ensure::<Queue>("order/7", ()).await.unwrap();
+    let (node, queue) = join::<OldQueue>(&network, "back").await;
+    first.leave().await.unwrap();
+    let reported = async |fee| {
+        queue.postpone(fee).await.unwrap();
+        node.health().await.problems.into_iter().find(|of| of.code() == "unknown-fields")
+    };
+    assert_eq!(reported(0).await, None);
+    let text = reported(1).await.unwrap().to_string();
+    for part in ["kind \"order\"", "order/7", "dropped", "`coupons`"] {
+        assert!(text.contains(part), "{text}");
+    }
 }
