@@ -5,6 +5,8 @@
 //! `untagged`, and always replays it as human-readable. An `IpAddr` or a `Uuid` in such a place
 //! could otherwise be written, but not read.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 pub(crate) mod parts;
 mod reader;
 pub(crate) mod unknown;

@@ -120,6 +120,12 @@ mod view;
 mod waits;
 mod watchdog;
 
+/// Entry points for fuzzers: functions that take bytes and panic on a bug.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::encoding::fuzz::encoding;
+}
+
 /// Where children run: strategies, requirements, weights and moves.
 pub mod placement {
     pub use ordu_core::placement::{

@@ -1,7 +1,7 @@
 //! Runs the fuzz targets on their corpus and on random bytes, without a fuzzer.
 //!
 //! The targets for handshakes and records are private to `ordu-transport-tcp`, which tests them
-//! itself.
+//! itself. So does `ordu` with the target for the encoding.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -158,7 +158,7 @@ fn fuzzer_regressions_stay_fixed() {
         "messages" => drop(fuzz::messages(bytes)),
         "node" => drop(fuzz::node(bytes)),
         "spec" => drop(fuzz::spec(bytes, 1)),
-        "frame" | "handshake" => (),
+        "encoding" | "frame" | "handshake" => (),
         other => panic!("unknown target {other}"),
     };
     let folders = entries("regressions");

@@ -1,5 +1,7 @@
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::IpAddr;
+use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -81,4 +83,32 @@ fn values_arrive_unchanged() {
     assert_travels(BTreeMap::from([((1, Some(())), Some(Value::Null)), ((1, None), None)]));
     assert_travels((u128::MAX, f64::INFINITY, 0.1_f32, 'ß', 0xd453_u16, Some(()), tagged()));
     assert!(decode::<f64>(&encode(&f64::NAN).unwrap()).unwrap().is_nan());
+}
+
+fn inputs(directory: &str) -> Vec<Vec<u8>> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz").join(directory);
+    let files = fs::read_dir(directory).into_iter().flatten();
+    files.map(|file| fs::read(file.unwrap().path()).unwrap()).collect()
+}
+
+#[test]
+fn altered_values_are_decoded_or_rejected() {
+    let corpus = inputs("corpus/encoding");
+    assert!(4 <= corpus.len());
+    for valid in corpus {
+        assert_eq!(fuzz::encoding(&valid), 1, "{valid:?} has unknown fields");
+        for index in 0..valid.len() {
+            fuzz::encoding(&valid[..index]);
+            for byte in [valid[index] ^ 1, valid[index] ^ 0x10, 0, 0x80, 0xc0, 0xd4, 0xdd] {
+                fuzz::encoding(&[&valid[..index], &[byte], &valid[index + 1..]].concat());
+            }
+        }
+    }
+}
+
+#[test]
+fn regression_inputs_pass() {
+    for bytes in inputs("regressions/encoding") {
+        fuzz::encoding(&bytes);
+    }
 }
