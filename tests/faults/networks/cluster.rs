@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use crate::networks::network::{HOSTS, Killed, Network};
+use crate::Killed;
+use crate::networks::network::{HOSTS, Network};
 use crate::networks::node::{
     ARGUMENTS, LedgerWrite, NAMES, PATIENT, PORT, Report, Request, Status, now,
 };

@@ -1,25 +1,16 @@
 //! A network of namespaces: one for each host, and one for the bridge between them.
 
 use std::io::pipe;
-use std::process::{self, Child, Command, Stdio};
+use std::process::{self, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{env, iter};
 
 use serde_json::Value;
 
+use crate::Killed;
+
 pub(super) const HOSTS: usize = 3;
-
-/// A child process that is killed on drop.
-pub(super) struct Killed(pub(super) Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// The namespaces are deleted on drop. The network of the machine never changes.
 pub(super) struct Network {

@@ -1,0 +1,218 @@
+//! Three releases of a program, which is this test binary again.
+//!
+//! A node calls its carts all the time, and writes each [`Report`] as a line after an `@`. It
+//! leaves when its input ends.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+use std::{env, io, process};
+
+use futures_util::future::join_all;
+use ordu::{CallError, Copies, Node, Secret, Upgrade};
+use serde::{Deserialize, Serialize};
+
+/// The environment variable with the name, the release, the first item and the seeds, as JSON.
+pub(super) const ARGUMENTS: &str = "ORDU_TEST_RELEASE_NODE";
+
+pub(super) const CARTS: u64 = 24;
+
+/// The callers of one node. Each pauses between its calls.
+const CALLERS: u64 = 4;
+const PAUSE: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Release {
+    First,
+    Extended,
+    Breaking,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Report {
+    Ready {
+        address: String,
+    },
+    /// A call with this item begins.
+    Adding(u64),
+    /// The item, whether its cart has written the new field, and the node of the cart.
+    Added(u64, bool, Option<String>),
+    /// `host` is the node of the process, if the call has an unknown outcome.
+    Failed {
+        item: u64,
+        host: Option<String>,
+        error: String,
+    },
+    /// The items of all carts, each with its new field.
+    Items(Vec<(u64, Option<u64>)>),
+}
+
+#[derive(Default, Deserialize, Serialize)]
+enum Status {
+    #[default]
+    Open,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Item {
+    id: u64,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Cart {
+    items: Vec<Item>,
+    status: Status,
+}
+
+#[ordu::process(kind = "cart", copies = Copies::BEFORE_EACH_REPLY)]
+impl Cart {
+    fn add(&mut self, id: u64) -> bool {
+        self.items.push(Item { id });
+        false
+    }
+
+    fn ids(&self) -> Vec<u64> {
+        self.items.iter().map(|item| item.id).collect()
+    }
+}
+
+#[derive(Default, Deserialize, Serialize)]
+enum ExtendedStatus {
+    Cancelled,
+    #[default]
+    Open,
+}
+
+#[derive(Deserialize, Serialize)]
+struct ExtendedItem {
+    id: u64,
+    code: Option<u64>,
+}
+
+/// Has one more field, variant and method, and no declaration.
+#[derive(Default, Deserialize, Serialize)]
+struct Extended {
+    items: Vec<ExtendedItem>,
+    status: ExtendedStatus,
+}
+
+#[ordu::process(kind = "cart", copies = Copies::BEFORE_EACH_REPLY)]
+impl Extended {
+    fn add(&mut self, id: u64) -> bool {
+        self.items.push(ExtendedItem { id, code: Some(id) });
+        true
+    }
+
+    fn ids(&self) -> Vec<u64> {
+        self.items.iter().map(|item| item.id).collect()
+    }
+
+    fn codes(&self) -> Vec<(u64, Option<u64>)> {
+        self.items.iter().map(|item| (item.id, item.code)).collect()
+    }
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Breaking(Vec<u64>);
+
+#[ordu::process(kind = "cart", version = 2, copies = Copies::BEFORE_EACH_REPLY)]
+impl Breaking {
+    fn add(&mut self, id: u64) -> bool {
+        self.0.push(id);
+        false
+    }
+
+    fn ids(&self) -> Vec<u64> {
+        self.0.clone()
+    }
+}
+
+impl Upgrade for Breaking {
+    type Previous = Cart;
+
+    fn upgrade(cart: Cart) -> Self {
+        Self(cart.ids())
+    }
+
+    fn downgrade(&self) -> Option<Cart> {
+        Some(Cart { items: self.0.iter().map(|&id| Item { id }).collect(), status: Status::Open })
+    }
+}
+
+#[allow(clippy::print_stdout, reason = "the test reads the output")]
+fn report(report: &Report) {
+    println!("@{}", serde_json::to_string(report).unwrap());
+}
+
+async fn add(cart: &CartHandle, item: u64) {
+    report(&Report::Adding(item));
+    report(&match cart.add(item).await {
+        Ok(has_code) => {
+            Report::Added(item, has_code, cart.process_id().map(|of| of.node().to_string()))
+        }
+        Err(error) => {
+            let host = if let CallError::Failed { process, .. } = &error {
+                (!error.is_safe_to_retry()).then(|| process.node().to_string())
+            } else {
+                None
+            };
+            Report::Failed { item, host, error: error.to_string() }
+        }
+    });
+}
+
+async fn items(carts: &[CartHandle], release: Release) -> Report {
+    let mut all = Vec::new();
+    for cart in carts {
+        if release == Release::Extended {
+            all.extend(cart.node().handle::<Extended>(cart).codes().await.unwrap());
+        } else {
+            all.extend(cart.ids().await.unwrap().into_iter().map(|id| (id, None)));
+        }
+    }
+    Report::Items(all)
+}
+
+/// The entry point of a node. It does nothing when it runs as an ordinary test.
+#[tokio::test]
+async fn run_node() {
+    let Ok(arguments) = env::var(ARGUMENTS) else { return };
+    let (name, release, first, seeds): (String, Release, u64, Vec<String>) =
+        serde_json::from_str(&arguments).unwrap();
+    let builder = Node::builder(name)
+        .secret(Secret::from_bytes((1..=32).collect::<Vec<u8>>()).unwrap())
+        .listen((Ipv4Addr::LOCALHOST, 0))
+        .may_create_cluster(seeds.is_empty())
+        .seeds(seeds);
+    let builder = match release {
+        Release::First => builder.kind::<Cart>(()),
+        Release::Extended => builder.kind::<Extended>(()),
+        Release::Breaking => builder.kind::<Breaking>(()),
+    };
+    let node = builder.start().await.unwrap();
+    node.wait_ready().await.unwrap();
+    let ensure = async |cart| {
+        node.supervisor("default").ensure::<Cart>(format!("{cart}"), ()).await.unwrap()
+    };
+    let carts = join_all((0..CARTS).map(ensure)).await;
+    report(&Report::Ready { address: node.local_addr().into() });
+
+    // Each line of the input asks for the items.
+    let (runtime, all) = (tokio::runtime::Handle::current(), carts.clone());
+    let input = tokio::task::spawn_blocking(move || {
+        io::stdin().lines().for_each(|_| report(&runtime.block_on(items(&all, release))));
+    });
+    let caller = async |caller| {
+        for item in
+            (first + caller..).step_by(CALLERS as usize).take_while(|_| !input.is_finished())
+        {
+            add(&carts[(item % CARTS) as usize], item).await;
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    join_all((0..CALLERS).map(caller)).await;
+    for problem in node.health().await.problems {
+        assert!(!["undecodable", "unknown-fields"].contains(&problem.code()), "{problem}");
+    }
+    node.leave().await.unwrap();
+    process::exit(0);
+}
