@@ -376,12 +376,11 @@ impl NodeBuilder {
         self.configure(|config| config.strategies.insert(Contained::new(strategy)))
     }
 
-    /// Sets how many messages can wait in the mailbox of a process. A full mailbox rejects further
-    /// messages. Default: 1,024.
+    /// Sets how many messages can wait in the mailbox of a process. Default: 1,024.
     ///
-    /// A rejected call fails with [`CallFailure::Overloaded`](crate::CallFailure::Overloaded), and
-    /// so does a rejected send from the same node. A rejected send from another node is dropped
-    /// without an error, and counted ([`Node::dropped_messages`]).
+    /// At a full mailbox, a call fails with [`Overloaded`](crate::CallFailure::Overloaded), and a
+    /// [send](crate::Call::send) waits. The mailbox still accepts the one-way messages that are on
+    /// their way, up to 768 for each peer.
     pub fn messages_max(mut self, messages: usize) -> Self {
         self.messages_max = messages;
         self

@@ -142,10 +142,10 @@ impl Node {
     }
 
     /// Returns how many messages to its processes this node has dropped without an error for the
-    /// sender. A publication is dropped if the mailbox is full. Each message is dropped if the process is of another kind or
-    /// cannot decode the message, or if the process ends before it has read the message. Unread
-    /// messages of a moving child are not dropped, but move with its state.
-    /// [`Event::MessageDropped`] contains the reason.
+    /// sender. A publication is dropped if the mailbox is full. Each message is dropped if the
+    /// process is of another kind or cannot decode the message, or if the process ends before it
+    /// has read the message. Unread messages of a moving child are not dropped, but move with its
+    /// state. [`Event::MessageDropped`] contains the reason.
     pub fn dropped_messages(&self) -> u64 {
         self.shared.dropped.load(Ordering::Relaxed)
     }

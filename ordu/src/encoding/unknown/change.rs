@@ -15,7 +15,7 @@ struct StateChange<'a> {
     dropped: Option<&'a str>,
     /// Whether the message has written something that can be a removed value in another place.
     has_written: bool,
-    /// A field of an element that has an equal one in a changed list.
+    /// A field of an element with an uncertain origin.
     ambiguous: Option<&'a str>,
     /// The changed structs that have unknown fields, before and after.
     overwritten: Vec<(&'a [u8], &'a [u8], &'a str)>,
@@ -108,7 +108,14 @@ impl<'a> StateChange<'a> {
                 self.ambiguous = self.ambiguous.or(from.iter().find_map(|index| of(*index).name()));
             }
         }
-        let origins = one_edit(before, after).unwrap_or(by_value);
+        let origins = one_edit(before, after).unwrap_or_else(|| {
+            let Some(by_key) = by_key(before, after).filter(|by_key| *by_key != by_value) else {
+                return by_value;
+            };
+            // The values of a field can differ by chance.
+            self.ambiguous = self.ambiguous.or(old.name());
+            by_key
+        });
         let kept = BTreeSet::from_iter(origins.iter().flatten());
         for index in (0..before.len()).filter(|index| !kept.contains(index)) {
             self.remove(before[index], of(index));
@@ -163,6 +170,29 @@ fn one_edit(before: &[&[u8]], after: &[&[u8]]) -> Option<Vec<Option<usize>>> {
     let origin =
         |index: usize| if index < head { Some(index) } else { Some(from + index.checked_sub(to)?) };
     (is_clear && before[from..] == after[to..]).then(|| (0..after.len()).map(origin).collect())
+}
+
+/// Returns the index in `before` of each element of `after` by a key: a field with another value in
+/// each element. Of several keys, the one that finds most elements applies, and then the first.
+fn by_key<'a>(before: &[&'a [u8]], after: &[&'a [u8]]) -> Option<Vec<Option<usize>>> {
+    let fields = |value| if let Parts::Map(fields) = split(value) { fields } else { Vec::new() };
+    let columns = |list: &[&'a [u8]]| {
+        let mut columns = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (index, element) in list.iter().enumerate() {
+            for (name, value) in fields(element) {
+                columns.entry(name).or_default().insert(value, index);
+            }
+        }
+        columns.retain(|_, values| values.len() == list.len());
+        columns
+    };
+    let (old, new) = (columns(before), columns(after));
+    let by_each = fields(before.first()?).into_iter().filter_map(|(name, _)| {
+        let (old, new, mut origins) = (old.get(name)?, new.get(name)?, vec![None; after.len()]);
+        new.iter().for_each(|(value, index)| origins[*index] = old.get(value).copied());
+        Some(origins)
+    });
+    by_each.min_by_key(|origins| origins.iter().filter(|origin| origin.is_none()).count())
 }
 
 fn is_scalar(value: &[u8]) -> bool {

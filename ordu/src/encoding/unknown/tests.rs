@@ -66,6 +66,21 @@ fn equal_elements_keep_their_fields_unless_the_removed_one_is_unclear() {
 }
 
 #[test]
+fn elements_with_a_key_keep_their_fields_when_all_change_and_move() {
+    #[derive(Serialize, Deserialize)]
+    struct Line {
+        count: u64,
+        id: u64,
+    }
+    let line = |id: u64, count: u64| json!({"count": count, "id": id, "gift": id});
+    let written = rewritten::<Vec<Line>>(json!([line(7, 1), line(8, 2), line(9, 3)]), |lines| {
+        lines.iter_mut().for_each(|line| line.count += 1);
+        lines.reverse();
+    });
+    assert_eq!(written, Ok((json!([line(9, 4), line(8, 3), line(7, 2)]), true)));
+}
+
+#[test]
 fn search_decodes_a_state_a_limited_number_of_times() {
     let stored = encode(&BTreeMap::from_iter((0..1_000).map(|key| (key.to_string(), 0)))).unwrap();
     let count = Cell::new(0);
