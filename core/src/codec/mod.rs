@@ -48,6 +48,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     decode_whole::<T, FRAME_BYTES_MAX>(bytes, FRAME_BYTES_MAX)
 }
 
+/// Like [`decode`], but ignores trailing data.
+pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
+    decode_with_limit::<T, FRAME_BYTES_MAX>(bytes).map(|(value, _)| value)
+}
+
 /// Like [`decode`], but for the state of a process. An invalid length prefix in `bytes` makes the
 /// decoder allocate at most 256 MiB, or 2 GiB if `bytes` exceed [`STATE_BYTES_MAX`]. Such a large
 /// state never comes from a peer: its child could not move, and resumes on the same node.

@@ -424,8 +424,9 @@ impl Child {
 
     /// Returns the user-facing description of the child, with `process` as its current process.
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
-        let ChildSpec { kind, name, parent, .. } = self.lives.current()?.spec();
-        Some(ChildView { id, kind, name, process, parent })
+        let current = self.lives.current()?;
+        let ChildSpec { kind, parent, .. } = current.settings();
+        Some(ChildView { id, kind: kind.clone(), name: current.name(), process, parent: *parent })
     }
 
     /// Drops what remains of ended lives, and updates the ties to parents.

@@ -97,7 +97,6 @@ impl Supervisor {
     /// in its journal or runs them. Deletes the specifications of ended lives.
     fn reconcile_lives(&mut self, context: &mut Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
-        let running = self.process_of(&key).map(|number| self.instances[&number].claim.life());
         let mut ends = Vec::new();
         for creation in child.lives.creations() {
             let (life, is_own) = (creation.life(), creation.journal() == context.me);
@@ -110,13 +109,15 @@ impl Supervisor {
                     let spec = Key::Spec(key.0, key.1, life);
                     self.effects.push_back(Effect::delete(&spec, DeletionReason::Ended));
                 }
-                None if is_own || running == Some(life) => {
+                None => {
                     let superseded =
                         || is_superseded(&child.lives, creation).then_some(Outcome::Superseded);
                     let outcome = self.end_by_parent(key.0, creation).or_else(superseded);
+                    let running = || self.life_of(self.process_of(&key)?);
+                    let outcome = outcome.filter(|_| is_own || running() == Some(life));
                     ends.extend(outcome.map(|outcome| (life, outcome)));
                 }
-                Some(_) | None => (),
+                Some(_) => (),
             }
         }
         for (life, outcome) in ends {

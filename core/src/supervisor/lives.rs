@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::ChildSpec;
 use crate::types::limits::{ENDS_MAX, LIVES_MAX};
-use crate::types::{Blob, ChildId, Life, MemberId, ThinList};
+use crate::types::{Blob, ChildId, Life, MemberId, Name, ThinList};
 use crate::wire::entry::{EndedEntry, Entry as _, SpecEntry};
 
 /// The settings of recent children. Most children differ only in their names and arguments, so they
@@ -84,9 +84,14 @@ impl Creation {
         &self.settings.spec
     }
 
-    /// Decodes the whole specification.
+    pub(crate) fn name(&self) -> Option<Name> {
+        SpecEntry::name_and_args(&self.bytes).0
+    }
+
+    /// Returns the whole specification.
     pub(crate) fn spec(&self) -> ChildSpec {
-        SpecEntry::decode(&self.bytes).expect("the entry was decoded before").spec
+        let (name, args) = SpecEntry::name_and_args(&self.bytes);
+        ChildSpec { name, args, ..self.settings().clone() }
     }
 
     /// Returns the parent, and the life of the parent with which this life ends.

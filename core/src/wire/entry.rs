@@ -14,13 +14,14 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem;
+use core::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec;
 use crate::crdt::Dot;
-use crate::spec::{ChildSpec, Origin, Outcome, Precedence, Rank, Weight};
+use crate::spec::{ChildSpec, Origin, Outcome, Precedence, Rank, Restart, Weight};
 use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
 use crate::types::{
     Address, Blob, ChildId, Incarnation, Labels, Life, MemberId, MemberKey, Name, NodeId,
@@ -357,6 +358,16 @@ pub(crate) struct SpecEntry {
     pub(crate) spec: ChildSpec,
     /// The life of `spec.parent` with which the child ends.
     pub(crate) parent_life: Option<Life>,
+}
+
+impl SpecEntry {
+    /// Decodes only the name and the arguments of a valid entry.
+    pub(crate) fn name_and_args(bytes: &[u8]) -> (Option<Name>, Blob) {
+        /// The format, and the first fields of a [`ChildSpec`].
+        type Prefix = (u8, Blob, Blob, Restart, Duration, Option<Name>);
+        let (_, _, args, _, _, name): Prefix = codec::decode_prefix(bytes).expect("a valid entry");
+        (name, args)
+    }
 }
 
 /// The record that a life of a child has ended.

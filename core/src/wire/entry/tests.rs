@@ -2,12 +2,11 @@
 
 use alloc::collections::BTreeSet;
 use alloc::{format, vec};
-use core::time::Duration;
 
 use super::*;
 use crate::crdt::Write;
 use crate::placement::Cordon;
-use crate::spec::{Budget, Copies, Placement, Requirement, Restart};
+use crate::spec::{Budget, Copies, Placement, Requirement};
 use crate::types::WallTime;
 use crate::wire::{PROTOCOL_MAX, PROTOCOL_MIN};
 
@@ -163,6 +162,12 @@ fn encoded_keys_are_decoded() {
         assert_eq!(Key::is_end_key(&bytes), matches!(key, Key::Ended(..)));
         assert_eq!(Key::decode(&bytes), Some(key));
     }
+}
+
+#[test]
+fn name_and_arguments_are_decoded_alone() {
+    let (_, spec) = &shared_entries()[0];
+    assert_eq!(SpecEntry::name_and_args(spec), (Some(name()), Blob::from("40")));
 }
 
 #[test]
