@@ -126,7 +126,9 @@ impl Node {
                 }
                 reply.map(Reply::Start)
             }
-            Wait::Found { key, spec } => self.start_reply(*key, &spec.kind, None).map(Reply::Start),
+            Wait::Found { key, spec } => {
+                self.start_reply(*key, &spec.kind, None, false).map(Reply::Start)
+            }
             Wait::Restarted { key, at, after } => {
                 self.restart_reply(*key, at.as_ref(), *after).map(Reply::Restart)
             }
@@ -220,7 +222,7 @@ impl Node {
         kind: &str,
         has_spread: bool,
     ) -> Option<StartResult> {
-        let mut reply = self.start_reply(key, kind, Some(life));
+        let reply = self.start_reply(key, kind, Some(life), has_spread);
         if let Some(end) = self.supervisor.child(&key)?.lives.end_of(life) {
             let outcome = end.entry().outcome.clone();
             let error = if let Outcome::StartFailed { reason } = outcome {
@@ -231,12 +233,6 @@ impl Node {
                 StartChildError::Ended { outcome }
             };
             return reply.or(Some(Err(error)));
-        }
-        if let Some(Ok(started @ StartedChild { found: false, .. })) = &mut reply {
-            started.replicated |= has_spread;
-            if !started.replicated && !self.is_only_member() {
-                return None;
-            }
         }
         reply
     }
@@ -257,9 +253,15 @@ impl Node {
     }
 
     /// Returns the reply to a start request, or `None` until the child runs. `own` is the life that
-    /// the request has created, if any. The request fails if no node can start the child, or if the
-    /// child's kind differs from the `expected` kind.
-    fn start_reply(&self, key: ChildKey, expected: &str, own: Option<Life>) -> Option<StartResult> {
+    /// the request has created, if any, and `has_spread` tells whether two members hold its entry.
+    /// The request fails if no node can start the child, or if its kind is not the `expected` one.
+    fn start_reply(
+        &self,
+        key: ChildKey,
+        expected: &str,
+        own: Option<Life>,
+        has_spread: bool,
+    ) -> Option<StartResult> {
         let child = self.supervisor.child(&key)?;
         let is_expected = |of: &Creation| of.settings().kind == expected;
         let current = child.lives.current()?;
@@ -275,13 +277,17 @@ impl Node {
         }
         let spec = |life| Key::Spec(key.0, key.1, life);
         let holders = || child.lives.active().filter(|of| of.life() == life).map(Creation::journal);
+        let found = own != Some(life);
         let is_on_two = |journal: &MemberId| {
             let version = self.version_of(journal, &spec(life));
             version.is_some_and(|version| self.is_held_by(Replicas::Two, journal, version))
         };
-        let replicated = !self.is_own(&process) || holders().any(is_on_two);
+        let mut unchecked = holders().filter(|journal| found || journal.key() != life.creator());
+        let replicated = !self.is_own(&process) || !found && has_spread || unchecked.any(is_on_two);
+        if !found && !replicated && !self.is_only_member() {
+            return None;
+        }
         let holder = holders().find(|journal| self.view.visible.contains(journal));
-        let found = own != Some(life);
         let journals = self.me.iter().chain(holder.filter(|_| found)).chain([&process.member_id]);
         let specs = own.filter(|_| found).into_iter().chain([life]).map(spec);
         let token = self.token_of(key, specs, journals);
