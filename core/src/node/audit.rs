@@ -140,7 +140,7 @@ impl Node {
                 let key = Key::Ended(scope, id, end.life());
                 known.extend(end.journals().iter().map(|of| (key.clone(), of, none.clone())));
             }
-            for by in &child.claims {
+            for by in child.claims.iter() {
                 let state = (by.visible, by.entry.encode());
                 known.insert((Key::Claim(scope, id), &by.member_id, state));
             }

@@ -157,7 +157,7 @@ mod tests {
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
         let (epoch, running, creator, failure) = (u64::MAX, false, peer.key(), None);
         let claim =
-            ClaimEntry { rank_inputs, epoch, running, creator, failure, includes: [].into() };
+            ClaimEntry { rank_inputs, epoch, running, creator, failure, includes: <_>::default() };
         let reason = DeletionReason::Ended;
         node.update_child(key, |child| child.set_claim(&peer, Some(claim), false, reason));
 

@@ -17,9 +17,11 @@ use crate::types::{Blob, IdError, check_text};
 /// The maximum length is 64 bytes. The bytes are set when a child is started or an unsupervised
 /// process is spawned, and never change. All processes of one [life](crate::Life) of a child have
 /// the same bytes.
-#[derive(Clone, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
-#[serde(transparent)]
-pub struct Precedence(Blob);
+#[derive(Clone, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Precedence(
+    /// `None` if empty, as in most claims. The field then takes one word.
+    Option<Arc<Blob>>,
+);
 
 impl Precedence {
     /// Creates a precedence.
@@ -34,18 +36,24 @@ impl Precedence {
         if max < bytes {
             return Err(IdError::TooLong { what: "precedence", bytes, max });
         }
-        Ok(Self(blob))
+        Ok(Self((0 < bytes).then(|| Arc::new(blob))))
     }
 
     /// Returns the bytes.
     pub fn as_bytes(&self) -> &[u8] {
-        self.0.as_bytes()
+        self.0.as_deref().map_or(&[], Blob::as_bytes)
     }
 }
 
 impl fmt::Debug for Precedence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
+        fmt::Debug::fmt(&Blob::from(self.as_bytes()), f)
+    }
+}
+
+impl Serialize for Precedence {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.as_bytes())
     }
 }
 

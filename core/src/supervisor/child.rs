@@ -1,7 +1,6 @@
 //! The state of one child, collected from all journals that this node holds.
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +11,9 @@ use crate::spec::{ChildSpec, Exclusion, Rank, Rule};
 use crate::supervisor::lives::{Creation, Lives};
 use crate::supervisor::loads::{ChildLocation, PlacementGroup};
 use crate::types::limits::STATE_BYTES_MAX;
-use crate::types::{Blob, ChildId, Life, MemberId, NodeId, ProcessId, Scope, Set, ThinList};
+use crate::types::{
+    Blob, ChildId, Life, MemberId, NodeId, ProcessId, Scope, Set, ShortList, ThinList,
+};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, HandoverEntry, HandoverId, RankInputs,
 };
@@ -93,7 +94,7 @@ pub(crate) struct Child {
     pub(crate) lives: Lives,
     /// The ties of the active lives. Those of an ended life stay until its process has stopped.
     parents: ThinList<ParentTie>,
-    pub(crate) claims: Vec<ChildClaim>,
+    pub(crate) claims: ShortList<ChildClaim>,
     /// The members that the child's placement strategy has chosen.
     pub(crate) assigned: ThinList<Assigned>,
     pub(crate) handovers: ThinList<Handover>,
@@ -190,7 +191,7 @@ impl Child {
         let claims = self.visible_claims().map(|claim| &claim.entry.includes);
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
         let lists = claims.chain(handovers.map(|handover| &handover.entry.includes));
-        let received: Set<HandoverId> = lists.flatten().copied().collect();
+        let received: Set<HandoverId> = lists.flat_map(|ids| ids.iter()).copied().collect();
         let active = self.handovers.iter().filter(|of| self.lives.is_active(of.entry.life));
         active.filter(move |handover| !received.contains(&handover.id()))
     }
@@ -435,9 +436,6 @@ impl Child {
         if self.lives.have_ended() {
             self.history = ThinList::default();
         }
-        if self.claims.is_empty() {
-            self.claims = Vec::new();
-        }
         if !self.is_stopping() {
             self.parents = ThinList::default();
         }
@@ -461,3 +459,6 @@ impl Child {
             && self.spent_budgets.is_empty()
     }
 }
+
+// With the header of an allocation, a child fills a multiple of 16 bytes.
+const _: () = assert!(size_of::<Child>() <= 296);

@@ -370,11 +370,12 @@ impl Supervisor {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let Some(child) = self.children.child(&instance.key) else { return };
         let handover = child.handovers.iter().filter(|handover| handover.id() == id);
-        let includes = &mut instance.claim.includes;
-        includes.extend(handover.flat_map(|handover| &handover.entry.includes).chain([&id]));
-        includes.retain(|id| child.may_hand_over(*id));
-        includes.sort_unstable();
-        includes.dedup();
+        instance.claim.includes.edit(|includes| {
+            includes.extend(handover.flat_map(|handover| &*handover.entry.includes).chain([&id]));
+            includes.retain(|id| child.may_hand_over(*id));
+            includes.sort_unstable();
+            includes.dedup();
+        });
     }
 
     /// Each claim lists the handed-over states that its process has received. Adds the lists of the
@@ -382,7 +383,7 @@ impl Supervisor {
     /// won a conflict and merged the loser's state.
     pub(super) fn include_rivals(&mut self, number: u64) {
         let Some(child) = self.child(&self.instances[&number].key) else { return };
-        let ids = child.visible_claims().flat_map(|claim| &claim.entry.includes);
+        let ids = child.visible_claims().flat_map(|claim| &*claim.entry.includes);
         for id in ids.copied().collect::<Vec<HandoverId>>() {
             self.include(number, id);
         }

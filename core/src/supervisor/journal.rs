@@ -187,15 +187,12 @@ impl Child {
         visible: bool,
         why: DeletionReason,
     ) {
-        let place = self.claims.iter().position(|claim| claim.member_id == *member_id);
-        let before = place.map(|place| self.claims.remove(place));
+        let (place, before) = self.claims.take(|claim| claim.member_id == *member_id).unzip();
         if let Some(entry) = entry {
             self.ballot = self.ballot.max(entry.rank_inputs.ballot.unwrap_or(0));
             if before.is_none() {
                 self.record_move(member_id, &entry);
             }
-            // Reserve no spare capacity, because most children have only one claim.
-            self.claims.reserve_exact(1);
             let claim = ChildClaim { member_id: member_id.clone(), entry, visible };
             self.claims.insert(place.unwrap_or(self.claims.len()), claim);
         } else if let Some(deleted) = before.map(|claim| claim.deleted(why))

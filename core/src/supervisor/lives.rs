@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::ChildSpec;
 use crate::types::limits::{ENDS_MAX, LIVES_MAX};
-use crate::types::{Blob, ChildId, Life, MemberId, Name, ThinList};
+use crate::types::{Blob, ChildId, Life, MemberId, Name, ShortList, ThinList};
 use crate::wire::entry::{EndedEntry, Entry as _, SpecEntry};
 
 /// The settings of recent children. Most children differ only in their names and arguments, so they
@@ -132,7 +132,7 @@ impl End {
 /// Invariants: `ends` is sorted by life. If a life is active, the first of `creations` is active.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Lives {
-    creations: Vec<Creation>,
+    creations: ShortList<Creation>,
     ends: ThinList<End>,
 }
 
@@ -196,10 +196,10 @@ impl Lives {
 
     /// Replaces the specification of `life` in `journal`. Call [`Self::choose`] afterwards.
     pub(crate) fn set_creation(&mut self, life: Life, journal: &MemberId, new: Option<Creation>) {
-        self.creations.retain(|known| (known.life, &known.journal) != (life, journal));
-        self.creations.reserve_exact(usize::from(new.is_some()));
-        self.creations.extend(new);
-        self.creations.shrink_to_fit();
+        self.creations.take(|known| (known.life, &known.journal) == (life, journal));
+        if let Some(new) = new {
+            self.creations.insert(self.creations.len(), new);
+        }
     }
 
     /// Replaces the end of `life` in `journal`. Call [`Self::choose`] afterwards. A deleted end

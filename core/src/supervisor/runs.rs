@@ -3,7 +3,6 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +13,7 @@ use crate::effect::Effect;
 use crate::spec::{ChildSpec, FencingToken, Origin, Outcome, Restart};
 use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::STATE_BYTES_MAX;
-use crate::types::{Blob, ChildKey, Map, Set, Time};
+use crate::types::{Blob, ChildKey, Map, Set, ThinList, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId, RankInputs};
 
 /// A child that this node has claimed, with its current process.
@@ -320,7 +319,7 @@ impl Supervisor {
         let rank_inputs =
             RankInputs { number, stamp, origin, takeovers, ballot: None, moves, precedence };
         let (epoch, running, failure) = (child.epoch().saturating_add(1), false, None);
-        let (creator, includes) = (life.creator(), Vec::new());
+        let (creator, includes) = (life.creator(), ThinList::default());
         let claim = ClaimEntry { rank_inputs, epoch, running, creator, failure, includes };
         if spec.placement.is_ring() && child.assigned.iter().any(|choice| choice.visible) {
             // A node failed to fetch the child's state, and assigned the child to another member
@@ -423,7 +422,7 @@ impl Supervisor {
         if let Outcome::StartFailed { reason } = &end {
             // Store the failure reason in the claim, which is replicated to the node that received
             // the user's start request. If the request is still pending, that node ends the child.
-            instance.claim.failure = Some(reason.clone());
+            instance.claim.failure = Some(reason.as_str().into());
         }
         if instance.has_recovered(context.now, config) {
             instance.failures = 0;

@@ -8,9 +8,12 @@ pub(crate) mod name;
 pub(crate) mod random;
 pub(crate) mod role;
 mod set;
+mod short_list;
 pub(crate) mod table;
 mod thin_list;
 pub(crate) mod time;
 
 pub use crate::types::{blob::*, clock::*, hash::*, id::*, name::*, random::*, role::*, time::*};
-pub(crate) use crate::types::{map::Map, set::Set, table::*, thin_list::ThinList};
+pub(crate) use crate::types::{
+    map::Map, set::Set, short_list::ShortList, table::*, thin_list::ThinList,
+};

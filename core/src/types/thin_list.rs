@@ -4,10 +4,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Deref;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
-/// A list that takes one word while it is empty, and keeps no spare capacity.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+/// A list that takes one word while it is empty, and keeps no spare capacity. It is encoded like a
+/// `Vec`.
+#[derive(Clone, Debug, Eq, PartialEq, Deserialize)]
+#[serde(from = "Vec<T>")]
 pub(crate) struct ThinList<T>(Option<Box<Box<[T]>>>);
 
 impl<T> ThinList<T> {
@@ -15,7 +17,19 @@ impl<T> ThinList<T> {
     pub(crate) fn edit(&mut self, edit: impl FnOnce(&mut Vec<T>)) {
         let mut items = self.0.take().map_or_else(Vec::new, |items| items.into_vec());
         edit(&mut items);
-        self.0 = (!items.is_empty()).then(|| Box::new(items.into_boxed_slice()));
+        *self = items.into();
+    }
+}
+
+impl<T> From<Vec<T>> for ThinList<T> {
+    fn from(items: Vec<T>) -> Self {
+        Self((!items.is_empty()).then(|| Box::new(items.into_boxed_slice())))
+    }
+}
+
+impl<T: Serialize> Serialize for ThinList<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (**self).serialize(serializer)
     }
 }
 

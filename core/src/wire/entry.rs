@@ -11,6 +11,7 @@
 //! A node with an older software version can thus tell from the class whether an unknown entry must
 //! outlive its writer.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem;
@@ -25,7 +26,7 @@ use crate::spec::{ChildSpec, Origin, Outcome, Precedence, Rank, Restart, Weight}
 use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
 use crate::types::{
     Address, Blob, ChildId, Incarnation, Labels, Life, MemberId, MemberKey, Name, NodeId,
-    ProcessId, Role, Scope, Stamp,
+    ProcessId, Role, Scope, Stamp, ThinList,
 };
 use crate::wire::copies::CopyVersion;
 
@@ -266,6 +267,10 @@ where
     Ok(items)
 }
 
+fn includes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ThinList<HandoverId>, D::Error> {
+    truncated::<_, _, INCLUDES_MAX>(deserializer).map(ThinList::from)
+}
+
 /// The value of a journal entry. Its encoding starts with a format byte.
 pub(crate) trait Entry: Serialize + DeserializeOwned {
     fn encode(&self) -> Blob {
@@ -306,11 +311,11 @@ pub(crate) struct ClaimEntry {
     /// The member that created the life that the process runs. `rank_inputs.origin` has the time.
     pub(crate) creator: MemberKey,
     /// Why the last start of the child failed. A successful start resets the field to `None`.
-    pub(crate) failure: Option<String>,
+    pub(crate) failure: Option<Box<str>>,
     /// The ids of the states that earlier processes of the child have handed over to the current
     /// process.
-    #[serde(deserialize_with = "truncated::<_, _, INCLUDES_MAX>")]
-    pub(crate) includes: Vec<HandoverId>,
+    #[serde(deserialize_with = "includes")]
+    pub(crate) includes: ThinList<HandoverId>,
 }
 
 impl ClaimEntry {
@@ -407,8 +412,8 @@ pub(crate) struct HandoverEntry {
     pub(crate) version: Option<CopyVersion>,
     /// The ids of earlier handovers (state transfers) that the child's process received before this
     /// move. This handover supersedes them.
-    #[serde(deserialize_with = "truncated::<_, _, INCLUDES_MAX>")]
-    pub(crate) includes: Vec<HandoverId>,
+    #[serde(deserialize_with = "includes")]
+    pub(crate) includes: ThinList<HandoverId>,
 }
 
 /// A journal entry that names the member that must run a child. A node writes this entry when the

@@ -69,7 +69,7 @@ const CHILDREN: &[Row] = &[
     }),
     ("Q-5", "the highest restart budget and epoch", Bounded, |c| {
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
-        let (epoch, includes) = (u64::MAX, vec![]);
+        let (epoch, includes) = (u64::MAX, vec![].into());
         let (running, creator, failure) = (false, MemberKey(0), None);
         let claim = ClaimEntry { rank_inputs, epoch, running, creator, failure, includes };
         let key = Key::Claim(scope(), child("job"));

@@ -31,7 +31,7 @@ fn shared(key: SharedKey, writer: u64, value: Blob) -> (Key, Blob) {
 }
 
 fn handover(includes: u64) -> HandoverEntry {
-    let includes = (0..includes).map(|number| (MemberKey(1), number)).collect();
+    let includes = Vec::from_iter((0..includes).map(|number| (MemberKey(1), number))).into();
     HandoverEntry {
         life: Life::default(),
         stamp: Stamp::default(),

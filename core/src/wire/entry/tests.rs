@@ -55,7 +55,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         moves: 4,
         ..RankInputs::unsupervised(1, STAMP, Precedence::new("p").unwrap())
     };
-    let (value, includes) = (Blob::from("xyz"), vec![(MemberKey(9), 4)]);
+    let (value, includes) = (Blob::from("xyz"), ThinList::from(vec![(MemberKey(9), 4)]));
     let claim = ClaimEntry {
         rank_inputs: rank_inputs.clone(),
         epoch: 5,
