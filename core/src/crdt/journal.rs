@@ -16,12 +16,12 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// therefore has one entry for each key, sorted by version. A deleted key leaves a tombstone until
 /// [`Journal::collect_tombstones`] drops it. Keys and values are opaque bytes.
 ///
-/// An entry takes about 65 to 125 bytes. Keys and values of more than 22 bytes take additional
+/// An entry takes about 65 to 90 bytes. Keys and values of more than 22 bytes take additional
 /// memory. A write takes O(log n) amortized time for n entries. A write that compacts the storage
 /// takes O(n) time.
 ///
-/// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most half of the
-/// slots are empty. `places` maps the hash of each key to the index of its entry in `slots`.
+/// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most a quarter of
+/// the slots are empty. `places` maps the hash of each key to the index of its entry in `slots`.
 /// `tombstones` contains the versions of the entries without a value. The versions in `tombstones`
 /// are above `floor`. `fingerprint` is the sum of `entry_hash` over all entries that have a value.
 #[derive(Clone, Default)]
@@ -269,10 +269,14 @@ impl Journal {
         } else {
             assert!(self.tombstones.remove(&version), "every tombstone is indexed");
         }
-        if self.places.len() < self.slots.len() / 2 {
+        if self.is_sparse() {
             self.remove_empty_slots();
         }
         Some((version, value))
+    }
+
+    fn is_sparse(&self) -> bool {
+        self.places.len() < self.slots.len() * 3 / 4
     }
 
     fn remove_empty_slots(&mut self) {
@@ -294,7 +298,7 @@ impl Journal {
     fn check(&self) {
         assert!(self.floor <= self.head, "the floor is not above the head");
         assert!(self.tombstones.len() <= self.places.len(), "every tombstone has an entry");
-        assert!(self.slots.len() / 2 <= self.places.len(), "at most half of the slots are empty");
+        assert!(!self.is_sparse(), "at most a quarter of the slots are empty");
     }
 
     /// Checks all invariants against their definitions, for tests. Takes O(n log n) time.

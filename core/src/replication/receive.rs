@@ -448,6 +448,8 @@ impl Replication {
     /// Reports the changes from a completed transfer of `member_id`'s journal. Schedules an
     /// acknowledgement of the new version to the journal's owner and to `sender`.
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
+        // Claims and specifications keep the id, and each decoded delta has its own allocation.
+        let member_id = self.keys.get(&member_id.key()).cloned().unwrap_or(member_id);
         let head = self.closed_head(&member_id);
         self.changed(member_id.clone(), changes);
         self.outputs.push_back(ReplicationOutput::Closed { member_id: member_id.clone(), head });
