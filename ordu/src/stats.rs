@@ -146,10 +146,10 @@ impl Node {
         }
         for scope in tables.scopes() {
             stats.names += scope.names.len();
-            for child in scope.children.values() {
-                let counts = of_kind(&mut stats.children, &child.kind);
-                counts.running += usize::from(child.process.is_some());
-                counts.waiting += usize::from(child.process.is_none());
+            for (kind, runs) in scope.children.kinds() {
+                let counts = of_kind(&mut stats.children, kind);
+                counts.running += usize::from(runs);
+                counts.waiting += usize::from(!runs);
             }
         }
         stats

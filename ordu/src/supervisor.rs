@@ -186,7 +186,7 @@ impl Supervisor {
     /// Returns all children, sorted by id. Takes time proportional to the number of children.
     pub fn children(&self) -> Vec<ChildView> {
         let tables = self.node.shared.view.read();
-        tables.scope(self.scope).children.values().cloned().collect()
+        tables.scope(self.scope).children.views().collect()
     }
 
     /// Returns the nested children of `parent`, sorted by id. Takes time proportional to the number

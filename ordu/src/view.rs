@@ -1,5 +1,6 @@
 //! The node's local view of the cluster, which all threads can read.
 
+mod children;
 mod scope;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -169,7 +170,7 @@ impl View {
                 self.name_changes.send(change);
             }
             ViewChange::Child { scope, child, view, .. } => {
-                tables.change(scope, |scope| set(&mut scope.children, child, view));
+                tables.change(scope, |scope| scope.children.set(child, view));
             }
             ViewChange::Group { scope, group, process, metadata } => {
                 tables.change(scope, |scope| scope.set_membership(group, process, metadata));
@@ -205,11 +206,11 @@ impl View {
     }
 
     pub(crate) fn child(&self, scope: Scope, child: ChildId) -> Option<ChildView> {
-        self.read().scope(scope).children.get(&child).cloned()
+        self.read().scope(scope).children.get(child)
     }
 
     pub(crate) fn process(&self, (scope, child): (Scope, ChildId)) -> Option<ProcessId> {
-        self.read().scope(scope).children.get(&child)?.process.clone()
+        self.read().scope(scope).children.process(child)
     }
 
     /// Returns the processes in `group`, by the incarnation that runs them.

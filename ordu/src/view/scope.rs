@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use ordu_core::{Blob, ChildId, ChildView, Holder, MemberId, Name, ProcessId};
+use ordu_core::{Blob, Holder, MemberId, Name, ProcessId};
+
+use crate::view::children::Children;
 
 /// The registry, the supervisor and the namespace of groups that belong to one scope.
 #[derive(Debug, Default)]
@@ -11,7 +13,7 @@ pub(crate) struct ScopeView {
     pub(crate) names: BTreeSet<Name>,
     names_by_process: NamesByProcess,
     pub(crate) metadata: BTreeMap<Name, Blob>,
-    pub(crate) children: BTreeMap<ChildId, ChildView>,
+    pub(crate) children: Children,
     /// The members of each group, with their metadata. No group is empty.
     pub(crate) groups: BTreeMap<Name, BTreeMap<ProcessId, Blob>>,
     groups_by_process: NamesByProcess,
