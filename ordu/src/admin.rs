@@ -49,7 +49,9 @@ impl Admin {
     /// eviction. It keeps running as the other side of a split, so stop its process.
     ///
     /// The operation completes when this node knows that the member has left. Dropping the future
-    /// does not cancel the eviction.
+    /// does not cancel the eviction. It returns an error if the member reports a lost state. A
+    /// member that is down, goes down or is evicted at once hands over nothing, as in a crash, and
+    /// that is no error.
     pub fn evict(&self, node: &NodeId) -> Evict {
         let (this, node) = (self.node.clone(), node.clone());
         Evict::new(false, MEMBER_TIMEOUT, |at_once, timeout| async move {

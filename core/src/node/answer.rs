@@ -155,7 +155,7 @@ impl Node {
                 // If the request evicts this node itself, `Node::exit` sends the reply.
                 let has_stopped = self.retention.adoption.has_stopped(member_id);
                 let is_evicted = self.me.as_ref() != Some(member_id) && has_stopped;
-                is_evicted.then_some(Reply::Evict(Ok(())))
+                is_evicted.then(|| self.eviction_reply(member_id, 0))
             }
             Wait::Copied { number, sequence, .. } => {
                 self.supervisor.save_result(*number, *sequence).map(Reply::SaveCopy)
@@ -168,6 +168,14 @@ impl Node {
                 None
             }
         }
+    }
+
+    /// Returns the reply to the eviction of `member_id`, which stops with `unmoved` children.
+    pub(super) fn eviction_reply(&self, member_id: &MemberId, unmoved: usize) -> Reply {
+        Reply::Evict(match self.lost_states(member_id).saturating_add(unmoved) {
+            0 => Ok(()),
+            children => Err(EvictError::StateLost { children }),
+        })
     }
 
     /// Returns the reply to a write request, or `None` if the write is incomplete. The write is

@@ -122,6 +122,7 @@ impl Node {
                         entry.map(|entry| (is_visible, entry.encode()))
                     }
                     Key::Member
+                    | Key::LostStates
                     | Key::Name(..)
                     | Key::Merged(..)
                     | Key::Group(..)

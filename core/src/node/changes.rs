@@ -75,6 +75,7 @@ impl Node {
                 });
                 self.check_child_requests((scope, child));
             }
+            Key::LostStates => (),
             Key::SharedEntry(shared_key, dot) => {
                 if self.me.as_ref() != Some(member_id) {
                     self.clock.handle_stamp(dot.stamp);
@@ -179,6 +180,7 @@ impl Node {
             }
             Key::Group(..)
             | Key::Member
+            | Key::LostStates
             | Key::Spec(..)
             | Key::Ended(..)
             | Key::SharedEntry(..) => (),

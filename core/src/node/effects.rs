@@ -161,7 +161,7 @@ impl Node {
             Effect::SendWhenStored { to, message } => self.send_when_stored(to, message),
             Effect::StoreCopy { key, value } => self.store_copy(key, value),
             Effect::Copied { key } => self.check_child_requests(key),
-            Effect::Emit(output) => self.outputs.push_back(output),
+            Effect::Emit(output) => self.emit(output),
             Effect::Starting { number, rank_inputs } => {
                 self.registry.handle_starting(number, rank_inputs);
             }
@@ -221,6 +221,15 @@ impl Node {
                 self.update_bootstrap(|bootstrap| bootstrap.handle_forgotten(&member_id));
             }
         }
+    }
+
+    fn emit(&mut self, output: Output) {
+        if let Output::Event(Event::StateLost { child: Some(_), reason, .. }) = output
+            && reason != StateLoss::ChildEnded
+        {
+            self.announce_lost_state();
+        }
+        self.outputs.push_back(output);
     }
 
     fn handle_ended(&mut self, number: u64) {

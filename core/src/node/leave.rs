@@ -183,7 +183,9 @@ impl Node {
                 // A later incarnation has replaced this node, so this node has in effect left the
                 // cluster.
                 (Wait::Leave, _) if is_superseded && children == 0 => Reply::Leave(Ok(())),
-                (Wait::Evict { member_id }, Some(me)) if member_id == me => Reply::Evict(Ok(())),
+                (Wait::Evict { member_id }, Some(me)) if member_id == me => {
+                    self.eviction_reply(me, self.remaining_children())
+                }
                 (wait, _) => self.late_reply(request_id, wait),
             };
             self.requests.replies.push_back(Output::Reply { request_id, reply });

@@ -9,8 +9,8 @@ use crate::node::Node;
 use crate::node::changes::decode;
 use crate::node::requests::Wait;
 use crate::placement::{Cordon, CordonView};
-use crate::types::{Blob, Map, Name, NodeId};
-use crate::wire::entry::{Entry, SharedKey};
+use crate::types::{Blob, Map, MemberId, Name, NodeId};
+use crate::wire::entry::{DeletionReason, Entry, Key, Presence, SharedKey};
 
 impl Node {
     pub(super) fn set_cordon(
@@ -49,7 +49,34 @@ impl Node {
 
     pub(super) fn handle_cordon(&mut self, node: NodeId, value: Option<&Blob>) {
         set(&mut self.view.candidates.restrictions.cordons, node, decode(value));
+        if !self.is_emptying() && self.me.is_some() {
+            self.replication.delete(&Key::LostStates.encode(), DeletionReason::Ended.byte());
+        }
         self.handle_restrictions();
+    }
+
+    /// Returns whether this node is drained, or leaves.
+    fn is_emptying(&self) -> bool {
+        self.view.candidates.restrictions.cordons.get(&self.config.id) == Some(&Cordon::Drained)
+            || matches!(self.own.presence, Presence::Leaving | Presence::Left)
+    }
+
+    /// Counts a lost state for the member that waits for the drain or the eviction of this node.
+    /// The count precedes the release of the child in the journal, so it never arrives later.
+    pub(super) fn announce_lost_state(&mut self) {
+        // An empty journal belongs to the next incarnation.
+        if let Some(me) = &self.me
+            && self.is_emptying()
+            && 0 < self.replication.head()
+        {
+            let count = self.lost_states(me).saturating_add(1);
+            self.replication.put(Key::LostStates.encode(), count.encode());
+        }
+    }
+
+    /// Returns how many states `member_id` has lost in its drain or leave.
+    pub(super) fn lost_states(&self, member_id: &MemberId) -> usize {
+        decode(self.replication.value(member_id, &Key::LostStates.encode())).unwrap_or(0)
     }
 
     pub(super) fn handle_rollout(&mut self, kind: &Name, value: Option<&Blob>) {
@@ -68,7 +95,8 @@ impl Node {
     pub fn cordons(&self) -> Vec<CordonView> {
         let view = |(node, &cordon): (&NodeId, &Cordon)| {
             let children = self.supervisor.children.iter().filter(|(_, child)| child.is_on(node));
-            CordonView { node: node.clone(), cordon, children: children.count() }
+            let lost_states = self.membership.current(node).map_or(0, |of| self.lost_states(of));
+            CordonView { node: node.clone(), cordon, children: children.count(), lost_states }
         };
         self.view.candidates.restrictions.cordons.iter().map(view).collect()
     }

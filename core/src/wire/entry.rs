@@ -7,7 +7,7 @@
 //! entry (the value under a key) is its format version. A node also stores and relays entries that
 //! it cannot decode.
 //!
-//! The classes 17 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
+//! The classes 18 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
 //! A node with an older software version can thus tell from the class whether an unknown entry must
 //! outlive its writer.
 
@@ -59,6 +59,8 @@ pub(crate) enum Key {
     /// Announces that the journal's writer holds the state of a moving child. The number is the
     /// local id of the process that produced the state.
     Handover(Scope, ChildId, u64),
+    /// How many states of children the node has lost in its drain or leave, if any.
+    LostStates,
 }
 
 /// The key of a shared entry that any member may write.
@@ -108,6 +110,7 @@ impl Key {
     pub(crate) fn encode(&self) -> Blob {
         match self {
             Self::Member => concat(0, &[]),
+            Self::LostStates => concat(17, &[]),
             Self::Name(scope, name) => concat(1, &[&scope.to_bytes(), name.as_bytes()]),
             Self::Claim(scope, child) => concat(2, &[&scope.to_bytes(), &child.to_bytes()]),
             Self::Spec(scope, child, life) => life_key(3, *scope, *child, *life),
@@ -170,6 +173,7 @@ impl Key {
                 Self::SharedEntry(SharedKey::Rollout(rest.name()?), dot)
             }
             16 => Self::SharedEntry(SharedKey::ClusterRun, rest.dot()?),
+            17 => Self::LostStates,
             _ => return None,
         };
         rest.0.is_empty().then_some(key)

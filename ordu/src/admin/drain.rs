@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordu_core::placement::{Cordon, CordonView};
-use ordu_core::{CausalToken, Command, NodeId, RequestError, WriteError};
+use ordu_core::{CausalToken, Command, MemberStatus, NodeId, RequestError, WriteError};
 
 use crate::admin::Admin;
 use crate::operation::{Operation, TIMEOUT};
@@ -45,11 +45,19 @@ impl Admin {
     /// [`plan_moves`](crate::Supervisor::plan_moves) shows the moves in advance,
     /// [`Admin::cordons`] shows the progress, and [`Admin::uncordon`] cancels the drain. Dropping
     /// the future does not cancel it.
+    ///
+    /// Returns an error if the member loses a state, or stops before it is empty.
     pub fn drain(&self, node: &NodeId) -> Operation<Result<(), DrainError>> {
         let (this, node) = (self.clone(), node.clone());
         Operation::new((), DRAIN_TIMEOUT, |(), timeout| async move {
             let runtime = &this.node.shared.runtime;
             let deadline = runtime.now() + timeout;
+            let incarnation_if_up = || {
+                let view = this.node.shared.view.read();
+                let member = view.members.get(&node)?;
+                (member.status != MemberStatus::Down).then_some(member.incarnation)
+            };
+            let first = incarnation_if_up();
             this.set_cordon(&node, Some(Cordon::Drained)).timeout(timeout).await?;
             loop {
                 // A child that another node has just placed on the member needs time to show up.
@@ -59,8 +67,13 @@ impl Admin {
                     cordons.ok_or(WriteError::from(RequestError::Interrupted))?.into_iter();
                 let drain =
                     cordons.find(|view| view.node == node && view.cordon == Cordon::Drained);
-                let remaining = drain.ok_or(DrainError::Cancelled)?.children;
-                if remaining == 0 {
+                let CordonView { children: remaining, lost_states, .. } =
+                    drain.ok_or(DrainError::Cancelled)?;
+                if remaining == 0 && 0 < lost_states {
+                    return Err(DrainError::StateLost { children: lost_states });
+                } else if first.is_some() && first != incarnation_if_up() {
+                    return Err(DrainError::MemberStopped);
+                } else if remaining == 0 {
                     return Ok(());
                 } else if deadline <= runtime.now() {
                     return Err(DrainError::TimedOut { remaining });
@@ -91,6 +104,16 @@ pub enum DrainError {
         /// The number of children on the member.
         remaining: usize,
     },
+    /// The member is empty, but has [lost](crate::Event::StateLost) the states of some children.
+    /// Each further drain returns this error, until the drain is cancelled or the member restarts.
+    #[error("the node is empty, but {children} children lost their state; its log has the reasons")]
+    StateLost {
+        /// The number of children that lost their state.
+        children: usize,
+    },
+    /// The member went down, left or restarted during the drain. The cordon stays.
+    #[error("the node stopped during the drain, so its children may have lost their states")]
+    MemberStopped,
     /// An operator has removed the cordon, or has replaced the drain by a cordon.
     #[error("the drain was cancelled")]
     Cancelled,

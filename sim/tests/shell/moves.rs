@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::admin::DrainError;
+use ordu::admin::{DrainError, EvictError};
 use ordu::placement::Rebalance;
 use ordu::{Context, LeaveError, Node, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
@@ -108,15 +108,62 @@ fn leave_with_many_states() {
     }
 }
 
+/// Boots two nodes. A child on `n1` never finishes its message.
+async fn boot_with_busy_child(log: &Log) -> Cluster {
+    let cluster = boot(log).await;
+    let start = cluster.node(N1).supervisor("default").ensure::<Document>("busy", ());
+    start.stays().await.expect("the child starts").hang().send().await.expect("there is room");
+    uncordon(&cluster).await;
+    cluster
+}
+
+#[test]
+fn drain_reports_a_state_that_another_node_loses() {
+    for seed in seeds(1) {
+        simulate(seed, async move |log| {
+            let cluster = boot_with_busy_child(&log).await;
+            let admin = cluster.node(N2).admin();
+            for _ in 0..2 {
+                assert_eq!(admin.drain(&N1.id()).await, Err(DrainError::StateLost { children: 1 }));
+            }
+            admin.uncordon(&N1.id()).await.unwrap();
+            cluster.pass(Duration::from_secs(1)).await;
+            assert_eq!(admin.drain(&N1.id()).await, Ok(()));
+        });
+    }
+}
+
+#[test]
+fn drain_reports_that_its_node_goes_down() {
+    for seed in seeds(1) {
+        simulate(seed, async move |log| {
+            let cluster = boot_with_busy_child(&log).await;
+            cluster.pause(N1);
+            let drained = cluster.node(N2).admin().drain(&N1.id()).await;
+            assert_eq!(drained, Err(DrainError::MemberStopped));
+        });
+    }
+}
+
+#[test]
+fn eviction_reports_a_lost_state() {
+    for seed in seeds(1) {
+        for host in [N1, N2] {
+            simulate(seed, async move |log| {
+                let cluster = boot_with_busy_child(&log).await;
+                let evicted = cluster.node(host).admin().evict(&N1.id()).await;
+                assert_eq!(evicted, Err(EvictError::StateLost { children: 1 }));
+            });
+        }
+    }
+}
+
 #[test]
 fn leave_reports_a_process_that_outlasts_its_grace_period() {
     for seed in seeds(1) {
         simulate(seed, async move |log| {
-            let cluster = boot(&log).await;
+            let cluster = boot_with_busy_child(&log).await;
             let a = cluster.node(N1);
-            grow(&a, "busy", 2).await;
-            a.supervisor("default").get::<Document>("busy").hang().send().await.unwrap();
-            uncordon(&cluster).await;
             assert_eq!(a.leave().await, Err(LeaveError::StateLost { children: 1 }));
             assert_eq!(a.leave().await, Err(LeaveError::StateLost { children: 1 }), "again");
             assert_eq!(a.stats().totals.lost_states, 1);

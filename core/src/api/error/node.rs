@@ -115,7 +115,7 @@ fn missing_answers(silent: &[NodeId], leases_expire_in: Option<Duration>) -> Str
     }
 }
 
-/// Why a member was not evicted.
+/// Why a member was not evicted, or not cleanly.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum EvictError {
@@ -131,6 +131,13 @@ pub enum EvictError {
     TimedOut {
         /// The node to evict.
         node: NodeId,
+    },
+    /// The node has left, but has [lost](crate::Event::StateLost) the states of some children, in
+    /// its leave or in a drain that was still in force.
+    #[error("the node has left, but {children} children lost their state; its log has the reasons")]
+    StateLost {
+        /// Number of children that lost their state.
+        children: usize,
     },
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]

@@ -75,6 +75,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         sample(Key::Merged(MemberKey(9), 4), MergedEntry { winner: 1, round: 2 }),
         sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: node() }),
         sample(Key::Handover(scope(), CHILD, 4), handover),
+        sample(Key::LostStates, 3_usize),
     ]
 }
 
