@@ -235,7 +235,8 @@ pub enum StateLoss {
         /// The limit.
         max: usize,
     },
-    /// The process failed, or outlasted its grace period, before it handed over its state.
+    /// The process failed, or outlasted its grace period, before it handed over its state. Its
+    /// unread messages are a part of that state, and may be the only part that is lost.
     #[error("the process failed or was still busy when it had to stop; see its grace period")]
     Failed,
     /// Two processes ran the child or held the name, and the winner did not merge the state. The

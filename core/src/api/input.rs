@@ -362,7 +362,8 @@ pub enum ProcessEvent {
         state: Option<Blob>,
         /// Whether the process had a state, but failed or outlasted its grace period before it
         /// handed that state over. If another process was to receive the state, the node reports
-        /// [`Event::StateLost`](crate::Event::StateLost).
+        /// [`Event::StateLost`](crate::Event::StateLost). If only a part is lost, such as unread
+        /// messages, `state` has the rest.
         is_state_lost: bool,
     },
 }

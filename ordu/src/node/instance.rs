@@ -247,7 +247,9 @@ impl Instance {
         let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
         let mut event = self.final_event(last, outcome);
         let mut dropped = unread.len();
-        if let (Some(departure), ProcessEvent::Stopped { state, .. }) = (departure, &mut event) {
+        if let (Some(departure), ProcessEvent::Stopped { state, is_state_lost }) =
+            (departure, &mut event)
+        {
             let mut luggage = Luggage::new(state.take(), unread.iter());
             // The saved state lacks the effect of a message that was cut off.
             dropped = usize::from(departure.handles_excess);
@@ -255,6 +257,9 @@ impl Instance {
                 dropped += luggage.drop_excess();
             }
             *state = luggage.encode();
+            // The messages are a part of the state. The node itself reports an oversized state.
+            let fits = state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX);
+            *is_state_lost |= 0 < dropped && fits;
         }
         self.node.record_dropped_messages(process.number, dropped as u64);
         drop(unread);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::{CallError, CallFailure, Context, Node, Restart, StopReason};
+use ordu::{CallError, CallFailure, Context, LeaveError, Node, Restart, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{Host, N1, N2, seeds};
 use serde::{Deserialize, Serialize};
@@ -183,8 +183,10 @@ async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Dur
         old.leave().await
     };
     let list = slow_from(&new).list();
-    assert_eq!((left, list.timeout(Duration::from_secs(100)).await), (Ok(()), Ok(vec![7])));
-    old.dropped_messages() + new.dropped_messages()
+    assert_eq!(list.timeout(Duration::from_secs(100)).await, Ok(vec![7]));
+    let dropped = old.dropped_messages() + new.dropped_messages();
+    assert_eq!(left.err(), (0 < dropped).then_some(LeaveError::StateLost { children: 1 }));
+    dropped
 }
 
 /// The excess takes longer than the grace period, and than the timeout of the leave.
