@@ -106,3 +106,23 @@ impl World {
                 .is_none_or(|current| current == process.member_id.incarnation())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::{N1, World};
+
+    /// Otherwise L3 would expect the name of a dead process, if its registration is answered late.
+    #[test]
+    fn process_of_an_earlier_incarnation_does_not_run() {
+        let mut world = World::new(1, 2);
+        let earlier = world.spawn(N1);
+        world.restart(N1);
+        world.run_for(Duration::from_secs(10));
+        let later = world.spawn(N1);
+        assert_eq!(earlier.number, later.number);
+        assert!(world.runs_in_current_incarnation(&later));
+        assert!(!world.runs_in_current_incarnation(&earlier));
+    }
+}
