@@ -193,6 +193,7 @@ impl Bench {
                 try_join_all((0..count).map(start).map(|of| of.timeout(TIMEOUT).into_future()))
                     .await?;
             }
+            Request::StartNamed { count } => self.start_named(count).await?,
             Request::StartMovable { count } => self.start_movable(count).await?,
             Request::Rebalance { count } => return self.rebalance(count).await,
             Request::CallStateful { count, has_copy } => {
@@ -304,6 +305,16 @@ impl Bench {
         let results = calls.join_all().await;
         let (value, failed) = (results.len() as f64, results.iter().filter(|of| of.is_err()));
         Ok(Answer::Measured { value, lost: failed.count() as f64 / value })
+    }
+
+    async fn start_named(&self, count: usize) -> Result<(), Failure> {
+        let (supervisor, here) = (self.node.supervisor("default"), self.node.id().clone());
+        run_concurrently(count, 64, move |number| {
+            let start = supervisor.ensure::<Sum>(format!("sum/{number}"), ());
+            let start = start.needs_node(here.clone()).timeout(TIMEOUT);
+            async move { Ok(start.await.map(drop)?) }
+        })
+        .await
     }
 
     /// See [`Request::StartMovable`].

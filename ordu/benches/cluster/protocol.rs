@@ -56,6 +56,8 @@ pub(crate) enum Request {
     Select { prefix: String, count: usize, rounds: usize },
     /// Start `count` children, `concurrency` of them in parallel.
     Start { count: usize, concurrency: usize },
+    /// Start `count` named children on this node.
+    StartNamed { count: usize },
     /// Start `count` children with 1 kB of state each, which rebalancing does not move.
     StartStateful { count: usize },
     /// Pause rebalancing, and start `count` named children with 1 kB of state each.

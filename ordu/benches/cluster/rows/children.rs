@@ -56,3 +56,23 @@ pub(super) fn on_three_nodes(report: ReportRow<'_>) {
         peers: "Horde 240–1,170, with 17–37 duplicates in 2 of 9 kills",
     });
 }
+
+/// Measures the resident memory that a child takes on members that do not run it.
+pub(super) fn memory(report: ReportRow<'_>) {
+    let count = 100_000;
+    let mut cluster = Cluster::start(2);
+    let empty = cluster.nodes[1].call(&Request::Memory).bytes();
+    cluster.nodes[0].call(&Request::StartNamed { count });
+    let mut measure_last = |cluster: &mut Cluster, work| {
+        cluster.await_converged();
+        let node = cluster.nodes.last_mut().expect("the cluster has nodes");
+        let growth = node.call(&Request::Memory).bytes().saturating_sub(empty);
+        let census = node.call(&Request::Census).census();
+        assert_eq!((census.running, census.processes), (count, 0));
+        let value = growth as f64 / count as f64;
+        report(Row { work, value, unit: "bytes each", target: "≤ 1,000", peers: "" });
+    };
+    measure_last(&mut cluster, "resident memory of a member that runs none of 100k named children");
+    cluster.join();
+    measure_last(&mut cluster, "… of a member that joins afterwards");
+}

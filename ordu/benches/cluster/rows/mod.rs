@@ -46,6 +46,7 @@ pub(crate) fn measure(groups: &[String], mut report: impl FnMut(Row)) {
     if is_chosen("children") {
         children::on_one_node(&mut report);
         children::on_three_nodes(&mut report);
+        children::memory(&mut report);
     }
     if is_chosen("states") {
         states::moves(&mut report);
