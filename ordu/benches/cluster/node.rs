@@ -9,10 +9,7 @@ use futures_util::future::try_join_all;
 use ordu::config::Credentials;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{
-    Blob, CallError, CallFailure, Context, Copies, Node, NodeId, Process, ProcessId, Secret,
-    Supervisor,
-};
+use ordu::{Blob, Context, Copies, Node, NodeId, Process, ProcessId, Secret};
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
 use serde::{Deserialize, Serialize};

@@ -111,9 +111,11 @@ impl Route {
         if let Some(place) = current {
             return Ok(place.clone());
         }
+        // A registered name can pass to another process while its holder runs on.
+        if matches!(self.to, To::Holder(..)) {
+            return Ok(self.look_up()?);
+        }
         Ok(match self.look_up()? {
-            // A registered name can pass to another process while its holder runs on.
-            place if matches!(self.to, To::Holder(..)) => place,
             Place::Here(instance) if self.first.get().is_none() => {
                 Place::Here(Cow::Borrowed(self.first.get_or_init(|| instance.into_owned())))
             }

@@ -206,7 +206,7 @@ fn separate_transport_dials_members_that_are_up() {
     assert_eq!(transport.calls(), [TransportCall::Dial(address.clone())]);
 
     links.handle_connected(&peer());
-    assert_eq!(link.cast(&process(1), b"m"), Ok(Some(())));
+    assert_eq!(link.cast(&process(1), b"m"), Ok(Some(true)));
     transport.calls();
     links.handle_disconnected(&peer());
     show(MemberStatus::Down);

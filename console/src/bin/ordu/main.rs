@@ -172,13 +172,19 @@ impl Run<'_> {
     fn drain(&self) -> Result<(), Failure> {
         let (node, began) = (self.value("node"), Instant::now());
         let seconds = *self.options.get_one("timeout").expect("the timeout has a default");
-        self.client.act(&Action::Drain { node: node.clone() })?;
-        loop {
-            let member = self.overview()?.members.into_iter().find(|member| member.id == node);
-            // A member that has left runs no children.
-            let (cordon, left) = member
-                .map_or((Some("drained".to_owned()), 0), |member| (member.cordon, member.children));
-            let message = match cordon.as_deref() {
+        let drain = || self.client.act(&Action::Drain { node: node.clone() });
+        let member_if_up = || {
+            let mut members = self.overview()?.members.into_iter();
+            Ok::<_, Failure>(members.find(|member| member.id == node && member.status != "down"))
+        };
+        let first = member_if_up()?;
+        drain()?;
+        while let Some(first) = &first {
+            let same = member_if_up()?.filter(|member| member.incarnation == first.incarnation);
+            let stopped = || format!("{node} has stopped, so its children may have lost states");
+            let member = same.ok_or_else(|| Failure::Unmet(stopped()))?;
+            let left = member.children;
+            let message = match member.cordon.as_deref() {
                 Some("drained") => break,
                 Some("draining") if began.elapsed() < Duration::from_secs(seconds) => {
                     thread::sleep(DRAIN_INTERVAL);
@@ -192,6 +198,8 @@ impl Run<'_> {
             };
             return Err(Failure::Unmet(message));
         }
+        // The drain of an empty member fails if that member has lost a state.
+        drain()?;
         self.report(&Outcome::new(format!("{node} is drained")))
     }
 

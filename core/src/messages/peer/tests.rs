@@ -304,7 +304,10 @@ impl Side {
                 self.close(tag);
             }
             Arrival::Nothing => (),
-            Arrival::Refuse(_) | Arrival::Group { .. } | Arrival::Misaddressed { .. } => {
+            Arrival::Refuse(_)
+            | Arrival::Bundle { .. }
+            | Arrival::Group { .. }
+            | Arrival::Misaddressed { .. } => {
                 panic!("unexpected {arrival:?}")
             }
         }
