@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
-use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Peer, TraceContext};
+use ordu_core::messages::{AnswerWhen, Arrival, Bundle, CallInfo, EndReason, Peer, TraceContext};
 use ordu_core::wire::message::{
     Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, CopyHeader,
     CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion, Digest, DigestRow, Envelope, Excluded,
@@ -218,7 +218,7 @@ fn frame_encoding_is_stable() {
 }
 
 /// Returns one frame of each type of the data plane, in the order of their type bytes.
-fn data_frames() -> [Blob; 7] {
+fn data_frames() -> [Blob; 8] {
     let (mut a, mut b) = (Peer::new(), Peer::<&str>::new());
     assert!(a.handle_connected().is_empty() && b.handle_connected().is_empty());
     let (me, process) = (member_id().key(), ProcessId { member_id: member_id(), number: 300 });
@@ -241,7 +241,10 @@ fn data_frames() -> [Blob; 7] {
         panic!("the monitor did not arrive");
     };
     let ended = b.ended(id, &EndReason::Failed("x".into()));
-    [call, reply.unwrap(), send, publish, monitor, ended.unwrap(), forget.unwrap()]
+    let mut bundle = Bundle::default();
+    assert!(bundle.push(&process, b"xyz"));
+    let bundle = a.send_bundle(&bundle).unwrap();
+    [call, reply.unwrap(), send, publish, monitor, ended.unwrap(), forget.unwrap(), bundle]
 }
 
 /// Decodes a frame of either plane.

@@ -183,7 +183,8 @@ mod tests {
         let timeouts = Timeouts::new(test_runtime());
         let wait = || {
             let timeouts = Arc::clone(&timeouts);
-            async move { timeouts.limit(Time::from_micros(u64::MAX), Box::pin(pending::<()>())).await }
+            let never = Time::from_micros(u64::MAX);
+            async move { timeouts.limit(never, Box::pin(pending::<()>())).await }
         };
         let before = tokio::spawn(wait());
         tokio::task::yield_now().await;
