@@ -277,7 +277,7 @@ const FUTURE_FRAMES: &[(&str, &str, bool)] = &[
     ("W-11 mandatory control message with reserved flags", "1ffe 00000000 07", false),
     ("W-11 skippable data message", "c001 01 07", true),
     ("W-11 mandatory data message", "4800 01 07", false),
-    ("W-11 mandatory data message with reserved flags", "47fe 01 07", false),
+    ("W-11 mandatory data message with reserved flags", "48fe 01 07", false),
     ("W-11 known control message with reserved flags", "0ffe 00000000 01", true),
     ("W-11 known data message with reserved flags", "46fe 01 05", true),
     ("W-11 malformed known message that is marked as skippable", "0f01 00000000", false),
