@@ -27,8 +27,41 @@ impl Node {
     /// Answers a request. The node outputs the reply after all `Output::View` updates, so that a
     /// user can read the request's changes as soon as the reply arrives.
     pub(super) fn reply(&mut self, request_id: u64, reply: Reply) {
-        self.requests.open.remove(request_id);
+        if let Some(pending) = self.requests.open.remove(request_id)
+            && matches!(reply, Reply::Start(Ok(_)) | Reply::Restart(Ok(_)))
+            && let Some(run) = self.awaited_child(&pending).and_then(|of| of.run(&self.config.rule))
+        {
+            self.requests.revisable.push((request_id, pending, run));
+        }
         self.requests.replies.push_back(Output::Reply { request_id, reply });
+    }
+
+    /// Takes back each reply that reports a process which has lost its child later in the same
+    /// input. The request then gets the next process.
+    pub(super) fn revise_replies(&mut self) {
+        let mut index = 0;
+        while !self.own.has_stopped
+            && let Some((_, pending, run)) = self.requests.revisable.get(index)
+        {
+            let is_outdated = self.awaited_child(pending).is_some_and(|child| {
+                child.lives.is_active(run.1) && child.run(&self.config.rule).as_ref() != Some(run)
+            });
+            if !is_outdated {
+                index += 1;
+                continue;
+            }
+            let (id, pending, _) = self.requests.revisable.swap_remove(index);
+            let replies = &mut self.requests.replies;
+            replies
+                .retain(|of| !matches!(of, Output::Reply { request_id, .. } if *request_id == id));
+            self.requests.open.insert(id, pending);
+            self.check_requests([id]);
+            self.carry_out_effects();
+        }
+    }
+
+    fn awaited_child(&self, pending: &Pending) -> Option<&Child> {
+        self.supervisor.child(&pending.wait.child()?)
     }
 
     pub(super) fn expire(&mut self, request_id: u64, pending: &Pending) {

@@ -13,6 +13,7 @@ use crate::replication::ReplicationOutput;
 use crate::replication::retention::RetentionMark;
 use crate::types::MemberId;
 use crate::wire::entry::{Key, Presence};
+use crate::wire::message::Message;
 
 /// The number of effects (actions that the node's state machines request) between two checks for an
 /// endless loop. If the queues of effects have not shrunk since the last check, two state machines
@@ -51,6 +52,7 @@ impl Node {
             self.check_leave();
             self.carry_out_effects();
         }
+        self.revise_replies();
     }
 
     pub(super) fn carry_out_effects(&mut self) {
@@ -265,7 +267,13 @@ impl Node {
 
     fn carry_out_replication(&mut self, output: ReplicationOutput) {
         match output {
-            ReplicationOutput::Send { to, message } => self.send(&to, message),
+            ReplicationOutput::Send { to, message } => {
+                // A later incarnation does not know which journals the cluster has deleted. A late
+                // delta that fills an empty copy would bring their ended children back.
+                let is_first = matches!(&message, Message::Delta(delta) if delta.from == 0);
+                let receiver = is_first.then(|| self.replication.incarnation_of(&to)).flatten();
+                self.post(&to, receiver, message);
+            }
             ReplicationOutput::Changed { member_id, changes } => {
                 for change in &changes {
                     self.handle_change(&member_id, change);

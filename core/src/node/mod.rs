@@ -291,6 +291,7 @@ impl Node {
             self.store_changes();
             self.stop_if_store_hangs();
         }
+        self.requests.revisable.clear();
         self.outputs.append(&mut self.requests.replies);
     }
 

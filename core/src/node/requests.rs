@@ -68,7 +68,7 @@ pub(crate) enum Wait {
 }
 
 impl Wait {
-    fn child(&self) -> Option<ChildKey> {
+    pub(super) fn child(&self) -> Option<ChildKey> {
         let (Self::Start { key, .. }
         | Self::Found { key, .. }
         | Self::Restarted { key, .. }

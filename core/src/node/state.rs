@@ -1,6 +1,7 @@
 //! State that belongs to the node itself, not to one of its state machines.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,13 +14,15 @@ use crate::membership::bootstrap::Bootstrap;
 use crate::node::adoption::Adoption;
 use crate::node::backlog::Backlog;
 use crate::node::convergence::ConvergenceCheck;
-use crate::node::requests::{RecentRequests, Requests};
+use crate::node::requests::{Pending, RecentRequests, Requests};
 use crate::node::upkeep::Watermark;
 use crate::placement::candidates::CandidateSet;
 use crate::replication::retention::RetentionMark;
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::Voters;
-use crate::types::{Map, MemberId, NodeId, Random, Set, TableSecret, Time, hash64};
+use crate::types::{
+    Life, Map, MemberId, NodeId, ProcessId, Random, Set, TableSecret, Time, hash64,
+};
 use crate::wire::entry::Presence;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -154,4 +157,8 @@ pub(super) struct OpenRequests {
     /// Replies to users. The node outputs them only after it has fully handled the current input. A
     /// request's changes are therefore readable when its reply arrives.
     pub(super) replies: VecDeque<Output>,
+    /// The requests in `replies` that report a running process, with that process and its life. It
+    /// is empty between two inputs.
+    #[serde(skip)]
+    pub(super) revisable: Vec<(u64, Pending, (ProcessId, Life))>,
 }

@@ -253,6 +253,11 @@ impl Replication {
         (peer.member_id == *from).then(|| from.node().clone())
     }
 
+    /// Returns the incarnation of `peer` that this node exchanges journals with.
+    pub(crate) fn incarnation_of(&self, peer: &NodeId) -> Option<MemberKey> {
+        self.peers.get(peer).map(|peer| peer.member_id.key())
+    }
+
     /// Records that a member has acknowledged a journal up to version `head`. `by` is that member,
     /// and `of` is the owner of the journal. Returns `false` if this node does not know the
     /// journal. Also returns `false` if the journal is this node's own and has not reached version
