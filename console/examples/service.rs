@@ -102,7 +102,7 @@ fn configure() -> Result<NodeBuilder> {
     }
     if let Some(directory) = variable("SHOP_DATA") {
         let file = |name| Path::new(&directory).join(name);
-        builder = builder.store(file("store")).voter_store(FileStore::new(file("voter")));
+        builder = builder.copies_file(file("store")).voter_store(FileStore::new(file("voter")));
     }
     if let Some(directory) = variable("SHOP_DUMPS") {
         builder = builder.flight_recorder(FlightRecorder::new(directory));

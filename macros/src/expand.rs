@@ -207,7 +207,7 @@ fn message(process: &Process, method: &Function) -> TokenStream {
     if later(&method.output).is_none() {
         body = quote!(::ordu::Later::now(#body));
     }
-    let reply = reply_type(method);
+    let (reply, only_reads) = (reply_type(method), method.only_reads);
     quote_spanned! {place(method)=>
         #(#cfgs)*
         #[derive(::ordu::manual::serde::Serialize, ::ordu::manual::serde::Deserialize)]
@@ -217,6 +217,7 @@ fn message(process: &Process, method: &Function) -> TokenStream {
         #(#cfgs)*
         impl ::ordu::manual::Method<#ty> for #message {
             const NAME: &'static str = #name;
+            const ONLY_READS: bool = #only_reads;
             type Reply = #reply;
 
             async fn run(

@@ -37,6 +37,8 @@ pub(crate) struct Function {
     pub(crate) is_async: bool,
     pub(crate) parameters: Vec<Parameter>,
     pub(crate) takes_context: bool,
+    /// Whether neither `self` nor the context is mutable.
+    pub(crate) only_reads: bool,
     pub(crate) output: Type,
 }
 
@@ -166,6 +168,12 @@ fn function(role: Role, item: ImplItemFn, own: &Type) -> Result<Function> {
         return refuse(sig.generics, advice);
     }
     ReplaceSelf(own).visit_signature_mut(&mut sig);
+    let only_reads = sig.inputs.iter().all(|input| match input {
+        FnArg::Receiver(receiver) => receiver.mutability.is_none(),
+        FnArg::Typed(input) => {
+            !matches!(&*input.ty, Type::Reference(of) if of.mutability.is_some())
+        }
+    });
     let typed = |input| if let FnArg::Typed(input) = input { Some(input) } else { None };
     let mut inputs: Vec<PatType> = sig.inputs.into_iter().filter_map(typed).collect();
     let takes_context = inputs.pop_if(|input| is_context(&input.ty)).is_some();
@@ -190,7 +198,18 @@ fn function(role: Role, item: ImplItemFn, own: &Type) -> Result<Function> {
         return refuse(&name, &format!("write this function as `fn {name}{shape}`"));
     }
     let (docs, cfgs) = (attributes(&attrs, "doc"), attributes(&attrs, "cfg"));
-    Ok(Function { role, name, visibility, docs, cfgs, is_async, parameters, takes_context, output })
+    Ok(Function {
+        role,
+        name,
+        visibility,
+        docs,
+        cfgs,
+        is_async,
+        parameters,
+        takes_context,
+        only_reads,
+        output,
+    })
 }
 
 fn parameter(input: PatType, role: &Role) -> Result<Parameter> {

@@ -10,7 +10,7 @@ use std::error::Error;
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,12 +26,15 @@ pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::SupervisorConfig;
 use crate::builder::tcp::TcpParts;
 use crate::builder::thread::NodeThread;
+use crate::call_ids::CallIds;
 use crate::counters::Counters;
 use crate::credentials::CredentialFiles;
 use crate::discovery::{Discovery, DiscoveryTask};
-use crate::disk::{self, Store, StoreWriter};
+use crate::disk::{self, CopiesFile, StoreWriter};
 use crate::effects::Effects;
 use crate::engine::Engine;
+use crate::entity::EntitySetup;
+use crate::entity_gauges::EntityGauges;
 use crate::events::Broadcast;
 use crate::flight::Flight;
 #[cfg(feature = "flight")]
@@ -47,11 +50,12 @@ use crate::process::context::Context;
 use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::process::{Process, Termination, kind_of};
 use crate::scopes::Scopes;
-use crate::store::{self, RecordSaver, RecordStore};
+use crate::store::Store;
 use crate::symptoms::Symptoms;
 use crate::timeouts::Timeouts;
 use crate::transport_events::forward_events;
 use crate::view::View;
+use crate::voter_store::{self, RecordSaver, RecordStore};
 
 /// Configures and starts a node. [`Node::builder`] creates a builder.
 ///
@@ -65,6 +69,7 @@ pub struct NodeBuilder {
     /// The first error of a builder method, which [`NodeBuilder::start`] returns.
     error: Option<StartNodeError>,
     kinds: Kinds,
+    entities: EntitySetup,
     /// The path of the store, and the function that opens it.
     store: Option<(PathBuf, disk::OpenStore)>,
     metadata: Vec<(String, Name, Blob)>,
@@ -104,6 +109,7 @@ impl Node {
             tcp: ordu_transport_tcp::Config::new("ordu", id, listen),
             error: None,
             kinds: BTreeMap::new(),
+            entities: EntitySetup::new(),
             store: None,
             metadata: Vec::new(),
             messages_max: 1_024,
@@ -168,6 +174,47 @@ impl NodeBuilder {
         self.add_kind(Kind::function(kind), function_code(process))
     }
 
+    /// Lets the node run [entities](Node::entity) of type `P`, with the environment `env`. The node
+    /// needs a [store](Self::store).
+    pub fn entity<P: Process<Args = ()> + Default>(mut self, env: P::Env) -> Self {
+        let added = self.entities.add::<P>(env);
+        let Some((kind, code)) = self.valid(format!("entity {:?}", P::KIND), added) else {
+            return self;
+        };
+        self.config.versions.extend((1 < P::VERSION).then(|| (kind.name().to_owned(), P::VERSION)));
+        self.add_kind(kind, code)
+    }
+
+    /// Sets where entities keep their records. All nodes that run entities need the same store.
+    /// [`start`](Self::start) fails if it cannot use the store within 30 s.
+    pub fn store(mut self, store: impl Store) -> Self {
+        self.entities.set_store(store);
+        self
+    }
+
+    /// Sets the number of shards of each kind of entity, from 1 to 4,096. The store keeps it from
+    /// its first use. Choose about four for each node that the cluster may get. Default: 64.
+    pub fn shards(mut self, shards: u32) -> Self {
+        let is_valid = (1..=4_096).contains(&shards);
+        self.valid("number of shards", is_valid.then_some(()).ok_or("use 1 to 4096"));
+        self.entities.settings().shards = shards;
+        self
+    }
+
+    /// Sets how long an entity stays in memory after its last message. Default: 60 s.
+    pub fn sleep_after(mut self, idle: Duration) -> Self {
+        self.entities.settings().sleep_after = idle;
+        self
+    }
+
+    /// Sets the memory for idle entities, of which each shard on this node gets an equal part. Above
+    /// it, the least recently used ones sleep early. An entity counts as its encoded record and
+    /// 768 bytes. Default: 256 MiB.
+    pub fn awake_bytes_max(mut self, bytes: usize) -> Self {
+        self.entities.settings().awake_bytes_max = bytes;
+        self
+    }
+
     fn add_kind(mut self, kind: Arc<Kind>, code: Arc<ProcessFn>) -> Self {
         let name = kind.name().to_owned();
         self.valid(format!("kind {name:?}"), Name::new(name.as_str()));
@@ -191,19 +238,20 @@ impl NodeBuilder {
     /// Copies, starts and terminations are acknowledged only when they are on disk. If a write
     /// fails, the node stops with [`ExitReason::StoreFailed`](crate::ExitReason::StoreFailed).
     #[cfg(feature = "store")]
-    pub fn store(mut self, path: impl Into<PathBuf>) -> Self {
+    pub fn copies_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.store = Some((path.into(), disk::OPEN));
         self
     }
 
-    async fn open_store(&mut self) -> Result<Option<Store>, StartNodeError> {
+    async fn open_store(&mut self) -> Result<Option<CopiesFile>, StartNodeError> {
         self.config.has_store = self.store.is_some();
         let Some((path, open)) = self.store.take() else { return Ok(None) };
         let (file, cluster, node) =
             (path.clone(), self.tcp.cluster.clone(), self.config.id.clone());
         let opened = run_blocking(move || Ok(open(&file, &cluster, node.as_str()))).await;
-        let opened = opened.unwrap_or_else(|source| Err(disk::StoreError::Io { path, source }));
-        opened.map(Some).map_err(|source| StartNodeError::Store { source })
+        let opened =
+            opened.unwrap_or_else(|source| Err(disk::CopiesFileError::Io { path, source }));
+        opened.map(Some).map_err(|source| StartNodeError::CopiesFile { source })
     }
 
     /// Declares a namespace of process groups called `name`, in addition to `default`. Operations
@@ -442,13 +490,9 @@ impl NodeBuilder {
     /// Returns an error if the configuration is invalid or the transport cannot listen. After an
     /// error, no part of the node is left running.
     pub async fn start(mut self) -> Result<Node, StartNodeError> {
-        self.config.voter_store = match &self.voter_store {
-            Some(store) => store::load(&**store)
-                .await
-                .map_err(|source| StartNodeError::VoterStore { source })?,
-            None => VoterStore::Absent,
-        };
+        self.load_voter_store().await?;
         self.check()?;
+        self.prepare_entities().await?;
         let mut store = self.open_store().await?;
         self.tcp.node.clone_from(&self.config.id);
         let (transport, runtime) = self.bind().await?;
@@ -492,8 +536,12 @@ impl NodeBuilder {
                 domains,
                 counters: Counters::default(),
                 symptoms,
+                call_ids: CallIds::default(),
+                shards: AtomicU32::new(1),
+                entities: EntityGauges::default(),
             }),
         };
+        self.entities.start(&node);
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
         let (kinds, sessions) = (self.kinds, Arc::clone(&transport));
         let mut effects = Effects::new(node.clone(), sessions, kinds, record_saver, watchdog);
@@ -510,6 +558,25 @@ impl NodeBuilder {
             runtime.spawn(Box::pin(thread.end_with(node.clone())));
         }
         Ok(node)
+    }
+
+    async fn load_voter_store(&mut self) -> Result<(), StartNodeError> {
+        self.config.voter_store = match &self.voter_store {
+            Some(store) => voter_store::load(&**store)
+                .await
+                .map_err(|source| StartNodeError::VoterStore { source })?,
+            None => VoterStore::Absent,
+        };
+        Ok(())
+    }
+
+    async fn prepare_entities(&mut self) -> Result<(), StartNodeError> {
+        let runtime = match &self.runtime {
+            Some(runtime) => Arc::clone(runtime),
+            None => tcp::runtime()?,
+        };
+        let prepared = self.entities.prepare(&self.tcp.cluster, &*runtime).await;
+        prepared.map_err(|source| StartNodeError::Store { source })
     }
 
     /// Validates the settings and completes the configuration, before any socket is opened.

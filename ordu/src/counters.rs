@@ -114,7 +114,7 @@ impl Histogram {
         self.sum
     }
 
-    fn add(&mut self, duration: Duration) {
+    pub(crate) fn add(&mut self, duration: Duration) {
         let is_exceeded = |bound: &u64| Duration::from_micros(*bound) < duration;
         self.counts[Self::BOUNDS_US.partition_point(is_exceeded)] += 1;
         self.sum = self.sum.saturating_add(duration);
@@ -182,7 +182,7 @@ impl Counters {
 }
 
 /// All results of [`reason_of`].
-pub(crate) const CALL_ERRORS: [&str; 9] = [
+pub(crate) const CALL_ERRORS: [&str; 11] = [
     "not_found",
     "unreachable",
     "timed_out",
@@ -191,12 +191,14 @@ pub(crate) const CALL_ERRORS: [&str; 9] = [
     "wrong_type",
     "not_copied",
     "deadlock",
+    "discarded",
+    "store_unavailable",
     "other",
 ];
 
 fn reason_of(error: &CallError) -> &'static str {
     match error {
-        CallError::NotFound | CallError::NotStarted(_) => "not_found",
+        CallError::NotFound | CallError::NotStarted(_) | CallError::NoShard { .. } => "not_found",
         CallError::Unreachable { .. } => "unreachable",
         CallError::TimedOut { .. } => "timed_out",
         CallError::WouldDeadlock { .. } => "deadlock",
@@ -211,7 +213,10 @@ fn reason_of(error: &CallError) -> &'static str {
             CallFailure::NotCopied => "not_copied",
             CallFailure::UnencodableReply { .. } | CallFailure::ReplyTooLarge { .. } => "other",
         },
-        CallError::Request(_) => "other",
+        CallError::StoreUnavailable { .. } => "store_unavailable",
+        CallError::Discarded { .. } => "discarded",
+        CallError::InDoubt { .. } => "ended",
+        CallError::Request(_) | CallError::NoEntity => "other",
         _ => "other",
     }
 }

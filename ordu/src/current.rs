@@ -10,9 +10,12 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use ordu_core::messages::TraceContext;
-use ordu_core::{CallError, MemberKey, ProcessId, Time};
+use ordu_core::{CallError, MemberKey, Name, ProcessId, Time, hash64};
+
+use crate::gate::Gate;
 
 thread_local! {
     /// The process that runs the method that this thread polls at the moment. A call does not
@@ -29,10 +32,12 @@ pub(crate) struct Caller {
     process: PathEntry,
     /// What waits for the result of the method; `None` if the method handles no call.
     waiting: Option<Waiting>,
+    /// Set in a turn of an entity.
+    gate: Option<Arc<Gate>>,
 }
 
 /// What waits for the reply to a call.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Waiting {
     /// The processes that wait for the reply, from the first to the last.
     path: Box<[PathEntry]>,
@@ -48,6 +53,11 @@ impl Waiting {
         Self { path: path.into(), until, trace: trace.map(Box::new) }
     }
 
+    /// Returns whether the caller is a process.
+    pub(crate) fn is_nested(&self) -> bool {
+        !self.path.is_empty()
+    }
+
     pub(crate) fn trace(&self) -> Option<TraceContext> {
         self.trace.as_deref().copied()
     }
@@ -56,7 +66,16 @@ impl Waiting {
 impl Caller {
     /// Returns the caller for a method that runs while `waiting` waits for its result.
     pub(crate) fn new(process: &ProcessId, waiting: Option<Waiting>) -> Self {
-        Self { process: entry(process), waiting }
+        Self { process: entry(process), waiting, gate: None }
+    }
+
+    pub(crate) fn of_entity(
+        kind: &str,
+        key: &Name,
+        waiting: Option<Waiting>,
+        gate: Arc<Gate>,
+    ) -> Self {
+        Self { process: entity_entry(kind, key), waiting, gate: Some(gate) }
     }
 
     /// Returns the processes that wait for a call of this process at `now`.
@@ -107,6 +126,22 @@ pub(crate) fn path_to(process: &ProcessId, now: Time) -> Result<Vec<PathEntry>, 
         return Err(CallError::WouldDeadlock { process: process.clone() });
     }
     Ok(path)
+}
+
+/// Returns the gate of the turn that the current task runs, if it runs an entity.
+#[inline]
+pub(crate) fn current_gate() -> Option<Arc<Gate>> {
+    CURRENT.with_borrow(|caller| caller.as_ref()?.gate.clone())
+}
+
+/// Returns whether the entity waits for the current task, so that it cannot answer a call.
+pub(crate) fn is_entity_waiting(kind: &str, key: &Name, now: Time) -> bool {
+    let waits = |caller: &Caller| caller.path(now).contains(&entity_entry(kind, key));
+    CURRENT.with_borrow(|caller| caller.as_ref().is_some_and(waits))
+}
+
+fn entity_entry(kind: &str, key: &Name) -> PathEntry {
+    (MemberKey(hash64(kind.as_bytes())), hash64(key.as_bytes()))
 }
 
 fn entry(process: &ProcessId) -> PathEntry {

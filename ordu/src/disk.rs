@@ -28,13 +28,13 @@ type Change = (Blob, Option<StoredValue>);
 type Commit = dyn Fn(&[Change]) -> io::Result<()> + Send + Sync;
 
 /// Opens the store at a path, for a node with this cluster name and node name.
-pub(crate) type OpenStore = fn(&Path, &str, &str) -> Result<Store, StoreError>;
+pub(crate) type OpenStore = fn(&Path, &str, &str) -> Result<CopiesFile, CopiesFileError>;
 
 #[cfg(feature = "store")]
 pub(crate) const OPEN: OpenStore = file::open;
 
 /// An open store.
-pub(crate) struct Store {
+pub(crate) struct CopiesFile {
     /// The records that the store had when it was opened.
     pub(crate) records: Vec<(Blob, StoredValue)>,
     commit: Arc<Commit>,
@@ -43,7 +43,7 @@ pub(crate) struct Store {
 /// Why the store of a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum StoreError {
+pub enum CopiesFileError {
     /// Another running node has opened the file.
     #[error("{path:?} is in use; give each node its own file")]
     InUse {
@@ -101,7 +101,7 @@ pub(crate) struct StoreWriter {
 
 impl StoreWriter {
     /// Starts the background task. All changes that arrive during one transaction share the next.
-    pub(crate) fn new(Store { commit, .. }: Store, node: Node) -> Self {
+    pub(crate) fn new(CopiesFile { commit, .. }: CopiesFile, node: Node) -> Self {
         let (changes, mut queue) = mpsc::unbounded_channel::<(u64, Change)>();
         let (closes, closed) = oneshot::channel();
         Arc::clone(&node.shared.runtime).spawn(Box::pin(async move {

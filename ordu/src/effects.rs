@@ -26,7 +26,7 @@ use crate::node::instance::luggage::Luggage;
 use crate::node::mail::ProcessFnOnce;
 use crate::process::runner::Kinds;
 use crate::spans;
-use crate::store::RecordSaver;
+use crate::voter_store::RecordSaver;
 use crate::watchdog::Watchdog;
 
 /// Carries out the outputs of the state machine. Starts and stops the node's processes, and owns

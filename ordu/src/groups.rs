@@ -15,7 +15,7 @@ use ordu_core::{
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use crate::current::current_process;
+use crate::current::{current_gate, current_process};
 use crate::encoding::{Data, encode_onto};
 use crate::groups::subscription::{GroupReader, Subscription};
 use crate::kind::Kind;
@@ -199,6 +199,8 @@ impl Groups {
     /// of members. Values from one node to the same member arrive in order, also relative to
     /// [sent](crate::Call::send) messages. The result counts the members that the value was sent
     /// to, not those that have received it.
+    ///
+    /// In a turn of an entity, the value leaves after the commit, and the result counts nothing.
     pub fn publish(
         &self,
         group: impl TryInto<Name, Error: Into<NameError>>,
@@ -215,7 +217,14 @@ impl Groups {
             let publish = async move {
                 let (group, deadline) = (key?, this.node.shared.runtime.now() + timeout);
                 this.node.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
-                Ok(this.send_to_members(&group, author, message))
+                let Some(gate) = current_gate() else {
+                    return Ok(this.send_to_members(&group, author, message));
+                };
+                let author = gate.author();
+                gate.hold(async move {
+                    this.send_to_members(&group, author, message);
+                });
+                Ok(Published::default())
             };
             node.on_machine(publish).await
         })

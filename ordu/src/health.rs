@@ -60,6 +60,7 @@ impl Node {
         let wall = self.shared.runtime.wall();
         problems.extend(self.shared.symptoms.problems(now, wall, &self.connected_members()));
         problems.extend(found);
+        problems.extend(self.shared.entities.problems(now));
         let (count, workers) = self.lacking_copies(&self.shared.processes.all());
         problems.extend((0 < count).then_some(Problem::CopiesMissing { count, workers }));
         let down = self.members().into_iter().filter(|member| member.status == MemberStatus::Down);

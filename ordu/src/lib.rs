@@ -3,6 +3,8 @@
 //! * A [`Node`] is one member of a cluster. [`Node::builder`] configures and starts a node.
 //! * A [`Supervisor`] keeps children running somewhere in the cluster. Each child runs a
 //!   [`macro@process`]: a struct with methods, which any node calls through a [`Handle`].
+//! * An [entity](Node::entity) is a process that always exists, and never loses what it has
+//!   answered. Its state is in a [`store`].
 //! * A [`Registry`] holds further names that processes register.
 //! * [`Groups`] publish values to subscribers on all nodes.
 //! * [`Node::health`] shows how a node is doing, and [`Node::admin`] operates the cluster.
@@ -67,6 +69,7 @@ pub mod admin;
 mod blocking;
 mod builder;
 mod call;
+mod call_ids;
 mod copies;
 mod counters;
 mod credentials;
@@ -76,12 +79,15 @@ mod disk;
 mod effects;
 mod encoding;
 mod engine;
+mod entity;
+mod entity_gauges;
 mod events;
 #[cfg(feature = "flight")]
 mod flight;
 #[cfg(not(feature = "flight"))]
 #[path = "no_flight.rs"]
 mod flight;
+mod gate;
 mod groups;
 mod health;
 mod kind;
@@ -107,7 +113,7 @@ mod scopes;
 mod spans;
 mod spawn;
 mod stats;
-mod store;
+pub mod store;
 mod striped;
 mod supervisor;
 mod symptoms;
@@ -117,6 +123,7 @@ mod testing;
 mod timeouts;
 mod transport_events;
 mod view;
+mod voter_store;
 mod waits;
 mod watchdog;
 
@@ -149,10 +156,10 @@ pub mod config {
     #[cfg(feature = "dns")]
     pub use crate::discovery::DnsSeeds;
     pub use crate::discovery::{DiscoverError, Discovery, SeedFile};
-    pub use crate::disk::StoreError;
+    pub use crate::disk::CopiesFileError;
     #[cfg(feature = "flight")]
     pub use crate::flight::FlightRecorder;
-    pub use crate::store::{FileStore, RecordStore};
+    pub use crate::voter_store::{FileStore, RecordStore};
     pub use crate::watchdog::OnLeaseExpiry;
 }
 
@@ -167,6 +174,8 @@ pub mod inspect {
 
     pub use crate::admin::tools::Inspection;
     pub use crate::counters::{Histogram, MachineStats, Totals, Traffic};
+    pub use crate::entity::EntityView;
+    pub use crate::entity_gauges::EntityStats;
     pub use crate::events::{Events, Missed};
     pub use crate::groups::GroupMember;
     pub use crate::health::Health;

@@ -9,7 +9,7 @@ mod receive;
 use std::collections::VecDeque;
 use std::fmt;
 use std::hint::spin_loop;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -26,8 +26,10 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tracing::Instrument as _;
 
+use crate::call_ids::CallIds;
 use crate::counters::Counters;
 use crate::engine::Engine;
+use crate::entity_gauges::EntityGauges;
 use crate::events::{Broadcast, Events};
 use crate::lifecycle::{Lifecycle, Phase};
 use crate::links::{Link, Links, Sent};
@@ -87,6 +89,10 @@ pub(crate) struct Shared {
     pub(crate) domains: Domains,
     pub(crate) counters: Counters,
     pub(crate) symptoms: Symptoms,
+    pub(crate) call_ids: CallIds,
+    /// The number of shards of each kind. A node without a store learns it from the first shard.
+    pub(crate) shards: AtomicU32,
+    pub(crate) entities: EntityGauges,
 }
 
 /// How often a caller looks for an answer that another thread is about to give. This takes a few

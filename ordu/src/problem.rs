@@ -241,6 +241,20 @@ pub enum Problem {
         /// The kind, the child and the field of the last change, and what became of the field.
         reason: String,
     },
+    /// An operation of the store fails or hangs. The node repeats it until it succeeds.
+    #[error("entities wait for their store: {reason}; they continue when the store does")]
+    StoreUnavailable {
+        /// The last error.
+        reason: String,
+    },
+    /// Timers of entities on this node keep failing, or are more than 10 s late.
+    #[error("the timers of {count} entities are overdue: {reason}; remove the cause")]
+    TimersOverdue {
+        /// The number of these entities.
+        count: usize,
+        /// Why one of them is overdue.
+        reason: String,
+    },
     /// The wall clock of a peer differs by more than
     /// [`Config::clock_tolerance`](crate::Config::clock_tolerance).
     #[error(
@@ -308,6 +322,8 @@ impl Problem {
             Self::StateTooLarge { .. } => "state-too-large",
             Self::Undecodable { .. } => "undecodable",
             Self::UnknownFields { .. } => "unknown-fields",
+            Self::StoreUnavailable { .. } => "store-unavailable",
+            Self::TimersOverdue { .. } => "timers-overdue",
             Self::ClocksApart { .. } => "clocks-apart",
             Self::CopiesMissing { .. } => "copies-missing",
             Self::JournalFull { .. } => "journal-full",

@@ -1,6 +1,7 @@
 //! The trait [`Process`], which the attribute `#[ordu::process]` implements.
 
 pub(crate) mod context;
+pub(crate) mod durable;
 pub(crate) mod handle;
 pub(crate) mod method;
 pub(crate) mod runner;

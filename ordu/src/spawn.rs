@@ -1,7 +1,8 @@
-//! Unsupervised processes, which are never restarted.
+//! Processes without a supervisor: those that are never restarted, and entities.
 
-use ordu_core::{Blob, Command, ProcessId, RequestError};
+use ordu_core::{Blob, CallError, Command, Name, NameError, ProcessId, RequestError};
 
+use crate::call::entity::{self, Action};
 use crate::encoding::encode;
 use crate::kind::Kind;
 use crate::node::Node;
@@ -12,7 +13,7 @@ use crate::process::context::Context;
 use crate::process::handle::Handle;
 use crate::process::runner::{run_function, run_process};
 use crate::process::{Process, Termination, kind_of};
-use crate::recipient::Recipient;
+use crate::recipient::{Recipient, To};
 use crate::request::RequestResult;
 use crate::supervisor::checked_precedence;
 
@@ -46,6 +47,44 @@ impl Node {
     /// kind refuses its calls.
     pub fn handle<P: Process>(&self, address: impl Into<Recipient>) -> P::Handle {
         Handle::to(self, address.into().0).into()
+    }
+
+    /// Returns a handle to the entity `key`, which has up to 512 bytes. Any node can call it, also
+    /// one without a store. [`NodeBuilder::entity`](crate::NodeBuilder::entity) lets a node run it.
+    ///
+    /// An entity always exists: a message wakes it, and it sleeps when it is idle. Its calls are
+    /// linearizable, and nothing that it has answered is lost while the store keeps its data.
+    ///
+    /// ```
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Cart(u64);
+    /// # #[ordu::process(kind = "cart")]
+    /// # impl Cart { fn add(&mut self, more: u64) -> u64 { self.0 += more; self.0 } }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let store = ordu::store::MemoryStore::new();
+    /// let node = ordu::test::node().store(store).entity::<Cart>(()).start().await?;
+    /// assert_eq!(node.entity::<Cart>("7").add(2).await?, 2);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn entity<P: Process>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> P::Handle {
+        Handle::to(self, To::entity(P::KIND, Name::new(key))).into()
+    }
+
+    /// Returns keys of the entities that have a stored state, in a fixed but arbitrary order. Pass
+    /// the last key of a page as `after` until a page is empty. A page has at most `limit` keys, and
+    /// at most 1,000. Default timeout: 5 s.
+    pub fn entity_keys<P: Process>(
+        &self,
+        after: Option<Name>,
+        limit: usize,
+    ) -> Operation<Result<Vec<Name>, CallError>> {
+        entity::operation(
+            self,
+            To::entity(P::KIND, Name::new(P::KIND)),
+            Action::List { after, limit },
+        )
     }
 
     pub(crate) fn spawn_code<H: 'static>(

@@ -13,6 +13,7 @@ use ordu_core::{MemberStatus, MemberView, NodeId, Scope};
 use tokio::select;
 
 use crate::counters::{Histogram, MachineStats, Totals, Traffic};
+use crate::entity_gauges::EntityStats;
 use crate::lifecycle::Phase;
 use crate::locks::lock;
 use crate::node::Node;
@@ -63,6 +64,8 @@ pub struct Stats {
     /// Stranded children, leases, copies and journals, from the last reading of the state machine.
     /// All are zero before the first reading, and after the node has stopped.
     pub machine: MachineStats,
+    /// The shards and entities on this node.
+    pub entities: EntityStats,
 }
 
 /// The children of one kind.
@@ -127,6 +130,7 @@ impl Node {
             children: BTreeMap::new(),
             processes: self.process_stats(&instances),
             names: 0,
+            entities: self.shared.entities.stats(),
             machine: self.machine_stats(),
             peers: self.shared.links.traffic(),
             children_lacking_copies: self.lacking_copies(&instances).0,

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 use crate::builder::NodeBuilder;
 use crate::node::Node;
 use crate::process::Process;
+use crate::store::MemoryStore;
 
 const WALL_ORIGIN_MS: u64 = 1_893_456_000_000;
 
@@ -38,6 +39,12 @@ pub async fn start<P: Process>(env: P::Env, args: P::Args) -> P::Handle {
     let node = node().kind::<P>(env).start().await.expect("the node of the test starts");
     let child = node.supervisor("default").ensure::<P>("test", args);
     child.await.expect("the process of the test starts")
+}
+
+/// Returns the entity `test`, on a node with a [`MemoryStore`]. Panics like [`start`].
+pub async fn entity<P: Process<Args = ()> + Default>(env: P::Env) -> P::Handle {
+    let node = node().store(MemoryStore::new()).shards(1).entity::<P>(env).start().await;
+    node.expect("the node of the test starts").entity::<P>("test")
 }
 
 /// Returns the builder of a node without a network, for tests with several kinds.

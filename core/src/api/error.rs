@@ -227,6 +227,36 @@ pub enum CallError {
     /// The child does not run, and its handle could not start it again. Nothing was delivered.
     #[error(transparent)]
     NotStarted(Box<StartChildError>),
+    /// No node has run the shard of the entity before the deadline. Nothing was delivered.
+    #[error("no node runs this entity of kind {kind:?}; check `NodeBuilder::entity`, and health")]
+    NoShard {
+        /// The kind of the entity.
+        kind: String,
+    },
+    /// The operation needs an entity, but the handle is of another process. Nothing was delivered.
+    #[error("only an entity supports this; get the handle from `Node::entity`")]
+    NoEntity,
+    /// The entity has refused the call or discarded its turn, for example after a panic. The call
+    /// has not changed the entity.
+    #[error("the call has no effect: {reason}")]
+    Discarded {
+        /// The entity, and what has failed.
+        reason: String,
+    },
+    /// The deadline has passed while the entity waited for its store. The call may still take
+    /// effect.
+    #[error("the store is unavailable: {reason}")]
+    StoreUnavailable {
+        /// The last error of the store.
+        reason: String,
+    },
+    /// The reply of an entity was lost, and the node could not get it again. The call may have
+    /// taken effect.
+    #[error("the call may have taken effect: {reason}")]
+    InDoubt {
+        /// Why the last attempt has failed.
+        reason: String,
+    },
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -242,9 +272,15 @@ impl CallError {
         match self {
             Self::NotFound
             | Self::NotStarted(_)
+            | Self::NoShard { .. }
+            | Self::NoEntity
+            | Self::Discarded { .. }
             | Self::Unreachable { .. }
             | Self::WouldDeadlock { .. } => true,
-            Self::TimedOut { .. } | Self::MalformedReply { .. } => false,
+            Self::TimedOut { .. }
+            | Self::MalformedReply { .. }
+            | Self::StoreUnavailable { .. }
+            | Self::InDoubt { .. } => false,
             Self::Request(error) => *error != RequestError::Interrupted,
             Self::Failed { failure, .. } => match failure {
                 CallFailure::NoProcess

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::{Blob, CallError, Conflict, Mode, ProcessId};
+use ordu_core::{Blob, CallError, Conflict, Mode, Name, NameError, ProcessId};
 use serde::Serialize;
 
 use crate::admin::Admin;
+use crate::call::entity::{self, Action};
 use crate::call::route::Route;
 use crate::call::terms::Terms;
 use crate::encoding::Data;
+use crate::entity::EntityView;
 #[cfg(feature = "flight")]
 use crate::flight::{DumpFlightError, DumpSender};
 use crate::locks::lock;
@@ -61,6 +63,16 @@ impl Admin {
             let no_state = state.as_ref().err().cloned();
             Ok(Inspection { mailbox_len, mailbox_age, state: state.ok(), no_state })
         })
+    }
+
+    /// Shows the entity `key` of `kind`, after its earlier messages. Returns `None` if it has no
+    /// stored state. Runs no hook but [`inspect`](crate::Process::inspect). Default timeout: 5 s.
+    pub fn inspect_entity(
+        &self,
+        kind: &str,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+    ) -> Operation<Result<Option<EntityView>, CallError>> {
+        entity::operation(&self.node, To::entity(kind, Name::new(key)), Action::Inspect)
     }
 
     /// Returns the last 256 conflicts that processes of this node won or lost, oldest first. Each

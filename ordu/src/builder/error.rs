@@ -4,7 +4,8 @@ use std::error::Error;
 
 use ordu_core::ConfigError;
 
-use crate::disk::StoreError;
+use crate::disk::CopiesFileError;
+use crate::store::StoreError;
 
 /// The error of [`NodeBuilder::start`](crate::NodeBuilder::start). After this error, no part of the
 /// node is left running.
@@ -38,11 +39,17 @@ pub enum StartNodeError {
         /// Why the store cannot be read.
         source: std::io::Error,
     },
-    /// The store of the node cannot be opened.
-    #[error("cannot open the store")]
+    /// The store of the entities is missing or out of reach, or does not fit this cluster.
+    #[error("cannot use the store: {source}")]
     Store {
-        /// Why the store cannot be opened.
+        /// What is wrong, and what to do.
         source: StoreError,
+    },
+    /// The file for copies cannot be opened.
+    #[error("cannot open the file for copies")]
+    CopiesFile {
+        /// Why the file cannot be opened.
+        source: CopiesFileError,
     },
     /// [`OnLeaseExpiry::Abort`](crate::config::OnLeaseExpiry::Abort) is set for a supervisor that
     /// is not exclusive, and therefore has no leases. Make the supervisor exclusive.

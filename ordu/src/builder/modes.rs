@@ -7,7 +7,7 @@ use ordu_core::{Mode, Name, Quorum, Scope, Voters, VotersError};
 
 use crate::builder::{NodeBuilder, StartNodeError};
 use crate::scopes::Domains;
-use crate::store::RecordStore;
+use crate::voter_store::RecordStore;
 use crate::watchdog::{OnLeaseExpiry, Watchdog};
 
 impl NodeBuilder {

@@ -116,7 +116,7 @@ impl NodeBuilder {
 }
 
 /// Returns the tokio runtime of the caller.
-fn runtime() -> Result<Arc<TokioNet>, StartNodeError> {
+pub(super) fn runtime() -> Result<Arc<TokioNet>, StartNodeError> {
     let handle = Handle::try_current()
         .map_err(|source| StartNodeError::NoRuntime { source: source.into() })?;
     Ok(Arc::new(TokioNet::new(handle)))

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 
 use ordu_core::messages::{AnswerWhen, Payload};
 use ordu_core::{
@@ -20,10 +19,6 @@ use crate::node::Node;
 use crate::node::instance::Instance;
 use crate::node::instance::delivery::{Delivery, LocalAnswer, ReplyCell};
 use crate::recipient::To;
-
-/// The pause between two attempts is an eighth of the time waited so far, within these limits.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// What a handle shares with its calls.
 pub(crate) struct Route {
@@ -158,7 +153,8 @@ impl Route {
         // A leave waits for the open calls. It then admits only those between the node's own
         // processes, which can still call each other while they stop.
         let open = node.shared.open_calls.open();
-        let is_admitted = open.is_some() || matches!(self.find(), Ok(Place::Here(_)));
+        let is_admitted =
+            open.is_some() || terms.is_admitted || matches!(self.find(), Ok(Place::Here(_)));
         if !is_admitted || !node.is_ready() && node.ready_by(terms.deadline).await.is_none() {
             return Err(Box::new(RequestError::NotReady.into()));
         }
@@ -235,7 +231,7 @@ impl Route {
     async fn pause_before_retry(&self, error: CallError, terms: &Terms) -> Result<(), CallError> {
         let (runtime, deadline) = (&self.node.shared.runtime, terms.deadline);
         let now = runtime.now();
-        let next = now + (now.since(terms.began) / 8).clamp(PAUSE_MIN, PAUSE_MAX);
+        let next = terms.next_attempt(now);
         if let CallError::Failed { process, failure: CallFailure::Overloaded } = &error
             && terms.until != Some(AnswerWhen::Handled)
             && !terms.fails_fast

@@ -5,6 +5,13 @@ use std::time::Duration;
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::{CallError, RequestError, Time};
 
+use crate::current::current_gate;
+use crate::node::Node;
+
+/// The pause between two attempts is an eighth of the time waited so far, within these limits.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
 pub(crate) struct Terms {
     /// `None` if the sender waits for no answer.
     pub(super) until: Option<AnswerWhen>,
@@ -13,6 +20,8 @@ pub(crate) struct Terms {
     pub(super) deadline: Time,
     pub(super) trace: Option<TraceContext>,
     pub(super) fails_fast: bool,
+    /// Whether a leave already waits for this message, so that it must not refuse it.
+    pub(super) is_admitted: bool,
 }
 
 impl Terms {
@@ -20,7 +29,18 @@ impl Terms {
     #[inline]
     pub(crate) fn new(began: Time, timeout: Duration) -> Self {
         let (until, deadline) = (Some(AnswerWhen::Handled), began + timeout);
-        Self { until, began, timeout, deadline, trace: None, fails_fast: true }
+        Self { until, began, timeout, deadline, trace: None, fails_fast: true, is_admitted: false }
+    }
+
+    pub(super) fn next_attempt(&self, now: Time) -> Time {
+        now + (now.since(self.began) / 8).clamp(PAUSE_MIN, PAUSE_MAX)
+    }
+
+    /// A call of an entity must not reveal an earlier turn that can still be lost.
+    pub(super) async fn wait_for_earlier_turns(&self, node: &Node) -> Result<(), CallError> {
+        let Some(gate) = current_gate() else { return Ok(()) };
+        let durable = node.shared.timeouts.limit(self.deadline, gate.earlier_turns()).await;
+        durable.ok_or(CallError::TimedOut { timeout: self.timeout })
     }
 
     /// `answer` is `None` if the timeout has passed, and an error if this node has stopped.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use ordu_core::{Blob, StoredValue, hash64_seeded};
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
-use crate::disk::{Change, Store, StoreError};
+use crate::disk::{Change, CopiesFile, CopiesFileError};
 
 /// The format of the records that this version writes.
 const FORMAT: u32 = 1;
@@ -27,7 +27,7 @@ type Row = (u64, &'static [u8], &'static [u8]);
 
 const RECORDS: TableDefinition<&[u8], Row> = TableDefinition::new("ordu records");
 
-pub(super) fn open(path: &Path, cluster: &str, node: &str) -> Result<Store, StoreError> {
+pub(super) fn open(path: &Path, cluster: &str, node: &str) -> Result<CopiesFile, CopiesFileError> {
     let open = || {
         let database = Database::builder().set_cache_size(CACHE_BYTES).create(path);
         load(database.map_err(|error| store_error(path, error.into()))?, path, cluster, node)
@@ -37,22 +37,27 @@ pub(super) fn open(path: &Path, cluster: &str, node: &str) -> Result<Store, Stor
     opened.unwrap_or_else(|_| Err(damaged(path, "its pages are invalid")))
 }
 
-fn load(database: Database, path: &Path, cluster: &str, node: &str) -> Result<Store, StoreError> {
+fn load(
+    database: Database,
+    path: &Path,
+    cluster: &str,
+    node: &str,
+) -> Result<CopiesFile, CopiesFileError> {
     let owner = owner(&database, (FORMAT, cluster, node));
     match owner.map_err(|error| store_error(path, error))? {
         None => return Err(damaged(path, "it contains the tables of another program")),
         Some((format, ..)) if format != FORMAT => {
-            return Err(StoreError::OtherFormat { path: path.into(), format, ours: FORMAT });
+            return Err(CopiesFileError::OtherFormat { path: path.into(), format, ours: FORMAT });
         }
         Some((_, their_cluster, their_node)) if their_cluster != cluster || their_node != node => {
             let (path, cluster, node) = (path.into(), their_cluster, their_node);
-            return Err(StoreError::OtherNode { path, cluster, node });
+            return Err(CopiesFileError::OtherNode { path, cluster, node });
         }
         Some(_) => (),
     }
     let records = read(&database).map_err(|error| store_error(path, error))?;
     let commit = move |changes: &[Change]| write(&database, changes).map_err(io::Error::other);
-    Ok(Store { records, commit: Arc::new(commit) })
+    Ok(CopiesFile { records, commit: Arc::new(commit) })
 }
 
 /// Returns the row of [`OWNER`], or `None` if the database has none. Writes `ours` first if the
@@ -110,22 +115,22 @@ fn write(database: &Database, changes: &[Change]) -> Result<(), redb::Error> {
     Ok(transaction.commit()?)
 }
 
-fn damaged(path: &Path, reason: impl ToString) -> StoreError {
-    StoreError::Damaged { path: path.into(), reason: reason.to_string() }
+fn damaged(path: &Path, reason: impl ToString) -> CopiesFileError {
+    CopiesFileError::Damaged { path: path.into(), reason: reason.to_string() }
 }
 
-fn store_error(path: &Path, error: redb::Error) -> StoreError {
+fn store_error(path: &Path, error: redb::Error) -> CopiesFileError {
     let is_content = |error: &io::Error| {
         matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
     };
     if matches!(error, redb::Error::DatabaseAlreadyOpen) {
-        return StoreError::InUse { path: path.into() };
+        return CopiesFileError::InUse { path: path.into() };
     }
     let redb::Error::Io(source) = error else { return damaged(path, error) };
     if is_content(&source) {
         damaged(path, source)
     } else {
-        StoreError::Io { path: path.into(), source }
+        CopiesFileError::Io { path: path.into(), source }
     }
 }
 

@@ -21,7 +21,6 @@ use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Blob, ChildId, Input, ProcessEvent, ProcessId, Scope, Start, StopReason, Time};
 use tokio::sync::Notify;
 
-use crate::encoding::EncodingError;
 use crate::kind::Kind;
 use crate::links::credit::CREDITS;
 use crate::locks::{lock, wait_for};
@@ -197,11 +196,6 @@ impl Instance {
 
     pub(crate) fn describe_child(kind: &str, id: ChildId, name: Option<&Name>) -> String {
         format!("child {} of kind {kind:?}", name.map_or_else(|| id.to_string(), Name::to_string))
-    }
-
-    /// Shows in the node's health that the process cannot decode `what`. Returns that text.
-    pub(crate) fn report_undecodable(&self, what: &str, error: &EncodingError) -> String {
-        self.node.record_undecodable(format!("{what} of {}: {error}", self.describe()))
     }
 
     pub(crate) fn describe(&self) -> String {

@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, abortable};
+use futures_util::future::{AbortHandle, abortable, select};
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{
@@ -16,15 +17,18 @@ use ordu_core::{
 use crate::call::Call;
 use crate::call::route::Route;
 use crate::copies::SAVE_TIMEOUT;
-use crate::current::current_call;
+use crate::current::{current_call, current_gate};
 use crate::encoding::unknown::Unknown;
 use crate::encoding::{Data, EncodingError};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::instance::Instance;
 use crate::operation::Operation;
+use crate::panics::catch_future;
 use crate::process::Process;
+use crate::process::durable::{Durable, DurableTimer, TurnEnd};
 use crate::process::handle::Handle;
+use crate::recipient::To;
 
 /// The minimum period of a timer, so that a timer cannot keep a thread busy.
 const PERIOD_MIN: Duration = Duration::from_millis(1);
@@ -39,6 +43,7 @@ pub struct Context<P = ()> {
     instance: Arc<Instance>,
     /// The fields of the received state that `P` lacks.
     unknown: Unknown,
+    durable: Option<Box<Durable>>,
     kind: PhantomData<fn() -> P>,
 }
 
@@ -49,10 +54,83 @@ impl<P: Process> Context<P> {
         self.instance.kind.env()
     }
 
-    /// Returns a handle to this child, or to this process if it is unsupervised. A method cannot
+    /// Returns a handle to this child or entity, or to this process if it is unsupervised. A method cannot
     /// await a call to its own process, but it can [send](Call::send) one.
     pub fn handle(&self) -> P::Handle {
-        Handle::new(Route::of_instance(&self.instance), None).into()
+        match self.entity() {
+            Some(entity) => Handle::to(self.node(), entity).into(),
+            None => Handle::new(Route::of_instance(&self.instance), None).into(),
+        }
+    }
+
+    /// Makes `call` to this entity after `delay` by the wall clock, and replaces an earlier timer
+    /// called `name`. The timer commits with the turn, and wakes the entity. It fires late after an
+    /// outage. If its turn fails, it fires again after 1 s, 2 s, and so on up to 5 minutes.
+    ///
+    /// Any process but an entity [fails](Context::fail); it has [`send_after`](Context::send_after).
+    pub fn set_timer<R: Data>(&mut self, name: &str, delay: Duration, call: Call<R>) {
+        self.add_timer(name, delay, false, call);
+    }
+
+    /// Like [`set_timer`](Self::set_timer), once in every `period` of at least 1 ms. If the timer
+    /// exists with this period, it keeps its schedule. A late timer fires once, and reports the
+    /// [missed periods](Self::missed_periods).
+    pub fn set_periodic_timer<R: Data>(&mut self, name: &str, period: Duration, call: Call<R>) {
+        self.add_timer(name, period.max(PERIOD_MIN), true, call);
+    }
+
+    /// Removes the timer `name` of this entity, if it exists. It does not fire after this turn.
+    pub fn cancel_timer(&mut self, name: &str) {
+        self.durable.iter_mut().for_each(|durable| durable.cancel_timer(name));
+    }
+
+    /// Returns how many periods the timer of this turn has skipped; 0 in other turns.
+    pub fn missed_periods(&self) -> u64 {
+        self.durable.as_deref().map_or(0, Durable::missed)
+    }
+
+    /// Deletes the state and the timers of this entity with this turn. The next message finds a new
+    /// value. Any other process [fails](Context::fail).
+    pub fn delete(&mut self) {
+        match &self.durable {
+            Some(durable) => durable.request(TurnEnd::Delete),
+            None => self.fail("only an entity can delete itself; use `stop`"),
+        }
+    }
+
+    fn add_timer<R: Data>(&mut self, name: &str, delay: Duration, repeats: bool, call: Call<R>) {
+        let own = self.entity().ok_or_else(|| "only an entity has durable timers".to_owned());
+        let delay = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+        let due = WallTime::from_millis(self.wall_time().as_millis().saturating_add(delay));
+        let (name, period_ms) = (name.to_owned(), repeats.then_some(delay));
+        match own.and_then(|own| call.into_timer(&own)) {
+            Ok(message) => self.durable().set_timer(DurableTimer { name, due, period_ms, message }),
+            Err(reason) => self.fail(format!("cannot set the timer {name:?}: {reason}")),
+        }
+    }
+
+    pub(crate) fn of_entity(shard: Arc<Instance>, durable: Durable) -> Self {
+        Self { durable: Some(Box::new(durable)), ..Self::new(shard) }
+    }
+
+    pub(crate) fn durable(&mut self) -> &mut Durable {
+        self.durable.as_mut().expect("the process is an entity")
+    }
+
+    fn entity(&self) -> Option<To> {
+        Some(To::Entity(P::KIND.to_owned(), self.durable.as_ref()?.key().clone()))
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        match &self.durable {
+            Some(durable) => format!("entity {} of kind {:?}", durable.key(), P::KIND),
+            None => self.instance.describe(),
+        }
+    }
+
+    /// Shows in the node's health that the process cannot decode `what`. Returns that text.
+    pub(crate) fn report_undecodable(&self, what: &str, error: &EncodingError) -> String {
+        self.node().record_undecodable(format!("{what} of {}: {error}", self.describe()))
     }
 
     /// Saves `state`, which is `self` in a method, in the [copies](crate::Copies) of the child.
@@ -73,23 +151,23 @@ impl<P: Process> Context<P> {
     }
 
     /// Encodes `state` for other processes. With `must_decode`, an unreadable result is an error.
-    pub(super) fn pack(
+    pub(crate) fn pack(
         &mut self,
         state: &P,
         must_decode: bool,
     ) -> Result<Option<Blob>, EncodingError> {
-        let (Some(codec), node) = (P::STATE, &self.instance.node) else { return Ok(None) };
-        let report = |error: &_| drop(self.instance.report_undecodable("the state", error));
-        let known = codec.encode(state).inspect_err(report)?;
-        follow(&mut self.unknown, &known, &self.instance);
+        let Some(codec) = P::STATE else { return Ok(None) };
+        let report = |cx: &Self, error: &_| drop(cx.report_undecodable("the state", error));
+        let known = codec.encode(state).inspect_err(|error| report(self, error))?;
+        self.follow(&known);
         let encoded = self.unknown.restore().unwrap_or(known);
         if must_decode {
-            codec.check(node, &encoded).inspect_err(report)?;
+            codec.check(self.node(), &encoded).inspect_err(|error| report(self, error))?;
         }
-        Ok(Some(codec.pack(node, state, encoded)))
+        Ok(Some(codec.pack(self.node(), state, encoded)))
     }
 
-    pub(super) fn unpack(&mut self, packed: &[u8]) -> Result<P, EncodingError> {
+    pub(crate) fn unpack(&mut self, packed: &[u8]) -> Result<P, EncodingError> {
         let codec = P::STATE.ok_or_else(|| EncodingError::of::<P>("this code keeps no state"))?;
         let (state, unknown) = codec.unpack(self.node(), packed)?;
         self.unknown = unknown;
@@ -101,7 +179,7 @@ impl<P: Process> Context<P> {
         let Some((merge, codec)) = P::STATE.and_then(|of| Some((of.merge()?, of))) else {
             return false;
         };
-        let report = |error| self.instance.report_undecodable("a state to merge", &error);
+        let report = |error| self.report_undecodable("a state to merge", &error);
         let Ok((other, unknown)) = codec.unpack(self.node(), loser).map_err(report) else {
             return false;
         };
@@ -114,36 +192,36 @@ impl<P: Process> Context<P> {
         if let Some(codec) = P::STATE.filter(|_| self.unknown.is_nested())
             && let Ok(known) = codec.encode(state)
         {
-            follow(&mut self.unknown, &known, &self.instance);
+            self.follow(&known);
         }
     }
-}
 
-fn follow(unknown: &mut Unknown, known: &[u8], instance: &Instance) {
-    if let Some(what) = unknown.follow(known) {
-        let (shared, reason) = (&instance.node.shared, format!("{} {what}", instance.describe()));
-        shared.symptoms.add_unknown_field(shared.runtime.now(), &reason);
+    fn follow(&mut self, known: &[u8]) {
+        if let Some(what) = self.unknown.follow(known) {
+            let reason = format!("{} {what}", self.describe());
+            self.node().shared.symptoms.add_unknown_field(self.now(), &reason);
+        }
     }
 }
 
 impl<P> Context<P> {
     pub(crate) fn new(instance: Arc<Instance>) -> Self {
-        Self { instance, unknown: Unknown::default(), kind: PhantomData }
+        Self { instance, unknown: Unknown::default(), durable: None, kind: PhantomData }
     }
 
-    /// Returns the name of the child that the process runs, if it has one.
+    /// Returns the key of the entity, or the name of the child if it has one.
     pub fn name(&self) -> Option<&Name> {
-        self.instance.name()
+        self.durable.as_deref().map(Durable::key).or(self.instance.name())
     }
 
-    /// Returns the id of the process.
+    /// Returns the id of the process. An entity gets that of its shard.
     pub fn process_id(&self) -> &ProcessId {
         &self.instance.process
     }
 
-    /// Returns the id of the child that the process runs; `None` if the process is unsupervised.
+    /// Returns the id of the child that the process runs; `None` if it runs no child.
     pub fn child_id(&self) -> Option<ChildId> {
-        self.instance.start.as_ref().map(|start| start.child)
+        self.instance.start.as_ref().filter(|_| self.durable.is_none()).map(|start| start.child)
     }
 
     /// Returns why the process was started.
@@ -206,8 +284,24 @@ impl<P> Context<P> {
 
     /// Runs `task` concurrently with the process. The task is dropped when the process ends. If the
     /// task panics, the process fails.
+    ///
+    /// The task of an entity begins after the commit of the turn, and ends when the entity sleeps.
+    /// Its panic is only logged.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let (instance, task) = (Arc::clone(&self.instance), Box::pin(task));
+        if let (Some(durable), Some(gate)) = (&self.durable, current_gate()) {
+            let asleep = durable.asleep();
+            let task = Box::pin(async {
+                if let Err(text) = catch_future(async {
+                    select(pin!(asleep), task).await;
+                })
+                .await
+                {
+                    tracing::warn!(text, "a task of an entity panicked");
+                }
+            });
+            return gate.hold(async move { instance.node.shared.runtime.spawn(task) });
+        }
         self.instance.node.shared.runtime.spawn(Box::pin(async move {
             if let Some(Err(text)) = instance.guarded(task).await {
                 instance.end(Some(format!("a task of the process panicked: {text}")));
@@ -273,15 +367,21 @@ impl<P> Context<P> {
     /// that is an `async fn` is not polled again.
     ///
     /// A child starts again from its arguments, unless its [restart policy](crate::Restart) is
-    /// `Transient` or `Temporary`.
+    /// `Transient` or `Temporary`. An entity commits its turn, and goes to sleep.
     pub fn stop(&self) {
-        self.instance.end(None);
+        match &self.durable {
+            Some(durable) => durable.request(TurnEnd::Sleep),
+            None => self.instance.end(None),
+        }
     }
 
     /// Ends the process with a failure after the current message. A process that is an `async fn`
-    /// is not polled again.
+    /// is not polled again. An entity discards its turn.
     pub fn fail(&self, reason: impl Into<String>) {
-        self.instance.end(Some(reason.into()));
+        match &self.durable {
+            Some(durable) => durable.request(TurnEnd::Fail(reason.into())),
+            None => self.instance.end(Some(reason.into())),
+        }
     }
 }
 

@@ -17,6 +17,9 @@ pub trait Method<P>: Data {
     /// process.
     const NAME: &'static str;
 
+    /// Whether the method changes neither the process nor its timers. An entity then writes nothing.
+    const ONLY_READS: bool = false;
+
     /// What the caller receives.
     type Reply: Data;
 
@@ -37,6 +40,7 @@ type Begin<P> = for<'a> fn(Value, &'a mut P, &'a mut Context<P>) -> Result<Turn<
 #[derive(Debug)]
 pub struct Handler<P> {
     name: &'static str,
+    only_reads: bool,
     begin: Begin<P>,
 }
 
@@ -47,14 +51,18 @@ impl<P: Send> Handler<P> {
             let arguments: M = take_on(cx.node(), arguments)?;
             Ok(Box::pin(async move { arguments.run(process, cx).await.erase() }))
         };
-        Self { name: M::NAME, begin }
+        Self { name: M::NAME, only_reads: M::ONLY_READS, begin }
     }
 
-    pub(super) fn name(&self) -> &'static str {
+    pub(crate) fn only_reads(&self) -> bool {
+        self.only_reads
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
         self.name
     }
 
-    pub(super) fn begin(&self) -> Begin<P> {
+    pub(crate) fn begin(&self) -> Begin<P> {
         self.begin
     }
 }
@@ -91,7 +99,7 @@ impl<T> Later<T> {
         Self(Either::Left(reply))
     }
 
-    pub(super) fn into_inner(self) -> Either<T, BoxFuture<'static, T>> {
+    pub(crate) fn into_inner(self) -> Either<T, BoxFuture<'static, T>> {
         self.0
     }
 

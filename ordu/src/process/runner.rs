@@ -17,7 +17,7 @@ use crate::encoding::EncodingError;
 use crate::kind::Kind;
 use crate::node::decoder::decode_on;
 use crate::node::instance::delivery::{Delivery, ReplyCell};
-use crate::node::instance::inspection::show_state;
+use crate::node::instance::inspection::shown_state;
 use crate::node::instance::{Incoming, Instance};
 use crate::panics::Contained;
 use crate::process::context::Context;
@@ -82,15 +82,17 @@ struct Runner<'a, P> {
 
 impl<'a, P: Process> Runner<'a, P> {
     async fn start(instance: &'a Arc<Instance>, args: Blob) -> Result<Self, StartError> {
-        let undecodable = |what, error| {
-            StartError::new(format!("cannot decode {}", instance.report_undecodable(what, &error)))
+        let undecodable = |cx: &Context<P>, what, error| {
+            StartError::new(format!("cannot decode {}", cx.report_undecodable(what, &error)))
         };
         let mut cx = Context::new(Arc::clone(instance));
         let mut process = Contained::new(match instance.take_initial_state() {
-            Some(state) => cx.unpack(&state).map_err(|error| undecodable("the state", error))?,
+            Some(state) => {
+                cx.unpack(&state).map_err(|error| undecodable(&cx, "the state", error))?
+            }
             None => {
                 let args = decode_on(&instance.node, &args);
-                P::create(args.map_err(|error| undecodable("the arguments", error))?, &mut cx)
+                P::create(args.map_err(|error| undecodable(&cx, "the arguments", error))?, &mut cx)
                     .await?
             }
         });
@@ -121,7 +123,9 @@ impl<'a, P: Process> Runner<'a, P> {
                 save_at.or_else(|| save_delay(&next, self.trigger).map(|of| self.cx.now() + of));
             match next {
                 Ok(Incoming::Message(delivery)) => self.handle(delivery).await,
-                Ok(Incoming::Question(question)) => show_state(question, || self.process.inspect()),
+                Ok(Incoming::Question(question)) => {
+                    question.answer(shown_state(|| self.process.inspect()))
+                }
                 Ok(Incoming::Merge(loser)) => {
                     if !self.cx.merge(&mut self.process, &loser) {
                         instance.report_unmerged();
@@ -147,10 +151,14 @@ impl<'a, P: Process> Runner<'a, P> {
         // A panic of the decoder must not make the caller repeat the message.
         let caller = Caller::new(&instance.process, reply.as_mut().and_then(ReplyCell::begin));
         let result = match handler.begin()(arguments, &mut self.process, &mut self.cx) {
-            Ok(mut turn) => Contained::new(run_as(caller, turn.as_mut()).await),
+            Ok(mut turn) => Ok(Contained::new(run_as(caller, turn.as_mut()).await)),
+            Err(error) => Err(error),
+        };
+        let result = match result {
+            Ok(result) => result,
             Err(error) => {
                 let what = format!("the arguments for the method {:?}", handler.name());
-                let reason = instance.report_undecodable(&what, &error);
+                let reason = self.cx.report_undecodable(&what, &error);
                 let failure = CallFailure::Malformed { reason };
                 return match reply {
                     Some(cell) => cell.fail(failure),

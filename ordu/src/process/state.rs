@@ -107,7 +107,7 @@ impl<P: Process> State<P> {
         self.merge
     }
 
-    pub(super) fn encode(&self, state: &P) -> Result<Vec<u8>, EncodingError> {
+    pub(crate) fn encode(&self, state: &P) -> Result<Vec<u8>, EncodingError> {
         (self.encode)(state)
     }
 

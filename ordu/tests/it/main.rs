@@ -12,6 +12,7 @@ mod children;
 mod cluster;
 mod copies;
 mod credentials;
+mod entities;
 mod flight;
 mod groups;
 mod health;

@@ -38,6 +38,11 @@ impl Network {
         Node::builder(name).runtime(runtime).transport(Arc::new(transport))
     }
 
+    /// Returns the runtime of a machine without a node.
+    pub(crate) fn runtime(&self) -> Arc<dyn Runtime> {
+        Arc::new(Machine { origin: self.origin, random: 0, ahead_ms: Arc::default() })
+    }
+
     /// Starts the nodes `a` and `b`, which can run a [`Puppet`].
     pub(crate) async fn pair(&self, configure: fn(NodeBuilder) -> NodeBuilder) -> [Node; 2] {
         let a = started(configure(self.node("a").kind::<Puppet>(()))).await;

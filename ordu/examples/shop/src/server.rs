@@ -32,7 +32,7 @@ pub(crate) async fn serve<P: Process<Env = ()>>(
         .listen(address(number))
         .seeds(seeds.map(|(host, port)| format!("{host}:{port}")));
     if options.has_store {
-        builder = builder.store(options.directory.join(format!("n{number}.ordu")));
+        builder = builder.copies_file(options.directory.join(format!("n{number}.ordu")));
     }
     let node = builder.start().await?;
     let leave = node.leave_on_signal()?;

@@ -16,7 +16,7 @@ impl TemporaryFile {
         Self(std::env::temp_dir().join(format!("ordu-{test}-{}", std::process::id())))
     }
 
-    fn open(&self) -> Result<Store, StoreError> {
+    fn open(&self) -> Result<CopiesFile, CopiesFileError> {
         open(&self.0, "shop", "a")
     }
 }
@@ -42,31 +42,31 @@ fn store_returns_its_records_only_to_its_own_node() {
     let file = TemporaryFile::new("own-node");
     let store = file.open().unwrap();
     (store.commit)(&[put(1), put(2), (record(1).0, None)]).unwrap();
-    assert!(matches!(file.open(), Err(StoreError::InUse { .. })));
+    assert!(matches!(file.open(), Err(CopiesFileError::InUse { .. })));
     drop(store);
     for (cluster, node) in [("shop", "b"), ("game", "a")] {
-        assert!(matches!(open(&file.0, cluster, node), Err(StoreError::OtherNode { .. })));
+        assert!(matches!(open(&file.0, cluster, node), Err(CopiesFileError::OtherNode { .. })));
     }
     assert_eq!(file.open().unwrap().records, [record(2)]);
-    assert!(matches!(open(&file.0.join("below"), "shop", "a"), Err(StoreError::Io { .. })));
+    assert!(matches!(open(&file.0.join("below"), "shop", "a"), Err(CopiesFileError::Io { .. })));
 }
 
 #[test]
 fn foreign_file_is_refused_and_not_changed() {
     let file = TemporaryFile::new("foreign");
     fs::write(&file.0, "a letter").unwrap();
-    assert!(matches!(file.open(), Err(StoreError::Damaged { .. })));
+    assert!(matches!(file.open(), Err(CopiesFileError::Damaged { .. })));
     assert_eq!(fs::read_to_string(&file.0).unwrap(), "a letter");
 
     fs::remove_file(&file.0).unwrap();
     let transaction = Database::create(&file.0).unwrap().begin_write().unwrap();
     transaction.open_table(TableDefinition::<u8, u8>::new("other")).unwrap();
     transaction.commit().unwrap();
-    assert!(matches!(file.open(), Err(StoreError::Damaged { .. })));
+    assert!(matches!(file.open(), Err(CopiesFileError::Damaged { .. })));
 
     fs::remove_file(&file.0).unwrap();
     owner(&Database::create(&file.0).unwrap(), (0, "shop", "a")).unwrap();
-    assert!(matches!(file.open(), Err(StoreError::OtherFormat { format: 0, ours: 1, .. })));
+    assert!(matches!(file.open(), Err(CopiesFileError::OtherFormat { format: 0, ours: 1, .. })));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn damaged_file_is_refused() {
     bytes[state + 50] = 8;
     for length in [bytes.len(), bytes.len() / 2, 100] {
         fs::write(&file.0, &bytes[..length]).unwrap();
-        assert!(matches!(file.open(), Err(StoreError::Damaged { .. })), "{length} bytes");
+        assert!(matches!(file.open(), Err(CopiesFileError::Damaged { .. })), "{length} bytes");
     }
 }
 

@@ -88,6 +88,11 @@ impl ReplyCell {
         self.waiting.take()
     }
 
+    /// Returns `None` once the method has begun.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.waiting.as_ref().map(|waiting| waiting.until)
+    }
+
     pub(super) fn is_awaited(&self) -> bool {
         self.to.as_ref().is_some_and(|to| match to {
             ReplyTo::Local(caller) => !caller.is_closed(),

@@ -59,7 +59,7 @@ impl Delivery {
         self.message.bytes().first() == Some(&255)
     }
 
-    fn answer(self, answer: impl Data) {
+    pub(crate) fn answer(self, answer: impl Data) {
         if let Some(cell) = self.reply {
             cell.reply(Box::new(answer));
         }
@@ -127,9 +127,9 @@ impl Instance {
     }
 }
 
-/// Answers a question for the state with the result of `inspect`.
-pub(crate) fn show_state(question: Delivery, inspect: impl FnOnce() -> Option<String>) {
-    question.answer(match catch(inspect) {
+/// Checks the result of the hook `inspect`.
+pub(crate) fn shown_state(inspect: impl FnOnce() -> Option<String>) -> Result<String, NoState> {
+    match catch(inspect) {
         Ok(Some(text)) if text.len() <= SHOWN_BYTES_MAX => Ok(text),
         Ok(Some(text)) => Err(NoState::TooLarge { bytes: text.len() }),
         Ok(None) => Err(NoState::Hidden),
@@ -137,5 +137,5 @@ pub(crate) fn show_state(question: Delivery, inspect: impl FnOnce() -> Option<St
             tracing::warn!(text, "the inspection of a process panicked");
             Err(NoState::Panicked)
         }
-    });
+    }
 }

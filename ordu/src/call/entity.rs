@@ -1,0 +1,185 @@
+//! The way from a handle to an entity, through its shard.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use ordu_core::messages::AnswerWhen;
+use ordu_core::{Blob, CallError, CallFailure, Name, RequestError};
+use serde::{Deserialize, Serialize};
+
+use crate::call::route::Route;
+use crate::call::terms::Terms;
+use crate::call_ids::CallId;
+use crate::current::is_entity_waiting;
+use crate::encoding::{Data, EncodingError};
+use crate::message::Message;
+use crate::node::Node;
+use crate::node::decoder::{decode_on, take_on};
+use crate::operation::{Operation, TIMEOUT};
+use crate::recipient::To;
+use crate::store::{Key, Shard};
+
+/// The supervisor of all shards.
+pub(crate) const SHARDS: &str = "shards";
+
+/// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`Verdict`].
+pub(crate) const SHARD_METHOD: &str = "entity";
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShardRequest {
+    pub(crate) key: Name,
+    pub(crate) id: CallId,
+    pub(crate) action: Action,
+    /// Whether a committed turn of an entity sends the request.
+    pub(crate) is_output: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Action {
+    /// An encoded message, and the id that its caller has given it.
+    Call(Blob, Option<Name>),
+    Delete,
+    Inspect,
+    /// Lists keys of all shards. The key of the request only selects the node that does it.
+    List {
+        after: Option<Name>,
+        limit: usize,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    Reply(Blob),
+    Failed(Box<CallError>),
+    /// The store has this problem. The request may still take effect.
+    Stalled(String),
+    /// The entity may have forgotten each call below this number.
+    BelowFloor(u64),
+    /// The key belongs to another shard, because there are so many.
+    Shards(u32),
+}
+
+impl From<CallError> for Verdict {
+    fn from(error: CallError) -> Self {
+        Self::Failed(Box::new(error))
+    }
+}
+
+/// Returns the operation that brings `action` to the entity `to`, and decodes the reply.
+pub(crate) fn operation<T: Data>(
+    node: &Node,
+    to: To,
+    action: Action,
+) -> Operation<Result<T, CallError>> {
+    let node = node.clone();
+    Operation::new((), TIMEOUT, |(), timeout| async move {
+        node.clone()
+            .on_machine(async move {
+                let terms =
+                    Terms { fails_fast: false, ..Terms::new(node.shared.runtime.now(), timeout) };
+                terms.wait_for_earlier_turns(&node).await?;
+                decode_on(&node, &request(&node, &to, action, &terms).await?).map_err(malformed)
+            })
+            .await
+    })
+}
+
+/// Repeats `action` under one id until the entity has answered, or the deadline has passed.
+pub(super) async fn request(
+    node: &Node,
+    to: &To,
+    action: Action,
+    terms: &Terms,
+) -> Result<Blob, CallError> {
+    let To::Entity(kind, name) = to else {
+        to.process(node)?;
+        return Err(CallError::NoEntity);
+    };
+    let (shared, key) = (&node.shared, Key::of(name.as_bytes()));
+    if !matches!(action, Action::List { .. }) && is_entity_waiting(kind, name, terms.began) {
+        let reason = format!("entity {name} of kind {kind:?} waits for this call; use `send`");
+        return Err(CallError::Discarded { reason });
+    }
+    let open = shared.open_calls.open();
+    let is_admitted = open.is_some() || terms.is_admitted;
+    let attempt =
+        Terms { until: Some(AnswerWhen::Handled), fails_fast: true, is_admitted, ..*terms };
+    node.ready_by(terms.deadline).await.ok_or(RequestError::NotReady)?;
+    let origin = shared.me.load(Ordering::Acquire);
+    let number = |floor| shared.call_ids.open(origin, key.hash(), shared.runtime.wall(), floor);
+    let (mut numbered, mut is_in_doubt, mut cause) = (number(0), false, None);
+    let error = loop {
+        let request = ShardRequest {
+            key: name.clone(),
+            id: numbered.id(),
+            action: action.clone(),
+            is_output: terms.is_admitted,
+        };
+        let mut message = Some(Message::Moved(&("", SHARD_METHOD), Box::new(request)));
+        let verdict = match shard_route(node, kind, &key).transmit(&mut message, &attempt).await {
+            Ok(verdict) => take_on(node, verdict).map_err(malformed)?,
+            Err(error) => Verdict::Failed(error),
+        };
+        let error = match verdict {
+            Verdict::Reply(reply) => return Ok(reply),
+            Verdict::Failed(error) if terms.fails_fast || !is_transient(&error) => break *error,
+            Verdict::Failed(error) => *error,
+            Verdict::Stalled(reason) => {
+                cause.insert(CallError::StoreUnavailable { reason }).clone()
+            }
+            Verdict::BelowFloor(_) if is_in_doubt => {
+                return Err(CallError::InDoubt { reason: "the entity has forgotten it".into() });
+            }
+            Verdict::BelowFloor(floor) => {
+                numbered = number(floor);
+                CallError::NotFound
+            }
+            Verdict::Shards(count) => {
+                shared.shards.store(count.max(1), Ordering::Relaxed);
+                CallError::NotFound
+            }
+        };
+        is_in_doubt |= !error.is_safe_to_retry();
+        let next = terms.next_attempt(shared.runtime.now());
+        if terms.deadline <= next {
+            break error;
+        }
+        shared.runtime.sleep_until(next).await;
+    };
+    if matches!(error, CallError::TimedOut { .. }) {
+        let own = shared.entities.store_trouble(shared.runtime.now());
+        Err(cause.or(own.map(|reason| CallError::StoreUnavailable { reason })).unwrap_or(error))
+    } else if is_in_doubt && error.is_safe_to_retry() {
+        Err(CallError::InDoubt { reason: error.to_string() })
+    } else if error == CallError::NotFound {
+        Err(CallError::NoShard { kind: kind.clone() })
+    } else {
+        Err(error)
+    }
+}
+
+fn shard_route(node: &Node, kind: &str, key: &Key) -> Arc<Route> {
+    let count = node.shared.shards.load(Ordering::Relaxed);
+    let name = Name::new(Shard::new(kind, key.shard(count), count).to_string());
+    let scope = node.shared.domains.supervisor(SHARDS);
+    Route::new(
+        node.clone(),
+        name.map_or_else(To::invalid, |name| To::NamedChild(scope, name)),
+        None,
+    )
+}
+
+/// Returns whether the next owner of the shard, or a less busy one, can answer.
+fn is_transient(error: &CallError) -> bool {
+    use CallFailure::{Ended, NoProcess, Overloaded};
+    matches!(
+        error,
+        CallError::NotFound
+            | CallError::Unreachable { .. }
+            | CallError::Failed { failure: Ended | NoProcess | Overloaded, .. }
+    )
+}
+
+fn malformed(error: EncodingError) -> CallError {
+    CallError::MalformedReply { reason: format!("a reply of a shard: {error}") }
+}

@@ -1,0 +1,182 @@
+//! Entities: processes that always exist, and keep their state in a [`Store`].
+//!
+//! Each kind has its shards, which are children. No journal mentions an entity.
+
+mod agenda;
+mod lanes;
+mod ledger;
+mod record;
+mod roster;
+mod shard;
+mod tenure;
+mod turn;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select};
+use ordu_core::placement::Placement;
+use ordu_core::transport::Runtime;
+use ordu_core::{NodeId, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::call::entity::{SHARD_METHOD, SHARDS};
+use crate::encoding::EncodingError;
+use crate::entity::lanes::Lanes;
+use crate::entity::shard::Site;
+use crate::kind::Kind;
+use crate::node::Node;
+use crate::node::instance::inspection::NoState;
+use crate::process::Process;
+use crate::process::method::Handler;
+use crate::process::runner::ProcessFn;
+use crate::store::{Manifest, Shard, Store, StoreError};
+
+/// How long the start of a node waits for its store.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a node creates the shards that are missing.
+const ENSURE_PERIOD: Duration = Duration::from_secs(2);
+
+/// An entity as operators see it, from [`Admin::inspect_entity`](crate::admin::Admin::inspect_entity).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct EntityView {
+    /// The node that owns its shard.
+    pub node: NodeId,
+    /// The number of its shard.
+    pub shard: u32,
+    /// Whether its value is in memory.
+    pub is_awake: bool,
+    /// The size of its record.
+    pub bytes: usize,
+    /// The due time and the name of each durable timer.
+    pub timers: Vec<(WallTime, String)>,
+    /// The result of [`Process::inspect`].
+    pub state: Result<String, NoState>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct EntitySettings {
+    pub(crate) shards: u32,
+    pub(crate) sleep_after: Duration,
+    pub(crate) awake_bytes_max: usize,
+    store_id: u64,
+}
+
+/// The entities of a node that has not started yet.
+pub(crate) struct EntitySetup {
+    settings: EntitySettings,
+    store: Option<Arc<dyn Store>>,
+    sites: Vec<Arc<Site>>,
+}
+
+impl EntitySetup {
+    pub(crate) fn new() -> Self {
+        let (sleep_after, awake_bytes_max) = (Duration::from_secs(60), 256 << 20);
+        let settings = EntitySettings { shards: 64, sleep_after, awake_bytes_max, store_id: 0 };
+        Self { settings, store: None, sites: Vec::new() }
+    }
+
+    pub(crate) fn settings(&mut self) -> &mut EntitySettings {
+        &mut self.settings
+    }
+
+    pub(crate) fn set_store(&mut self, store: impl Store) {
+        self.store = Some(Arc::new(store));
+    }
+
+    /// Returns the kind and the code of the shards of `P`.
+    pub(crate) fn add<P>(
+        &mut self,
+        env: P::Env,
+    ) -> Result<(Arc<Kind>, Arc<ProcessFn>), EncodingError>
+    where
+        P: Process<Args = ()> + Default,
+    {
+        let advice = || EncodingError::of::<P>("an entity needs a state; remove `stateless`");
+        let blank = P::STATE.ok_or_else(advice)?.encode(&P::default())?;
+        let methods = Kind::new(P::KIND, P::METHODS.iter().map(Handler::name).collect(), ());
+        let site = Arc::new(Site::new(methods, blank));
+        self.sites.push(Arc::clone(&site));
+        let code = move |instance| Box::pin(shard::run::<P>(Arc::clone(&site), instance)) as _;
+        Ok((Kind::new(&shard_kind(P::KIND), vec![SHARD_METHOD], env), Arc::new(code)))
+    }
+
+    /// Checks that the store is there, and belongs to this cluster.
+    pub(crate) async fn prepare(
+        &mut self,
+        cluster: &str,
+        runtime: &dyn Runtime,
+    ) -> Result<(), StoreError> {
+        let refuse = |reason: &str| Err(StoreError::new(reason));
+        let Some(store) = &self.store else {
+            let advice = "there is none; add `.store(..)` to the builder";
+            return if self.sites.is_empty() { Ok(()) } else { refuse(advice) };
+        };
+        let (mut id, shards) = ([0; 8], self.settings.shards);
+        runtime.fill_random(&mut id);
+        let proposed = Manifest { cluster: cluster.to_owned(), shards, id: u64::from_le_bytes(id) };
+        let found = tokio::select! {
+            biased;
+            found = store.prepare(&proposed) => found?,
+            () = runtime.sleep_until(runtime.now() + PREPARE_TIMEOUT) => {
+                return refuse("it does not answer; check its address and its load");
+            }
+        };
+        let Manifest { cluster: owner, shards: count, id } = found;
+        if owner != cluster {
+            return refuse(&format!(
+                "it belongs to cluster {owner:?}; give {cluster:?} its own store"
+            ));
+        }
+        if count != shards {
+            return refuse(&format!("it has {count} shards, not {shards}; set `.shards({count})`"));
+        }
+        self.settings.store_id = id;
+        Ok(())
+    }
+
+    /// Must precede the first start of a child.
+    pub(crate) fn start(self, node: &Node) {
+        let Some(store) = self.store.clone() else { return };
+        node.shared.shards.store(self.settings.shards, Ordering::Relaxed);
+        let (lanes, node) = (Lanes::start(node, store), node.clone());
+        self.sites.iter().for_each(|site| site.start(&lanes, self.settings));
+        Arc::clone(&node.shared.runtime).spawn(Box::pin(async move {
+            select(pin!(node.stopped()), pin!(self.ensure_shards(&node))).await;
+        }));
+    }
+
+    /// Keeps all shards running. A shard without callers must still fire its timers.
+    async fn ensure_shards(&self, node: &Node) {
+        let (supervisor, runtime) = (node.supervisor(SHARDS), &node.shared.runtime);
+        let EntitySettings { shards, store_id, .. } = self.settings;
+        loop {
+            while node.ready_by(runtime.now() + ENSURE_PERIOD).await.is_none() {
+                runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
+            }
+            let mut starts = Vec::new();
+            for kind in self.sites.iter().map(|site| site.methods().name()) {
+                for number in 0..shards {
+                    let name = Shard::new(kind, number, shards).to_string();
+                    if supervisor.lookup(name.as_str()).is_none() {
+                        let start =
+                            supervisor.ensure_fn(name, &shard_kind(kind), (number, store_id));
+                        starts.push(start.placement(Placement::bounded(110)).into_future());
+                    }
+                }
+            }
+            if let Some(error) = join_all(starts).await.into_iter().find_map(Result::err) {
+                tracing::warn!(%error, "a shard has not started");
+            }
+            runtime.sleep_until(runtime.now() + ENSURE_PERIOD).await;
+        }
+    }
+}
+
+fn shard_kind(kind: &str) -> String {
+    format!("{kind}/shard")
+}

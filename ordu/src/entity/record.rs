@@ -1,0 +1,199 @@
+//! The content of an entity's record, and the calls that it remembers.
+
+use ordu_core::limits::PAYLOAD_BYTES_MAX;
+use ordu_core::{Blob, Name, WallTime, wire};
+use serde::{Deserialize, Serialize};
+
+use crate::call_ids::CallId;
+use crate::process::durable::DurableTimer;
+use crate::store::Record;
+
+/// The first byte of each record.
+const FORMAT: u8 = 1;
+
+/// The limit for the state and the timers together.
+pub(super) const ENTITY_BYTES_MAX: usize = 2 << 20;
+
+/// How many calling nodes an entity remembers, and for how long after their last call.
+const CALLERS_MAX: usize = 32;
+const CALLER_WINDOW_MS: u64 = 10 * 60_000;
+
+/// How many unacknowledged calls of one node an entity remembers.
+const CALLS_MAX: usize = 1_024;
+
+/// How many [ids of users](crate::Call::id) an entity remembers, and for how long.
+const IDS_MAX: usize = 128;
+const ID_WINDOW_MS: u64 = 24 * 3_600_000;
+
+#[derive(Default, Deserialize)]
+pub(super) struct Stored {
+    /// `None` if the entity is deleted, or has never existed.
+    pub(super) state: Option<Blob>,
+    pub(super) timers: Vec<DurableTimer>,
+    pub(super) calls: RecentCalls,
+}
+
+impl Stored {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let rest = bytes.strip_prefix(&[FORMAT]).ok_or("it has an unknown format; upgrade Ordu")?;
+        wire::decode_state(rest).map_err(|error| error.to_string())
+    }
+
+    pub(super) fn encode(
+        state: Option<&Blob>,
+        timers: &[DurableTimer],
+        calls: &RecentCalls,
+    ) -> Record {
+        let timer = timers.iter().map(|timer| timer.due).min();
+        Record {
+            bytes: wire::encode(&(FORMAT, state, timers, calls)).into(),
+            due: if state.is_some() { timer } else { calls.expiry() },
+            is_listed: state.is_some(),
+        }
+    }
+}
+
+/// The calls that have taken effect. To forget a call raises a floor, below which the entity
+/// refuses all calls. So the clock decides only how long a call can be repeated.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct RecentCalls {
+    /// Applies to the nodes that `callers` lacks.
+    floor: u64,
+    /// The latest one is last, as in `ids`.
+    callers: Vec<CallsOfNode>,
+    /// Each id with its expiry and its reply.
+    ids: Vec<(Name, WallTime, Option<Blob>)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct CallsOfNode {
+    origin: u64,
+    expiry: WallTime,
+    floor: u64,
+    /// Sorted by the number of the call.
+    replies: Vec<(u64, Option<Blob>)>,
+}
+
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum Recall {
+    New,
+    /// Contains the reply, if the entity has kept it.
+    Handled(Option<Blob>),
+    BelowFloor(u64),
+}
+
+impl RecentCalls {
+    pub(super) fn with_floor(floor: u64) -> Self {
+        Self { floor, ..Self::default() }
+    }
+
+    pub(super) fn recall(&self, id: CallId) -> Recall {
+        let caller = self.callers.iter().find(|caller| caller.origin == id.origin);
+        let (floor, replies) = caller.map_or((self.floor, &[][..]), |of| (of.floor, &of.replies));
+        match replies.binary_search_by_key(&id.number, |(number, _)| *number) {
+            Ok(index) => Recall::Handled(replies[index].1.clone()),
+            Err(_) if id.number < floor => Recall::BelowFloor(floor),
+            Err(_) => Recall::New,
+        }
+    }
+
+    pub(super) fn reply_to(&self, given: &Name) -> Option<Option<Blob>> {
+        self.ids.iter().find(|(id, ..)| id == given).map(|(.., reply)| reply.clone())
+    }
+
+    pub(super) fn insert(
+        &mut self,
+        now: WallTime,
+        id: CallId,
+        given: Option<Name>,
+        reply: Option<Blob>,
+    ) {
+        let after = |window| WallTime::from_millis(now.as_millis() + window);
+        self.ids.extend(given.map(|given| (given, after(ID_WINDOW_MS), reply.clone())));
+        let known = self.callers.extract_if(.., |caller| caller.origin == id.origin).next();
+        let (floor, mut replies) =
+            known.map_or((self.floor, Vec::new()), |of| (of.floor, of.replies));
+        replies.reserve_exact(1);
+        replies.insert(replies.partition_point(|of| of.0 < id.number), (id.number, reply));
+        let excess = replies.iter().rev().nth(CALLS_MAX).map_or(0, |of| of.0.saturating_add(1));
+        let floor = floor.max(id.oldest).max(excess);
+        replies.retain(|(number, _)| floor <= *number);
+        let expiry = after(CALLER_WINDOW_MS);
+        self.callers.reserve_exact(1);
+        self.callers.push(CallsOfNode { origin: id.origin, expiry, floor, replies });
+        self.forget(now);
+    }
+
+    fn forget(&mut self, now: WallTime) {
+        while self.callers.first().is_some_and(|of| of.expiry <= now)
+            || CALLERS_MAX < self.callers.len()
+        {
+            self.floor = self.floor.max(self.callers.remove(0).ceiling());
+        }
+        self.ids.retain(|(_, expiry, _)| now < *expiry);
+        self.ids.drain(..self.ids.len().saturating_sub(IDS_MAX));
+        let replies = self.callers.iter_mut().flat_map(|of| &mut of.replies).map(|of| &mut of.1);
+        let mut bytes = 0;
+        for reply in self.ids.iter_mut().map(|of| &mut of.2).chain(replies).rev() {
+            bytes += reply.as_ref().map_or(0, |reply| reply.len());
+            reply.take_if(|_| PAYLOAD_BYTES_MAX < bytes);
+        }
+    }
+
+    /// Returns when the last call can be forgotten.
+    pub(super) fn expiry(&self) -> Option<WallTime> {
+        self.callers.iter().map(|of| of.expiry).chain(self.ids.iter().map(|of| of.1)).max()
+    }
+
+    /// Returns the floor that can replace all of these calls.
+    pub(super) fn ceiling(&self) -> u64 {
+        self.callers.iter().map(CallsOfNode::ceiling).fold(self.floor, u64::max)
+    }
+}
+
+impl CallsOfNode {
+    fn ceiling(&self) -> u64 {
+        self.replies.last().map_or(self.floor, |(number, _)| number.saturating_add(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each limit in turn makes the entity forget: callers, calls, time, bytes, acknowledgements.
+    #[test]
+    fn handled_call_is_never_new_again_and_the_record_stays_small() {
+        for (origins, pause_ms, bytes, lag) in [
+            (50, 0, 1, 9_999),
+            (1, 0, 1, 9_999),
+            (3, 400_000, 1, 9_999),
+            (1, 0, 9_000, 9_999),
+            (1, 0, 1, 3),
+        ] {
+            let id = |number: u64| CallId {
+                origin: number % origins,
+                number,
+                oldest: number.saturating_sub(lag),
+            };
+            let (mut calls, reply) = (RecentCalls::default(), Some(Blob::from(vec![7; bytes])));
+            for number in 1..1_200 {
+                assert_eq!(calls.recall(id(number)), Recall::New);
+                calls.insert(
+                    WallTime::from_millis(number * pause_ms),
+                    id(number),
+                    None,
+                    reply.clone(),
+                );
+                assert_eq!(calls.recall(id(number)), Recall::Handled(reply.clone()));
+            }
+            let record = Stored::encode(None, &[], &calls);
+            assert!(record.bytes.len() < ENTITY_BYTES_MAX);
+            let calls = Stored::decode(&record.bytes).unwrap().calls;
+            assert!(matches!(calls.recall(id(1)), Recall::BelowFloor(_)));
+            for calls in [RecentCalls::with_floor(calls.ceiling()), calls] {
+                assert!((1..1_200).all(|number| calls.recall(id(number)) != Recall::New));
+            }
+        }
+    }
+}

@@ -1,0 +1,362 @@
+//! The process of a shard. It passes each request to the task of its entity, and keeps the time.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+use futures_util::future::select;
+use ordu_core::{CallError, CallFailure, Name, ProcessEvent, Time, WallTime};
+use tokio::select;
+use tokio::sync::Semaphore;
+
+use crate::call::entity::{Action, ShardRequest, Verdict};
+use crate::encoding::decode;
+use crate::entity::EntitySettings;
+use crate::entity::agenda::PAGE;
+use crate::entity::lanes::Lanes;
+use crate::entity::roster::Roster;
+use crate::entity::tenure::Tenure;
+use crate::entity::turn::{Entity, Turns, plain};
+use crate::entity_gauges::ShardReport;
+use crate::kind::Kind;
+use crate::locks::lock;
+use crate::node::decoder::take_on;
+use crate::node::instance::delivery::{Delivery, ReplyCell};
+use crate::node::instance::{Incoming, Instance};
+use crate::process::Process;
+use crate::store::{Key, Shard};
+
+/// How many start hooks of one kind run on a node at a time.
+const WAKES_MAX: usize = 256;
+
+/// How many full mailboxes a shard holds.
+const MAILBOXES_MAX: usize = 4;
+
+/// How many entities of a shard go to sleep at a time.
+const SLEEPS_MAX: usize = 1_024;
+
+const KEYS_MAX: usize = 1_000;
+
+/// How often an idle shard checks its epoch, in seconds.
+const CHECK_PERIOD: u64 = 3;
+
+/// How long a stopping shard waits for its running turns. The next owner repeats the others.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A fenced owner leaves the shard to the other one for at least this time, or up to twice as long.
+/// It doubles while the two take turns, so that each side gets enough time to commit.
+const BACKOFF_MIN: Duration = Duration::from_millis(30);
+const BACKOFF_MAX: Duration = Duration::from_millis(480);
+
+/// An owner that has kept its shard for this long had no rival.
+const UNDISPUTED: Duration = Duration::from_secs(10);
+
+/// What the shards of one kind share on a node.
+pub(super) struct Site {
+    methods: Arc<Kind>,
+    /// The encoding of the default value. A new entity needs no record while it has this state.
+    blank: Vec<u8>,
+    wakes: Semaphore,
+    started: OnceLock<(Weak<Lanes>, EntitySettings)>,
+}
+
+impl Site {
+    pub(super) fn new(methods: Arc<Kind>, blank: Vec<u8>) -> Self {
+        Self { methods, blank, wakes: Semaphore::new(WAKES_MAX), started: OnceLock::new() }
+    }
+
+    pub(super) fn start(&self, lanes: &Arc<Lanes>, settings: EntitySettings) {
+        self.started.get_or_init(|| (Arc::downgrade(lanes), settings));
+    }
+
+    pub(super) fn methods(&self) -> &Kind {
+        &self.methods
+    }
+
+    pub(super) fn blank(&self) -> &[u8] {
+        &self.blank
+    }
+
+    pub(super) fn wakes(&self) -> &Semaphore {
+        &self.wakes
+    }
+}
+
+/// Owns the shard, in one tenure after another, until the process is told to stop.
+pub(super) async fn run<P: Process<Args = ()>>(
+    site: Arc<Site>,
+    instance: Arc<Instance>,
+) -> ProcessEvent {
+    let refuse = |reason: &str| ProcessEvent::StartFailed { reason: reason.into() };
+    let Some((lanes, settings)) = site.started.get().and_then(|of| Some((of.0.upgrade()?, of.1)))
+    else {
+        return refuse("the node has stopped");
+    };
+    let is_ours = |(number, id): &(u32, u64)| *number < settings.shards && *id == settings.store_id;
+    let Some((number, _)) = decode(&instance.args()).ok().filter(is_ours) else {
+        return refuse("the shard belongs to another store; give all nodes the same one");
+    };
+    instance.report_started().await;
+    let (shared, mut backoff) = (&instance.node.shared, Duration::ZERO);
+    loop {
+        let shard = Shard::new(P::KIND, number, settings.shards);
+        let owner = Ownership(Arc::new(Owner::<P> {
+            tenure: Tenure::new(Arc::clone(&instance), Arc::clone(&lanes), shard),
+            site: Arc::clone(&site),
+            lanes: Arc::clone(&lanes),
+            settings,
+            roster: Mutex::new(Roster::new()),
+            bytes_max: AtomicUsize::new(settings.awake_bytes_max / settings.shards as usize),
+        }));
+        shared.entities.add_shard(instance.process.number);
+        let mut random = [0];
+        shared.runtime.fill_random(&mut random);
+        let opens_at = shared.runtime.now() + (backoff + backoff * random[0].into() / 256);
+        if let Some(end) = owner.0.serve(opens_at).await {
+            return end;
+        }
+        shared.entities.count_fence();
+        let is_new = opens_at + UNDISPUTED < shared.runtime.now();
+        backoff = if is_new { BACKOFF_MIN } else { (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
+    }
+}
+
+enum Job {
+    Request(ShardRequest, ReplyCell),
+    Fire,
+    Sleep,
+}
+
+struct Owner<P> {
+    tenure: Arc<Tenure>,
+    site: Arc<Site>,
+    lanes: Arc<Lanes>,
+    settings: EntitySettings,
+    roster: Mutex<Roster<Box<Entity<P>>, Job>>,
+    /// This shard's part of the node's budget.
+    bytes_max: AtomicUsize,
+}
+
+/// Ends the tenure, also if the node drops the process.
+struct Ownership<P>(Arc<Owner<P>>);
+
+impl<P> Drop for Ownership<P> {
+    fn drop(&mut self) {
+        self.0.tenure.end();
+        let instance = self.0.tenure.instance();
+        instance.node.shared.entities.remove_shard(instance.process.number);
+    }
+}
+
+impl<P: Process<Args = ()>> Owner<P> {
+    /// Returns the end of the process, or `None` if another node has taken the shard.
+    async fn serve(self: &Arc<Self>, opens_at: Time) -> Option<ProcessEvent> {
+        let (tenure, instance) = (&self.tenure, self.tenure.instance());
+        tenure.spawn(Arc::clone(self).fire_timers(opens_at));
+        tenure.spawn(Arc::clone(self).keep_house());
+        let mut ended = pin!(tenure.ended());
+        loop {
+            select! {
+                biased;
+                () = &mut ended => return None,
+                next = instance.next() => match next {
+                    Ok(Incoming::Message(delivery)) => self.receive(delivery),
+                    Ok(Incoming::Stop(_)) => break,
+                    Ok(Incoming::Question(_) | Incoming::Merge(_)) => (),
+                    Err(end) => return Some(end),
+                },
+            }
+        }
+        instance.reject_calls();
+        drop(lock(&self.roster).withdraw(|_| true));
+        let (runtime, deadline) = (&instance.node.shared.runtime, tenure.now() + DRAIN_TIMEOUT);
+        let drained = async {
+            while 0 < lock(&self.roster).load() || !tenure.is_flushed() {
+                runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
+            }
+        };
+        instance.node.until(deadline, select(ended, pin!(drained))).await;
+        Some(ProcessEvent::Stopped { state: None, is_state_lost: false })
+    }
+
+    fn receive(self: &Arc<Self>, Delivery { message, method, reply, .. }: Delivery) {
+        let (node, Some(cell)) = (&self.tenure.instance().node, reply) else { return };
+        let request: ShardRequest = match take_on(node, message.into_arguments(method.1)) {
+            Ok(request) => request,
+            Err(error) => return cell.fail(CallFailure::Malformed { reason: error.to_string() }),
+        };
+        if let Action::List { after, limit } = request.action {
+            return self.tenure.spawn(Arc::clone(self).list(after, limit.min(KEYS_MAX), cell));
+        }
+        let (key, max) = (Key::of(request.key.as_bytes()), node.shared.messages_max);
+        if key.shard(self.settings.shards) != self.tenure.shard().number() {
+            return cell.reply(Box::new(Verdict::Shards(self.settings.shards)));
+        }
+        // An entity with unsent outputs keeps room for those of entities, or two would jam.
+        let unsent = self.tenure.unsent(&key) / if request.is_output { MAILBOXES_MAX } else { 1 };
+        let roster = lock(&self.roster);
+        let is_full = max <= roster.jobs_of(&key) + unsent || max <= roster.load() / MAILBOXES_MAX;
+        drop(roster);
+        if is_full {
+            return cell.fail(CallFailure::Overloaded);
+        }
+        self.push(key, Job::Request(request, cell));
+    }
+
+    async fn list(self: Arc<Self>, after: Option<Name>, limit: usize, cell: ReplyCell) {
+        let after = after.map(|after| Key::of(after.as_bytes()));
+        let scan = self.lanes.persist(|store| store.scan(P::KIND, after.as_ref(), limit));
+        let until = cell.deadline().unwrap_or_default();
+        if let Some(keys) = self.tenure.instance().node.until(until, scan).await {
+            let names: Vec<_> =
+                keys.iter().flat_map(|key| Name::new(key.bytes().clone())).collect();
+            cell.reply(Box::new(plain(&names).map_or_else(Verdict::from, Verdict::Reply)));
+        }
+    }
+
+    fn push(self: &Arc<Self>, key: Key, job: Job) {
+        let Some(entity) = lock(&self.roster).push(&key, job) else { return };
+        self.tenure.spawn(Arc::clone(self).work(key, entity));
+    }
+
+    /// Does the jobs of one entity until none is left.
+    async fn work(self: Arc<Self>, key: Key, mut entity: Option<Box<Entity<P>>>) {
+        // The jobs up to this number had arrived before the last load began.
+        let mut checked = 0;
+        loop {
+            let loaded = match entity.take() {
+                Some(entity) => Ok(entity),
+                None => {
+                    checked = lock(&self.roster).arrivals();
+                    Entity::load(&self.tenure, &key).await
+                }
+            };
+            let job = lock(&self.roster).pop(&key);
+            match (loaded, job) {
+                (Ok(mut awake), Some((number, job))) => {
+                    let mut turns = Turns::new(&mut awake, &key, &self.site, &self.tenure);
+                    let must_sleep = matches!(job, Job::Sleep);
+                    match job {
+                        Job::Request(request, cell) => {
+                            turns.answer(request, cell, number <= checked).await
+                        }
+                        Job::Fire => {
+                            turns.fire().await;
+                            self.tenure.agenda_changed().notify_one();
+                        }
+                        Job::Sleep => (),
+                    }
+                    entity = turns.finish(must_sleep).await.then_some(awake);
+                }
+                (Err(error), Some((_, job))) => self.refuse(&key, job, error),
+                (loaded, None) => entity = loaded.ok(),
+            }
+            if self.park(&key, &mut entity) {
+                return self.put_to_sleep(2);
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    fn park(&self, key: &Key, entity: &mut Option<Box<Entity<P>>>) -> bool {
+        let mut roster = lock(&self.roster);
+        let is_done = roster.jobs_of(key) == 0;
+        if is_done {
+            let bytes = entity.as_deref().map(Entity::bytes);
+            roster.park(self.tenure.now(), key, entity.take().zip(bytes));
+        }
+        is_done
+    }
+
+    /// Fails a job of an entity with a damaged record.
+    fn refuse(&self, key: &Key, job: Job, error: CallError) {
+        match job {
+            Job::Request(_, cell) => cell.reply(Box::new(Verdict::from(error))),
+            Job::Fire => {
+                let (now, mut agenda) = (self.wall(), self.tenure.agenda());
+                agenda.handle_attempt(now, key, "", Some(error.to_string()));
+                agenda.handle_fired(now, key, &[(WallTime::from_millis(0), String::new())]);
+                self.tenure.agenda_changed().notify_one();
+            }
+            Job::Sleep => (),
+        }
+    }
+
+    fn put_to_sleep(self: &Arc<Self>, count: usize) {
+        let (now, bytes_max) = (self.tenure.now(), self.bytes_max.load(Ordering::Relaxed));
+        let is_old = |since| self.settings.sleep_after <= now.since(since);
+        for _ in 0..count {
+            let mut roster = lock(&self.roster);
+            let has_room = roster.load() < SLEEPS_MAX || bytes_max < roster.size().1;
+            let may_begin = has_room && !self.tenure.instance().is_stopping();
+            let Some(key) = roster.sleepiest(is_old, bytes_max).filter(|_| may_begin) else {
+                return;
+            };
+            let entity = roster.push(&key, Job::Sleep).flatten();
+            drop(roster);
+            self.tenure.spawn(Arc::clone(self).work(key, entity));
+        }
+    }
+
+    /// Opens the shard, and then wakes each entity when its timer is due.
+    async fn fire_timers(self: Arc<Self>, opens_at: Time) {
+        let (tenure, instance) = (&self.tenure, self.tenure.instance());
+        instance.node.shared.runtime.sleep_until(opens_at).await;
+        if let Err(error) = tenure.open().await {
+            return instance.end(Some(format!("cannot read the record of the shard: {error}")));
+        }
+        while !instance.is_stopping() {
+            let now = self.wall();
+            std::iter::from_fn(|| tenure.agenda().pop(now))
+                .for_each(|key| self.push(key, Job::Fire));
+            let page = tenure.agenda().poll_page(now);
+            if let Some((after, until)) = page {
+                let page =
+                    self.lanes.persist(|of| of.due(tenure.shard(), after.as_ref(), until, PAGE));
+                let page = page.await;
+                tenure.agenda().handle_page(page);
+                continue;
+            }
+            // The wall clock can jump, so no wait is longer than a second.
+            let next = tenure.agenda().next().map_or(u64::MAX, |(due, _)| due.as_millis());
+            let wait = Duration::from_millis(next.saturating_sub(now.as_millis()).min(1_000));
+            instance.node.until(tenure.now() + wait, tenure.agenda_changed().notified()).await;
+        }
+    }
+
+    /// Runs at each full second, so that the checks of all shards share an operation.
+    async fn keep_house(self: Arc<Self>) {
+        let (tenure, instance) = (&self.tenure, self.tenure.instance());
+        let shared = &instance.node.shared;
+        loop {
+            let second = tenure.now().as_micros() / 1_000_000 + 1;
+            shared.runtime.sleep_until(Time::from_millis(second * 1_000)).await;
+            let (awake, awake_bytes) = lock(&self.roster).size();
+            let report =
+                ShardReport { awake, awake_bytes, overdue: tenure.agenda().overdue(self.wall()) };
+            let shards = shared.entities.update_shard(instance.process.number, report);
+            self.bytes_max.store(self.settings.awake_bytes_max / shards, Ordering::Relaxed);
+            self.put_to_sleep(SLEEPS_MAX);
+            if let Some(reason) = shared.entities.store_trouble(tenure.now()) {
+                self.tell_callers(&reason);
+            }
+            if second.is_multiple_of(CHECK_PERIOD) {
+                tenure.check_epoch();
+            }
+        }
+    }
+
+    /// Tells the waiting callers what is wrong with the store. They ask again until their deadline.
+    fn tell_callers(&self, reason: &str) {
+        let jobs = lock(&self.roster).withdraw(|job| matches!(job, Job::Request(..)));
+        let caller = |job| if let Job::Request(_, cell) = job { Some(cell) } else { None };
+        for cell in self.tenure.withdraw_callers().chain(jobs.into_iter().filter_map(caller)) {
+            cell.reply(Box::new(Verdict::Stalled(reason.to_owned())));
+        }
+    }
+
+    fn wall(&self) -> WallTime {
+        self.tenure.instance().node.shared.runtime.wall()
+    }
+}

@@ -1,0 +1,291 @@
+//! One epoch of a shard on one node. When it ends, its entities and outputs end with it, and the
+//! callers repeat their calls.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+use std::mem;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use futures_util::future::select;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, Time};
+use tokio::sync::{Notify, SetOnce, oneshot};
+
+use crate::call::entity::Verdict;
+use crate::entity::agenda::Agenda;
+use crate::entity::lanes::{Committer, Lanes};
+use crate::entity::ledger::{Ledger, Writes};
+use crate::entity::record::{RecentCalls, Stored};
+use crate::gate::Barrier;
+use crate::locks::lock;
+use crate::node::instance::Instance;
+use crate::node::instance::delivery::ReplyCell;
+use crate::panics::{catch_future, discard};
+use crate::publications::Author;
+use crate::store::{Commit, Key, Shard};
+
+/// What waits for a commit.
+pub(super) enum Held {
+    Answer(ReplyCell, Verdict),
+    /// A send, a publication, or the start of a task.
+    Output(Key, BoxFuture<()>),
+    Waiter(oneshot::Sender<()>),
+}
+
+pub(super) struct Tenure {
+    instance: Arc<Instance>,
+    lanes: Arc<Lanes>,
+    shard: Shard,
+    epoch: SetOnce<u64>,
+    ended: SetOnce<()>,
+    /// The floor of each entity without a record. It covers the calls of all removed records.
+    floor: Mutex<u64>,
+    ledger: Mutex<Ledger<Held>>,
+    agenda: Mutex<Agenda>,
+    agenda_changed: Notify,
+    /// The outputs of committed turns. A task sends those of each entity in their order.
+    outboxes: Mutex<BTreeMap<Key, VecDeque<BoxFuture<()>>>>,
+}
+
+impl Tenure {
+    pub(super) fn new(instance: Arc<Instance>, lanes: Arc<Lanes>, shard: Shard) -> Arc<Self> {
+        let (epoch, ended, floor, agenda, agenda_changed, outboxes) = Default::default();
+        let ledger = Mutex::new(Ledger::new());
+        Arc::new(Self {
+            instance,
+            lanes,
+            shard,
+            epoch,
+            ended,
+            floor,
+            ledger,
+            agenda,
+            agenda_changed,
+            outboxes,
+        })
+    }
+
+    pub(super) fn instance(&self) -> &Arc<Instance> {
+        &self.instance
+    }
+
+    pub(super) fn shard(&self) -> &Shard {
+        &self.shard
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.instance.node.shared.runtime.now()
+    }
+
+    /// Takes the shard from its earlier owners. Fails if the shard's own record is damaged.
+    pub(super) async fn open(&self) -> Result<(), String> {
+        let epoch = self.lanes.persist(|store| store.open(&self.shard)).await;
+        let own = self.lanes.load(self.shard.clone(), self.own_key()).await;
+        if let (_, Some(bytes)) = own.ok_or("the node has stopped")? {
+            *lock(&self.floor) = Stored::decode(&bytes)?.calls.ceiling();
+        }
+        self.epoch.set(epoch).map_err(|error| error.to_string())
+    }
+
+    fn own_key(&self) -> Key {
+        Key::from_parts(*self.shard.hashes().start(), Blob::default())
+    }
+
+    /// Reads a record and its size, which also checks the epoch. Fails if it cannot be decoded.
+    pub(super) async fn load(&self, key: &Key) -> Result<(Stored, usize), String> {
+        let epoch = *self.epoch.wait().await;
+        match self.lanes.load(self.shard.clone(), key.clone()).await.filter(|of| of.0 == epoch) {
+            Some((_, Some(bytes))) => Ok((Stored::decode(&bytes)?, bytes.len())),
+            Some((_, None)) => {
+                let calls = RecentCalls::with_floor(*lock(&self.floor));
+                Ok((Stored { calls, ..Stored::default() }, 0))
+            }
+            None => {
+                self.end();
+                pending().await
+            }
+        }
+    }
+
+    /// Adds a turn to the next commit, and returns the sequence of that commit.
+    pub(super) fn stage(self: &Arc<Self>, writes: Writes, held: Vec<Held>) -> u64 {
+        let mut ledger = lock(&self.ledger);
+        if self.ended.initialized() {
+            return u64::MAX;
+        }
+        let (was_empty, sequence) = (ledger.is_empty(), ledger.stage(writes, held));
+        drop(ledger);
+        if was_empty {
+            self.lanes.commit(Arc::clone(self) as _);
+        }
+        sequence
+    }
+
+    /// Answers after the commit `sequence`, which began during the call, or else after a new one.
+    pub(super) fn stage_answer(
+        self: &Arc<Self>,
+        cell: ReplyCell,
+        verdict: Verdict,
+        sequence: Option<u64>,
+    ) {
+        let sequence = sequence.unwrap_or_else(|| self.stage(Vec::new(), Vec::new()));
+        let mut ledger = lock(&self.ledger);
+        if !self.ended.initialized()
+            && let Some(Held::Answer(cell, verdict)) =
+                ledger.attach(sequence, Held::Answer(cell, verdict))
+        {
+            cell.reply(Box::new(verdict));
+        }
+    }
+
+    /// Removes the record of a deleted entity. The floor of the shard then stands for its calls.
+    pub(super) fn stage_removal(self: &Arc<Self>, key: Key, calls: &RecentCalls) -> u64 {
+        let mut floor = lock(&self.floor);
+        *floor = calls.ceiling().max(*floor);
+        let own = Stored::encode(None, &[], &RecentCalls::with_floor(*floor));
+        self.stage(vec![(key, None), (self.own_key(), Some(own))], Vec::new())
+    }
+
+    /// Lets an idle owner learn that it is fenced. It would miss the timers of the other one.
+    pub(super) fn check_epoch(self: &Arc<Self>) {
+        if self.epoch.initialized() && self.is_flushed() {
+            self.stage(Vec::new(), Vec::new());
+        }
+    }
+
+    /// Waits until the commit `sequence` is durable, and another batch has room.
+    pub(super) async fn reach(self: &Arc<Self>, sequence: u64) {
+        let must_wait = |ledger: &Ledger<Held>| ledger.committed() < sequence || ledger.is_full();
+        if must_wait(&lock(&self.ledger)) {
+            Arc::clone(self).passed().await;
+        }
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        lock(&self.ledger).is_empty()
+    }
+
+    pub(super) fn unsent(&self, key: &Key) -> usize {
+        lock(&self.outboxes).get(key).map_or(0, VecDeque::len)
+    }
+
+    /// Takes the callers that wait for a commit.
+    pub(super) fn withdraw_callers(&self) -> impl Iterator<Item = ReplyCell> {
+        let answers = lock(&self.ledger).withdraw(|held| matches!(held, Held::Answer(..)));
+        answers
+            .into_iter()
+            .filter_map(|of| if let Held::Answer(cell, _) = of { Some(cell) } else { None })
+    }
+
+    pub(super) fn agenda(&self) -> MutexGuard<'_, Agenda> {
+        lock(&self.agenda)
+    }
+
+    pub(super) fn agenda_changed(&self) -> &Notify {
+        &self.agenda_changed
+    }
+
+    /// Runs `task` until the tenure ends. A panic ends the tenure, and so discards its memory.
+    pub(super) fn spawn(self: &Arc<Self>, task: impl Future<Output = ()> + Send + 'static) {
+        let (tenure, task) = (Arc::clone(self), Box::pin(task));
+        self.instance.node.shared.runtime.spawn(Box::pin(async move {
+            let run = async { drop(select(pin!(tenure.ended()), task).await) };
+            if let Err(text) = catch_future(run).await {
+                tracing::error!(text, shard = %tenure.shard, "a task of a shard panicked");
+                tenure.end();
+            }
+        }));
+    }
+
+    pub(super) async fn ended(&self) {
+        self.ended.wait().await;
+    }
+
+    pub(super) fn end(&self) {
+        if self.ended.set(()).is_err() {
+            return;
+        }
+        let ledger = mem::replace(&mut *lock(&self.ledger), Ledger::new());
+        let lost = ledger.in_doubt().iter().filter(|of| matches!(of, Held::Output(..))).count();
+        if 0 < lost {
+            // If their turns have committed, no repetition sends them.
+            self.instance.node.record_dropped_messages(self.instance.process.number, lost as u64);
+            self.instance.node.shared.links.interrupt();
+        }
+        discard(ledger);
+    }
+
+    fn post(self: &Arc<Self>, key: Key, output: BoxFuture<()>) {
+        let mut outboxes = lock(&self.outboxes);
+        if let Some(outbox) = outboxes.get_mut(&key) {
+            return outbox.push_back(output);
+        }
+        outboxes.insert(key.clone(), [output].into());
+        drop(outboxes);
+        // The task outlives the tenure, and a leave waits for it.
+        let tenure = Arc::clone(self);
+        self.instance.node.shared.runtime.spawn(Box::pin(async move {
+            let _open = tenure.instance.node.shared.open_calls.open();
+            while let Some(output) = tenure.next_output(&key) {
+                output.await;
+            }
+        }));
+    }
+
+    fn next_output(&self, key: &Key) -> Option<BoxFuture<()>> {
+        let mut outboxes = lock(&self.outboxes);
+        outboxes.get_mut(key)?.pop_front().or_else(|| outboxes.remove(key).and(None))
+    }
+}
+
+impl Committer for Tenure {
+    fn take_commit(&self) -> Option<(Commit, usize)> {
+        let (sequence, writes, bytes) = lock(&self.ledger).send()?;
+        let epoch = *self.epoch.get().expect("a turn follows a load");
+        Some((Commit { shard: self.shard.clone(), epoch, sequence, writes }, bytes))
+    }
+
+    fn settle(self: Arc<Self>, commit: Commit, is_accepted: bool, was_repeated: bool) {
+        if !is_accepted {
+            if !was_repeated {
+                let void = lock(&self.ledger).withdraw(|held| matches!(held, Held::Output(..)));
+                discard(void);
+            }
+            return self.end();
+        }
+        for (key, record) in &commit.writes {
+            let due = record.as_ref().and_then(|record| record.due);
+            self.agenda().handle_commit(key, due);
+            due.inspect(|_| self.agenda_changed.notify_one());
+        }
+        // The lock keeps the outputs of the next batch behind these.
+        let mut ledger = lock(&self.ledger);
+        for held in ledger.confirm() {
+            match held {
+                Held::Answer(cell, verdict) => cell.reply(Box::new(verdict)),
+                Held::Output(key, output) => self.post(key, output),
+                Held::Waiter(waiter) => drop(waiter.send(())),
+            }
+        }
+        if !ledger.is_empty() {
+            self.lanes.commit(Arc::clone(&self) as _);
+        }
+    }
+}
+
+impl Barrier for Tenure {
+    fn passed(self: Arc<Self>) -> BoxFuture<()> {
+        let (waiter, passed) = oneshot::channel();
+        self.stage(Vec::new(), vec![Held::Waiter(waiter)]);
+        Box::pin(async {
+            if passed.await.is_err() {
+                pending().await
+            }
+        })
+    }
+
+    fn author(&self) -> Author {
+        self.instance.start.as_ref().map(Author::of).unwrap_or_default()
+    }
+}

@@ -1,0 +1,484 @@
+//! Runs the code of one entity. A turn stages its record and its outputs, or nothing.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::Either;
+use ordu_core::limits::PAYLOAD_BYTES_MAX;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, CallError, CallFailure, Name, StopReason, WallTime};
+use serde::Serialize;
+
+use crate::call::entity::{Action, ShardRequest, Verdict};
+use crate::call_ids::CallId;
+use crate::current::{Caller, Waiting, run_as};
+use crate::encoding::{EncodingError, encode};
+use crate::entity::EntityView;
+use crate::entity::record::{ENTITY_BYTES_MAX, Recall, RecentCalls, Stored};
+use crate::entity::shard::Site;
+use crate::entity::tenure::{Held, Tenure};
+use crate::gate::Gate;
+use crate::message::{AnyData, Message};
+use crate::node::instance::delivery::ReplyCell;
+use crate::node::instance::inspection::shown_state;
+use crate::panics::{Contained, catch_future};
+use crate::process::Process;
+use crate::process::context::Context;
+use crate::process::durable::{Durable, DurableTimer, TurnEnd};
+use crate::process::method::Later;
+use crate::store::Key;
+
+/// A turn that takes longer is discarded, so that it cannot block its entity forever.
+const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Leaves room for the [`Verdict`] around a reply.
+const REPLY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
+
+/// What an awake entity costs beside its record.
+const AWAKE_BYTES: usize = 768;
+
+/// An entity in memory.
+pub(super) struct Entity<P> {
+    /// `None` until the first turn that needs it.
+    value: Option<Contained<P>>,
+    /// The loaded state, until it is decoded.
+    packed: Option<Blob>,
+    exists: bool,
+    cx: Context<P>,
+    calls: RecentCalls,
+    /// The size of the record.
+    bytes: usize,
+    /// The sequence of the last commit with a write of this entity.
+    written: u64,
+    /// Whether the memory may differ from the record, so that the next turn must load it again.
+    is_spent: bool,
+    is_sleepy: bool,
+}
+
+impl<P: Process<Args = ()>> Entity<P> {
+    pub(super) async fn load(tenure: &Tenure, key: &Key) -> Result<Box<Self>, CallError> {
+        let unreadable = |error| {
+            let what = format!("the record of entity {} of kind {:?}", key.bytes(), P::KIND);
+            let what = tenure.instance().node.record_undecodable(format!("{what}: {error}"));
+            CallError::Discarded { reason: format!("cannot decode {what}") }
+        };
+        let (Stored { state, timers, calls }, bytes) =
+            tenure.load(key).await.map_err(unreadable)?;
+        let name = Name::new(key.bytes().clone()).map_err(|error| unreadable(error.to_string()))?;
+        Ok(Box::new(Self {
+            value: None,
+            exists: state.is_some(),
+            packed: state,
+            cx: Context::of_entity(Arc::clone(tenure.instance()), Durable::new(name, timers)),
+            calls,
+            bytes,
+            written: 0,
+            is_spent: false,
+            is_sleepy: false,
+        }))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        AWAKE_BYTES + self.bytes
+    }
+
+    /// Returns the due time and the name of each timer. The record of a deleted entity has one for
+    /// its removal.
+    fn timers(&mut self) -> Vec<(WallTime, String)> {
+        if !self.exists {
+            return Vec::from_iter(self.calls.expiry().map(|due| (due, String::new())));
+        }
+        self.cx.durable().timers().iter().map(|timer| (timer.due, timer.name.clone())).collect()
+    }
+}
+
+/// The turns that one job needs: that of the start hook, and its own.
+pub(super) struct Turns<'a, P> {
+    entity: &'a mut Entity<P>,
+    key: &'a Key,
+    site: &'a Site,
+    tenure: &'a Arc<Tenure>,
+    gate: Arc<Gate>,
+    waiting: Option<Waiting>,
+    /// The sequence of the commit with the last write of these turns.
+    staged: Option<u64>,
+}
+
+/// The encoded value, and the timers.
+type Snapshot = (Vec<u8>, Vec<DurableTimer>);
+
+type MethodReply = Either<Blob, BoxFuture<Box<dyn AnyData>>>;
+
+impl<'a, P: Process<Args = ()>> Turns<'a, P> {
+    pub(super) fn new(
+        entity: &'a mut Entity<P>,
+        key: &'a Key,
+        site: &'a Site,
+        tenure: &'a Arc<Tenure>,
+    ) -> Self {
+        Self {
+            entity,
+            key,
+            site,
+            tenure,
+            gate: Gate::new(Arc::clone(tenure) as _),
+            waiting: None,
+            staged: None,
+        }
+    }
+
+    /// Answers a request. `is_checked` tells that the record was loaded after its arrival.
+    pub(super) async fn answer(
+        &mut self,
+        request: ShardRequest,
+        mut cell: ReplyCell,
+        is_checked: bool,
+    ) {
+        let tenure = self.tenure;
+        // The drop of the cell tells the caller that nothing has happened.
+        if cell.deadline().is_none_or(|until| until <= tenure.now()) {
+            return;
+        }
+        self.waiting = cell.begin();
+        let result = match self.entity.calls.recall(request.id) {
+            Recall::BelowFloor(floor) => Err(Verdict::BelowFloor(floor)),
+            Recall::Handled(reply) => kept(reply).map_err(Verdict::from),
+            Recall::New => {
+                let result = contain(tenure, self.perform(request)).await;
+                self.check(result).map_err(Verdict::from)
+            }
+        };
+        let verdict = match result {
+            Ok(Either::Left(reply)) => Verdict::Reply(reply),
+            Ok(Either::Right(later)) => return self.answer_later(cell, later),
+            Err(verdict) => verdict,
+        };
+        if is_checked && self.entity.written == 0 {
+            cell.reply(Box::new(verdict));
+        } else {
+            tenure.stage_answer(cell, verdict, self.staged);
+        }
+    }
+
+    fn answer_later(&self, cell: ReplyCell, later: BoxFuture<Box<dyn AnyData>>) {
+        let (tenure, committed) = (Arc::clone(self.tenure), self.gate.earlier_turns());
+        let until = self.waiting.as_ref().map(|waiting| waiting.until).unwrap_or_default();
+        self.tenure.spawn(async move {
+            let reply = catch_future(async move {
+                committed.await;
+                encode_reply(&*later.await)
+            });
+            let Some(reply) = tenure.instance().node.until(until, reply).await else { return };
+            let failed = |reason| CallError::InDoubt { reason }.into();
+            let verdict = reply.and_then(|reply| reply).map_or_else(failed, Verdict::Reply);
+            // The reply can contain what later turns have done.
+            tenure.stage_answer(cell, verdict, None);
+        });
+    }
+
+    /// Runs the timer that is due first, and tells the agenda when to return.
+    pub(super) async fn fire(&mut self) {
+        let (tenure, key, now) = (self.tenure, self.key, self.entity.cx.wall_time());
+        let mut timers = self.entity.timers();
+        let first = tenure.agenda().first(key, &timers).filter(|(at, _)| *at <= now);
+        if let Some((_, name)) = first {
+            let result = contain(tenure, self.run_timer(name, now)).await;
+            let failure = self.check(result).err().map(|error| format!("timer {name:?}: {error}"));
+            tenure.agenda().handle_attempt(now, key, name, failure.clone());
+            match failure {
+                Some(reason) => tracing::warn!(reason, "a timer has failed, and will fire again"),
+                None => timers = self.entity.timers(),
+            }
+        }
+        tenure.agenda().handle_fired(now, key, &timers);
+    }
+
+    /// Runs the stop hook if the entity goes to sleep. Returns whether it stays in memory.
+    pub(super) async fn finish(mut self, must_sleep: bool) -> bool {
+        let sleeps = must_sleep || self.entity.is_sleepy;
+        if sleeps && !self.entity.is_spent {
+            let result = contain(self.tenure, self.run_stop()).await;
+            if let Err(error) = self.check(result) {
+                tracing::warn!(%error, "the stop hook of an entity has failed");
+            }
+        }
+        let stays = !sleeps && !self.entity.is_spent;
+        // The next load must find the last write.
+        self.tenure.reach(if stays { 0 } else { self.entity.written }).await;
+        stays
+    }
+
+    /// Discards a failed turn.
+    fn check<T>(&mut self, result: Result<T, CallError>) -> Result<T, CallError> {
+        result.map_err(|mut error| {
+            self.entity.is_spent = true;
+            if let CallError::Discarded { reason } = &mut error {
+                *reason = format!("{}: {reason}", self.entity.cx.describe());
+            }
+            error
+        })
+    }
+
+    async fn perform(
+        &mut self,
+        ShardRequest { id, action, .. }: ShardRequest,
+    ) -> Result<MethodReply, CallError> {
+        match action {
+            Action::Call(message, given) => self.call(id, message, given).await,
+            Action::Delete => {
+                let reply = plain(&self.entity.exists)?;
+                self.remember(id, None, Some(reply.clone()));
+                self.write(None);
+                Ok(Either::Left(reply))
+            }
+            Action::Inspect => self.inspect().and_then(|view| plain(&view)).map(Either::Left),
+            Action::List { .. } => unreachable!("the shard lists its keys"),
+        }
+    }
+
+    async fn call(
+        &mut self,
+        id: CallId,
+        message: Blob,
+        given: Option<Name>,
+    ) -> Result<MethodReply, CallError> {
+        if let Some(reply) = given.as_ref().and_then(|given| self.entity.calls.reply_to(given)) {
+            return kept(reply);
+        }
+        self.wake().await?;
+        let (reply, is_read) = self.run_method(message).await?;
+        let (reply, known) = match reply.into_inner() {
+            Either::Left(reply) => {
+                let reply = encode_reply(&*reply).map_err(discarded)?;
+                (Either::Left(reply.clone()), Some(reply))
+            }
+            Either::Right(later) => (Either::Right(later), None),
+        };
+        let is_deleted = self.take_end()?;
+        if !is_read || given.is_some() || !self.gate.is_empty() {
+            self.remember(id, given, known);
+            self.commit(is_deleted)?;
+        }
+        Ok(reply)
+    }
+
+    async fn run_timer(&mut self, name: &str, now: WallTime) -> Result<(), CallError> {
+        if !self.entity.exists {
+            let calls = std::mem::take(&mut self.entity.calls);
+            self.entity.written = self.tenure.stage_removal(self.key.clone(), &calls);
+            self.entity.is_spent = true;
+            return Ok(());
+        }
+        if self.entity.cx.node().shared.messages_max <= self.tenure.unsent(self.key) {
+            return Err(discarded("the receivers of its messages are too slow".into()));
+        }
+        self.wake().await?;
+        let Some(message) = self.entity.cx.durable().fire(name, now) else { return Ok(()) };
+        if let Either::Right(later) = self.run_method(message).await?.0.into_inner() {
+            later.await;
+        }
+        let is_deleted = self.take_end()?;
+        self.commit(is_deleted)
+    }
+
+    /// Returns the reply, and whether the method can only read.
+    async fn run_method(
+        &mut self,
+        message: Blob,
+    ) -> Result<(Later<Box<dyn AnyData>>, bool), CallError> {
+        let (message, caller) = (Message::Encoded(message.into()), self.caller());
+        let refused = |failure: CallFailure| failure.at(self.tenure.instance().process.clone());
+        let (method, offset) = self.site.methods().accept(&message).map_err(refused)?;
+        let (handler, Entity { value, cx, .. }) = (&P::METHODS[method], &mut *self.entity);
+        let value = value.as_mut().expect("the entity is awake");
+        let error = match handler.begin()(message.into_arguments(offset), value, cx) {
+            Ok(mut turn) => return Ok((run_as(caller, turn.as_mut()).await, handler.only_reads())),
+            Err(error) => error,
+        };
+        let what = format!("the arguments for the method {:?}", handler.name());
+        Err(refused(CallFailure::Malformed { reason: cx.report_undecodable(&what, &error) }))
+    }
+
+    /// Decodes or creates the value, and runs its start hook.
+    async fn wake(&mut self) -> Result<(), CallError> {
+        if self.entity.value.is_some() {
+            return Ok(());
+        }
+        // The caller of a nested call can be a start hook, which has a permit.
+        let is_nested = self.waiting.as_ref().is_some_and(Waiting::is_nested);
+        let _permit = if is_nested { None } else { self.site.wakes().acquire().await.ok() };
+        let (caller, decoded) = (self.caller(), self.decode()?);
+        let before = match &decoded {
+            Some(value) => self.snapshot(value)?,
+            None => (self.site.blank().to_vec(), Vec::new()),
+        };
+        let cx = &mut self.entity.cx;
+        let start = async {
+            let mut value = match decoded {
+                Some(value) => value,
+                None => Contained::new(P::create((), cx).await?),
+            };
+            value.start(cx).await.map(|()| value)
+        };
+        let value = run_as(caller, Box::pin(start).as_mut()).await;
+        let value = value.map_err(|error| discarded(format!("it did not start: {error}")))?;
+        if self.take_end()? {
+            return Err(discarded("its start hook cannot delete it".into()));
+        }
+        self.entity.packed = None;
+        self.commit_hook(value, &before, false)
+    }
+
+    async fn run_stop(&mut self) -> Result<(), CallError> {
+        let Some(mut value) = self.entity.value.take() else { return Ok(()) };
+        self.waiting = None;
+        let (before, caller) = (self.snapshot(&value)?, self.caller());
+        run_as(caller, Box::pin(value.stop(StopReason::Sleeping, &mut self.entity.cx)).as_mut())
+            .await;
+        let is_deleted = self.take_end()?;
+        self.commit_hook(value, &before, is_deleted)
+    }
+
+    /// Writes only if the hook has changed the entity, so that a wake is one read.
+    fn commit_hook(
+        &mut self,
+        value: Contained<P>,
+        before: &Snapshot,
+        is_deleted: bool,
+    ) -> Result<(), CallError> {
+        let has_changed = is_deleted || self.snapshot(&value)? != *before;
+        self.entity.value = Some(value);
+        if has_changed {
+            return self.commit(is_deleted);
+        }
+        if !self.gate.is_empty() {
+            self.tenure.stage(Vec::new(), self.outputs());
+        }
+        Ok(())
+    }
+
+    fn snapshot(&mut self, value: &P) -> Result<Snapshot, CallError> {
+        let state = P::STATE.map(|codec| codec.encode(value)).transpose().map_err(unencodable)?;
+        Ok((state.unwrap_or_default(), self.entity.cx.durable().timers().to_vec()))
+    }
+
+    fn decode(&mut self) -> Result<Option<Contained<P>>, CallError> {
+        let Entity { packed: Some(packed), cx, .. } = self.entity else { return Ok(None) };
+        cx.unpack(packed).map(|value| Some(Contained::new(value))).map_err(|error| {
+            cx.report_undecodable("the state", &error);
+            discarded(format!("cannot decode {error}"))
+        })
+    }
+
+    /// Runs no hook but `inspect`, and writes nothing.
+    fn inspect(&mut self) -> Result<Option<EntityView>, CallError> {
+        let decoded = self.decode()?;
+        let value = self.entity.value.as_ref().or(decoded.as_ref()).filter(|_| self.entity.exists);
+        Ok(value.map(|value| shown_state(|| value.inspect())).map(|state| EntityView {
+            node: self.entity.cx.node().id().clone(),
+            shard: self.tenure.shard().number(),
+            is_awake: decoded.is_none(),
+            bytes: self.entity.bytes,
+            timers: self.entity.timers(),
+            state,
+        }))
+    }
+
+    fn caller(&mut self) -> Caller {
+        let key = self.entity.cx.durable().key();
+        Caller::of_entity(P::KIND, key, self.waiting.clone(), Arc::clone(&self.gate))
+    }
+
+    /// Applies what the code has asked of its context. Returns whether it deletes the entity.
+    fn take_end(&mut self) -> Result<bool, CallError> {
+        match self.entity.cx.durable().finish_turn() {
+            Some(TurnEnd::Fail(reason)) => return Err(discarded(reason)),
+            Some(TurnEnd::Delete) => return Ok(true),
+            Some(TurnEnd::Sleep) => self.entity.is_sleepy = true,
+            None => (),
+        }
+        Ok(false)
+    }
+
+    fn remember(&mut self, id: CallId, given: Option<Name>, reply: Option<Blob>) {
+        self.entity.calls.insert(self.entity.cx.wall_time(), id, given, reply);
+    }
+
+    fn commit(&mut self, is_deleted: bool) -> Result<(), CallError> {
+        let (Entity { value, cx, .. }, mut state) = (&mut *self.entity, None);
+        if let Some(value) = value.as_ref().filter(|_| !is_deleted) {
+            state = cx.pack(value, true).map_err(unencodable)?;
+            let timers =
+                cx.durable().timers().iter().map(|of| of.name.len() + of.message.len() + 32);
+            let bytes = timers.sum::<usize>() + state.as_ref().map_or(0, |state| state.len());
+            if ENTITY_BYTES_MAX < bytes {
+                let limit = format!("over the limit of {ENTITY_BYTES_MAX}; split the entity");
+                return Err(discarded(format!("its state and timers have {bytes} bytes, {limit}")));
+            }
+        }
+        self.write(state);
+        Ok(())
+    }
+
+    /// Stages the record with `state`, or that of a deleted entity.
+    fn write(&mut self, state: Option<Blob>) {
+        let (outputs, entity) = (self.outputs(), &mut *self.entity);
+        let timers = if state.is_some() { entity.cx.durable().timers() } else { &[] };
+        let record = Stored::encode(state.as_ref(), timers, &entity.calls);
+        (entity.exists, entity.is_spent) = (state.is_some(), state.is_none());
+        entity.bytes = record.bytes.len();
+        entity.written = if record.is_listed || record.due.is_some() {
+            self.tenure.stage(vec![(self.key.clone(), Some(record))], outputs)
+        } else {
+            self.tenure.stage_removal(self.key.clone(), &entity.calls);
+            self.tenure.stage(Vec::new(), outputs)
+        };
+        self.staged = Some(entity.written);
+    }
+
+    fn outputs(&self) -> Vec<Held> {
+        self.gate.take().into_iter().map(|output| Held::Output(self.key.clone(), output)).collect()
+    }
+}
+
+/// Turns a panic or an endless wait of user code into an error.
+async fn contain<T>(
+    tenure: &Tenure,
+    turn: impl Future<Output = Result<T, CallError>>,
+) -> Result<T, CallError> {
+    let timeouts = &tenure.instance().node.shared.timeouts;
+    match timeouts.limit(tenure.now() + TURN_TIMEOUT, pin!(catch_future(turn))).await {
+        Some(Ok(result)) => result,
+        Some(Err(text)) => Err(discarded(format!("it panicked: {text}"))),
+        None => Err(discarded(format!("its turn did not end within {TURN_TIMEOUT:?}"))),
+    }
+}
+
+fn kept(reply: Option<Blob>) -> Result<MethodReply, CallError> {
+    let reason = "the entity has handled it, but has not kept the reply";
+    reply.map(Either::Left).ok_or_else(|| CallError::InDoubt { reason: reason.into() })
+}
+
+fn encode_reply(reply: &dyn AnyData) -> Result<Blob, String> {
+    let reply = reply.encode_after(Vec::new()).map_err(|error| format!("cannot encode {error}"))?;
+    if REPLY_BYTES_MAX < reply.len() {
+        return Err(format!(
+            "its reply has {} bytes, over the limit of {REPLY_BYTES_MAX}",
+            reply.len()
+        ));
+    }
+    Ok(reply.into())
+}
+
+pub(super) fn plain(reply: &impl Serialize) -> Result<Blob, CallError> {
+    encode(reply).map(Blob::from).map_err(unencodable)
+}
+
+fn unencodable(error: EncodingError) -> CallError {
+    discarded(format!("cannot encode {error}"))
+}
+
+fn discarded(reason: String) -> CallError {
+    CallError::Discarded { reason }
+}

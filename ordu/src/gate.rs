@@ -1,0 +1,56 @@
+//! The output gate, which holds what a turn of an entity sends until the turn is durable. It
+//! follows the gate of Cloudflare's Durable Objects.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use ordu_core::transport::BoxFuture;
+
+use crate::locks::lock;
+use crate::publications::Author;
+
+/// The shard in which a turn runs.
+pub(crate) trait Barrier: Send + Sync {
+    /// Completes once all finished turns are durable, and never if the shard has another owner.
+    fn passed(self: Arc<Self>) -> BoxFuture<()>;
+
+    fn author(&self) -> Author;
+}
+
+pub(crate) struct Gate {
+    barrier: Arc<dyn Barrier>,
+    held: Mutex<Vec<BoxFuture<()>>>,
+}
+
+impl Gate {
+    pub(crate) fn new(barrier: Arc<dyn Barrier>) -> Arc<Self> {
+        Arc::new(Self { barrier, held: Mutex::default() })
+    }
+
+    /// Runs `output` after the commit of the turn, and after the entity's earlier outputs.
+    pub(crate) fn hold(&self, output: impl Future<Output = ()> + Send + 'static) {
+        lock(&self.held).push(Box::pin(output));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.held).is_empty()
+    }
+
+    pub(crate) fn take(&self) -> Vec<BoxFuture<()>> {
+        std::mem::take(&mut lock(&self.held))
+    }
+
+    pub(crate) fn earlier_turns(&self) -> BoxFuture<()> {
+        Arc::clone(&self.barrier).passed()
+    }
+
+    pub(crate) fn author(&self) -> Author {
+        self.barrier.author()
+    }
+}
+
+impl fmt::Debug for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gate").finish_non_exhaustive()
+    }
+}

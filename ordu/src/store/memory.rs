@@ -1,0 +1,183 @@
+//! The store for tests and simulations.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ordu_core::transport::Runtime;
+use ordu_core::{Blob, WallTime};
+
+use crate::locks::lock;
+use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
+
+/// A [`Store`] in the memory of one program. Clones share their records, so give each node of a
+/// test a clone.
+#[derive(Clone, Default)]
+pub struct MemoryStore {
+    content: Arc<Mutex<Content>>,
+    faults: Option<(Arc<dyn Runtime>, Arc<NextFault>)>,
+}
+
+type NextFault = dyn Fn() -> Option<Fault> + Send + Sync;
+
+/// What happens to one operation of a [`MemoryStore`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Fault {
+    /// The request and the answer each take this time.
+    Delay(Duration),
+    /// The operation fails without an effect.
+    Refuse,
+    /// The operation fails at once, and takes effect after this time.
+    LoseAnswer(Duration),
+}
+
+#[derive(Default)]
+struct Content {
+    manifest: Option<Manifest>,
+    /// The epoch of each shard, and the last sequence in it.
+    shards: BTreeMap<Shard, (u64, u64)>,
+    kinds: BTreeMap<String, BTreeMap<Key, Record>>,
+}
+
+impl MemoryStore {
+    /// Creates an empty store without faults.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns a store with the same records, which asks `next` for the fault of each operation.
+    /// Delayed operations are tasks of `runtime`.
+    pub fn with_faults(
+        &self,
+        runtime: Arc<dyn Runtime>,
+        next: impl Fn() -> Option<Fault> + Send + Sync + 'static,
+    ) -> Self {
+        Self { content: Arc::clone(&self.content), faults: Some((runtime, Arc::new(next))) }
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&mut Content) -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let fault = self.faults.as_ref().and_then(|(runtime, next)| Some((runtime, next()?)));
+        let Some((runtime, fault)) = fault else { return Ok(operation(&mut lock(&self.content))) };
+        let (Fault::Delay(delay) | Fault::LoseAnswer(delay)) = fault else {
+            return Err(StoreError::new("the test has refused the operation"));
+        };
+        let (content, (answer, answered)) = (Arc::clone(&self.content), oneshot::async_channel());
+        let arrival = runtime.sleep_until(runtime.now() + delay);
+        runtime.spawn(Box::pin(async move {
+            arrival.await;
+            drop(answer.send(operation(&mut lock(&content))));
+        }));
+        if fault == Fault::Delay(delay)
+            && let Ok(result) = answered.await
+        {
+            runtime.sleep_until(runtime.now() + delay).await;
+            return Ok(result);
+        }
+        Err(StoreError::new("the test has lost the answer"))
+    }
+}
+
+impl Content {
+    fn records(&mut self, kind: &str) -> &mut BTreeMap<Key, Record> {
+        self.kinds.entry(kind.to_owned()).or_default()
+    }
+
+    fn load(&mut self, (shard, key): &(Shard, Key)) -> (u64, Option<Blob>) {
+        let epoch = self.shards.get(shard).map_or(0, |(epoch, _)| *epoch);
+        (epoch, self.records(shard.kind()).get(key).map(|record| record.bytes.clone()))
+    }
+
+    fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
+        let current = self.shards.get_mut(&shard).filter(|(current, _)| *current == epoch);
+        let Some((_, last)) = current else { return false };
+        if *last < sequence && !writes.is_empty() {
+            *last = sequence;
+            let records = self.records(shard.kind());
+            for (key, record) in writes {
+                match record {
+                    Some(record) => records.insert(key, record),
+                    None => records.remove(&key),
+                };
+            }
+        }
+        true
+    }
+}
+
+#[async_trait]
+impl Store for MemoryStore {
+    async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
+        let proposed = proposed.clone();
+        self.run(|content| content.manifest.get_or_insert(proposed).clone()).await
+    }
+
+    async fn open(&self, shard: &Shard) -> Result<u64, StoreError> {
+        let shard = shard.clone();
+        let open = |content: &mut Content| {
+            let row = content.shards.entry(shard).or_default();
+            *row = (row.0 + 1, 0);
+            row.0
+        };
+        self.run(open).await
+    }
+
+    async fn load(&self, keys: &[(Shard, Key)]) -> Result<Vec<(u64, Option<Blob>)>, StoreError> {
+        let keys = keys.to_vec();
+        self.run(move |content| keys.iter().map(|key| content.load(key)).collect()).await
+    }
+
+    async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+        let commits = commits.to_vec();
+        self.run(|content| commits.into_iter().map(|commit| content.commit(commit)).collect()).await
+    }
+
+    async fn due(
+        &self,
+        shard: &Shard,
+        after: Option<&(WallTime, Key)>,
+        until: WallTime,
+        limit: usize,
+    ) -> Result<Vec<(WallTime, Key)>, StoreError> {
+        let (shard, after) = (shard.clone(), after.cloned());
+        let find = move |content: &mut Content| {
+            let (first, last) = shard.hashes().into_inner();
+            let mut due: Vec<_> = content
+                .records(shard.kind())
+                .range(Key::from_parts(first, Blob::default())..)
+                .take_while(|(key, _)| key.hash() <= last)
+                .filter_map(|(key, record)| Some((record.due?, key.clone())))
+                .filter(|found| found.0 < until && after.as_ref() < Some(found))
+                .collect();
+            due.sort();
+            due.truncate(limit);
+            due
+        };
+        self.run(find).await
+    }
+
+    async fn scan(
+        &self,
+        kind: &str,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Vec<Key>, StoreError> {
+        let (kind, after) = (kind.to_owned(), after.cloned().map_or(Unbounded, Excluded));
+        let find = move |content: &mut Content| {
+            let records = content.records(&kind).range((after, Unbounded));
+            records.filter(|(_, of)| of.is_listed).map(|(key, _)| key.clone()).take(limit).collect()
+        };
+        self.run(find).await
+    }
+}
+
+impl fmt::Debug for MemoryStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemoryStore").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,372 @@
+//! Entities, on a store in memory.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{join_all, try_join_all};
+use ordu::config::Role;
+use ordu::store::{Commit, Fault, Key, MemoryStore, Record, Shard, Store};
+use ordu::{Blob, CallError, Context, Later, Node, NodeBuilder};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::started;
+use crate::virtual_cluster::{Network, pass};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// What the tallies have done outside their state, and whether their timers fail.
+#[derive(Default)]
+struct Outside {
+    wakes: usize,
+    sleeps: usize,
+    alarms: usize,
+    is_broken: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Tally {
+    sum: u64,
+    text: String,
+}
+
+#[ordu::process(kind = "tally", env = Arc<Mutex<Outside>>)]
+impl Tally {
+    #[ordu(start)]
+    fn wake(&self, cx: &Context<Self>) {
+        cx.env().lock().unwrap().wakes += 1;
+    }
+
+    #[ordu(stop)]
+    fn sleep(&self, cx: &Context<Self>) {
+        cx.env().lock().unwrap().sleeps += 1;
+    }
+
+    fn add(&mut self, more: u64) -> u64 {
+        self.sum += more;
+        self.sum
+    }
+
+    fn sum(&self) -> u64 {
+        self.sum
+    }
+
+    fn slow_sum(&self, cx: &Context<Self>) -> Later<u64> {
+        let sum = self.sum;
+        Later::new(cx.sleep(SECOND).map(move |()| sum))
+    }
+
+    /// Adds 1, tells `to` and a group, and then ends as `end` says.
+    async fn tell(&mut self, to: TallyHandle, end: String, cx: &mut Context<Self>) {
+        self.sum += 1;
+        to.add(1).send().await.unwrap();
+        cx.node().groups("default").publish("sums", &self.sum).await.unwrap();
+        match &*end {
+            "panicked" => panic!("on demand"),
+            "refused" => cx.fail("refused"),
+            "over the limit" => self.text = "x".repeat(3 << 20),
+            "did not end" => std::future::pending().await,
+            _ => (),
+        }
+    }
+
+    async fn ask(&self, other: TallyHandle) -> Result<u64, CallError> {
+        other.add(self.sum).await
+    }
+
+    fn arm(&mut self, name: String, seconds: u32, cx: &mut Context<Self>) {
+        match &*name {
+            "periodic" => cx.set_periodic_timer(&name, seconds * SECOND, cx.handle().alarm()),
+            "robust" => cx.set_timer(&name, seconds * SECOND, cx.handle().add(100)),
+            _ => cx.set_timer(&name, seconds * SECOND, cx.handle().alarm()),
+        }
+    }
+
+    fn disarm(&mut self, name: String, cx: &mut Context<Self>) {
+        cx.cancel_timer(&name);
+    }
+
+    fn alarm(&mut self, cx: &mut Context<Self>) {
+        self.sum += 1 + cx.missed_periods();
+        let mut outside = cx.env().lock().unwrap();
+        outside.alarms += 1;
+        if outside.is_broken {
+            cx.fail("broken");
+        }
+    }
+}
+
+struct World {
+    network: Network,
+    store: MemoryStore,
+    fault: Arc<Mutex<Option<Fault>>>,
+    outside: Arc<Mutex<Outside>>,
+}
+
+impl World {
+    fn new() -> Self {
+        let (store, fault, outside) = Default::default();
+        Self { network: Network::new(), store, fault, outside }
+    }
+
+    fn node(&self, name: &str) -> NodeBuilder {
+        let fault = Arc::clone(&self.fault);
+        let store = self.store.with_faults(self.network.runtime(), move || *fault.lock().unwrap());
+        self.network.node(name).store(store).shards(1).entity::<Tally>(Arc::clone(&self.outside))
+    }
+
+    /// Returns a node, and its tally `7` with the sum 1.
+    async fn tally(&self) -> (Node, TallyHandle) {
+        let node = started(self.node("a")).await;
+        let tally = node.entity::<Tally>("7");
+        assert_eq!(tally.add(1).await, Ok(1));
+        (node, tally)
+    }
+
+    fn set_fault(&self, fault: impl Into<Option<Fault>>) {
+        *self.fault.lock().unwrap() = fault.into();
+    }
+
+    fn outside(&self) -> std::sync::MutexGuard<'_, Outside> {
+        self.outside.lock().unwrap()
+    }
+
+    async fn record(&self, key: &str) -> Option<Blob> {
+        self.store.load(&[(Shard::new("tally", 0, 1), Key::of(key))]).await.unwrap().remove(0).1
+    }
+}
+
+async fn problems(node: &Node) -> Vec<&'static str> {
+    node.health().await.problems.iter().map(|problem| problem.code()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_entity_sleeps_and_a_read_wakes_it_without_a_write() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    pass(63).await;
+    assert_eq!((world.outside().sleeps, node.stats().entities.awake), (1, 0));
+    assert_eq!(tokio::join!(tally.slow_sum(), tally.sum()), (Ok(1), Ok(1)));
+    assert_eq!(node.entity::<Tally>("new").sum().await, Ok(0));
+    assert_eq!((world.outside().wakes, node.stats().entities.committed_records), (3, 1));
+    assert_eq!(node.leave().await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_call_is_lost_if_entities_sleep_at_once() {
+    let world = World::new();
+    let node = started(world.node("a").awake_bytes_max(0)).await;
+    world.set_fault(Fault::Delay(SECOND / 100));
+    let calls = (0..200).map(async |number: u32| {
+        tokio::time::sleep(number * SECOND / 140).await;
+        node.entity::<Tally>("7").add(1).await.unwrap()
+    });
+    assert_eq!(join_all(calls).await, Vec::from_iter(1..=200));
+    assert!(10 < world.outside().sleeps);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_turn_leaves_no_trace() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    let other = node.entity::<Tally>("other");
+    let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
+    world.set_fault(Fault::Delay(SECOND / 100));
+    for end in ["panicked", "refused", "over the limit", "did not end"] {
+        // The turn before it has not committed yet, and must stay.
+        let failing = tally.tell(other.clone(), end.into()).timeout(99 * SECOND);
+        let error = tokio::join!(biased; tally.add(10), failing).1.unwrap_err();
+        assert!(error.is_safe_to_retry() && error.to_string().contains(end), "{error}");
+    }
+    tally.tell(other.clone(), String::new()).await.unwrap();
+    assert_eq!((sums.next().await, other.sum().await), (Some(Ok(42)), Ok(1)));
+    let circle = tally.ask(tally.clone()).await;
+    assert!(matches!(circle, Ok(Err(CallError::Discarded { .. }))), "{circle:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_leaves_while_the_store_fails_and_all_continues_afterwards() {
+    for fault in [Fault::Refuse, Fault::LoseAnswer(SECOND), Fault::Delay(99 * SECOND)] {
+        let world = World::new();
+        let (node, tally) = world.tally().await;
+        let process = node.spawn::<Tally>(Arc::default(), ()).await.unwrap();
+        let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
+        let client = started(world.network.node("c").role(Role::Client).seeds(["a"])).await;
+        world.set_fault(fault);
+        let tell = || client.entity::<Tally>("7").tell(process.clone(), String::new()).id("once");
+        let error = tell().await.unwrap_err();
+        assert!(matches!(error, CallError::StoreUnavailable { .. }), "{error}");
+        assert!(tally.sum().await.is_err() && tally.ask(process.clone()).await.is_err());
+        assert_eq!((process.sum().await, sums.next().now_or_never()), (Ok(0), None));
+        assert_eq!(problems(&node).await, ["store-unavailable"]);
+
+        world.set_fault(None);
+        tell().timeout(30 * SECOND).await.unwrap();
+        assert_eq!((sums.next().await, process.sum().await), (Some(Ok(2)), Ok(1)));
+        assert_eq!(tally.add(1).await, Ok(3));
+        pass(200).await;
+        assert_eq!((tally.sum().await, problems(&node).await), (Ok(3), vec![]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_takes_effect_once_if_the_owner_dies_between_commit_and_reply() {
+    let world = World::new();
+    let (a, _) = world.tally().await;
+    let b = started(world.node("b").seeds(["a"])).await;
+    let before = world.record("7").await;
+    world.set_fault(Fault::LoseAnswer(Duration::ZERO));
+    let call = tokio::spawn(b.entity::<Tally>("7").add(1).timeout(30 * SECOND).into_future());
+    pass(1).await;
+    assert_ne!(world.record("7").await, before);
+    a.abort().await;
+    world.set_fault(None);
+    assert_eq!((call.await.unwrap(), b.entity::<Tally>("7").sum().await), (Ok(2), Ok(2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_sides_of_a_split_share_one_history_and_both_progress() {
+    let world = World::new();
+    let (a, b) = (world.tally().await.1, started(world.node("b")).await.entity::<Tally>("7"));
+    assert_eq!((b.add(1).await, a.sum().await), (Ok(2), Ok(2)));
+    world.set_fault(Fault::Delay(SECOND / 50));
+    let add = async |tally: &TallyHandle| {
+        for _ in 0..200 {
+            tally.add(1).await.unwrap();
+        }
+    };
+    tokio::join!(add(&a), add(&b));
+    assert_eq!(a.sum().await, Ok(402));
+    // The idle survivor finds the timer that the other side has set.
+    world.set_fault(None);
+    b.arm("once".into(), 5).await.unwrap();
+    b.node().abort().await;
+    pass(10).await;
+    assert_eq!(world.outside().alarms, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn timers_wake_entities_and_fire_late_after_an_outage() {
+    let world = World::new();
+    let (a, tally) = world.tally().await;
+    for (name, seconds) in [("periodic", 100), ("once", 5), ("once", 170), ("canceled", 9)] {
+        tally.arm(name.into(), seconds).await.unwrap();
+    }
+    tally.disarm("canceled".into()).await.unwrap();
+    let arm = |key: u32| a.entity::<Tally>(format!("t{key}")).arm("once".into(), 300).into_future();
+    try_join_all((0..700).map(arm)).await.unwrap();
+    for (seconds, alarms) in [(99, 0), (2, 1), (70, 2)] {
+        pass(seconds).await;
+        assert_eq!(world.outside().alarms, alarms);
+    }
+    a.abort().await;
+    pass(350).await;
+    let b = started(world.node("b")).await;
+    pass(5).await;
+    assert_eq!(world.outside().alarms, 703);
+    assert_eq!(b.entity::<Tally>("7").sum().await, Ok(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_timer_is_retried_ever_later_and_blocks_no_other() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    world.outside().is_broken = true;
+    tally.arm("once".into(), 1).await.unwrap();
+    tally.arm("robust".into(), 99).await.unwrap();
+    pass(100).await;
+    assert_eq!(world.outside().alarms, 7);
+    assert_eq!((tally.sum().await, problems(&node).await), (Ok(101), vec!["timers-overdue"]));
+    world.outside().is_broken = false;
+    pass(31).await;
+    assert_eq!((tally.sum().await, problems(&node).await), (Ok(102), vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_entity_is_unlisted_and_its_record_goes_later() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    tally.arm("once".into(), 9).await.unwrap();
+    try_join_all(["x", "y", "z"].map(|key| node.entity::<Tally>(key).add(1).send())).await.unwrap();
+    assert_eq!((tally.delete().await, tally.delete().await), (Ok(true), Ok(false)));
+    let first = node.entity_keys::<Tally>(None, 2).await.unwrap();
+    let second = node.entity_keys::<Tally>(first.last().cloned(), 2).await.unwrap();
+    let keys: BTreeSet<_> = first.iter().chain(&second).map(|key| key.as_bytes()[0]).collect();
+    assert_eq!((keys, second.len()), ((*b"xyz").into(), 1));
+    pass(601).await;
+    assert_eq!((world.record("7").await, world.outside().alarms), (None, 0));
+    assert_eq!(tally.add(5).await, Ok(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_record_fails_its_own_calls_and_stays() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    let mut renamed = world.record("7").await.unwrap().to_vec();
+    let field = renamed.windows(3).position(|bytes| bytes == b"sum").unwrap();
+    renamed[field] = b'g';
+    for bytes in [Blob::from(renamed), Blob::from("noise")] {
+        let shard = Shard::new("tally", 0, 1);
+        let epoch = world.store.open(&shard).await.unwrap();
+        let record = Record { bytes: bytes.clone(), due: None, is_listed: true };
+        let writes = vec![(Key::of("7"), Some(record))];
+        world.store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
+        node.entity::<Tally>("8").add(1).await.unwrap();
+        let error = tally.add(1).await.unwrap_err();
+        assert!(error.is_safe_to_retry() && error.to_string().contains("cannot decode"), "{error}");
+        assert_eq!(
+            (world.record("7").await, problems(&node).await),
+            (Some(bytes), vec!["undecodable"])
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_refuses_a_store_that_does_not_fit() {
+    let world = World::new();
+    world.tally().await;
+    for (builder, fault, advice) in [
+        (world.network.node("b").entity::<Tally>(Arc::default()), None, "add `.store(..)`"),
+        (world.node("c").shards(2), None, "set `.shards(1)`"),
+        (world.node("d").cluster("other"), None, "its own store"),
+        (world.node("e"), Some(Fault::Delay(99 * SECOND)), "check its address"),
+    ] {
+        world.set_fault(fault);
+        let error = builder.start().await.unwrap_err().to_string();
+        assert!(error.contains(advice), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shard_does_not_continue_on_another_store() {
+    let world = World::new();
+    let (a, _) = world.tally().await;
+    let b = started(world.node("b").store(MemoryStore::new()).seeds(["a"])).await;
+    a.abort().await;
+    assert!(b.entity::<Tally>("7").sum().timeout(60 * SECOND).await.is_err());
+    assert!(format!("{:?}", b.health().await).contains("another store"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shards_spread_evenly_and_move_while_a_client_calls() {
+    let world = World::new();
+    let a = started(world.node("a").shards(64)).await;
+    let client = started(world.network.node("z").role(Role::Client).seeds(["a"])).await;
+    let calls = async {
+        for number in 0..1_200 {
+            let tally = client.entity::<Tally>((number % 100).to_string());
+            assert_eq!(tally.add(1).timeout(SECOND).await, Ok(number / 100 + 1));
+            tokio::time::sleep(SECOND / 30).await;
+        }
+    };
+    let changes = async {
+        let b = started(world.node("b").shards(64).seeds(["a"])).await;
+        let c = started(world.node("c").shards(64).seeds(["a"])).await;
+        pass(25).await;
+        let shards = [&a, &b, &c].map(|node| node.stats().entities.shards);
+        assert!(shards.iter().all(|shards| (16..=24).contains(shards)), "{shards:?}");
+        a.leave().await.unwrap();
+    };
+    tokio::join!(calls, changes);
+}
