@@ -14,6 +14,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("transport-tcp", &["ordu-core"]),
     ("transport-mem", &["ordu-core"]),
+    ("store-postgres", &["ordu"]),
     ("macros", &[]),
     ("ordu", &["ordu-core", "ordu-macros", "ordu-transport-tcp"]),
     ("console", &["ordu", "ordu-core"]),

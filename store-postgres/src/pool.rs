@@ -1,0 +1,161 @@
+//! The connections. An operation owns its socket and polls it, so a dropped operation closes it.
+//! The usual pools would hand that connection out again, while it still waits for its answer.
+
+use std::error::Error as _;
+use std::pin::pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either, select};
+use ordu::store::StoreError;
+#[cfg(feature = "tls")]
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use tokio::sync::Semaphore;
+use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+use tokio_postgres::{Client, Config, Error, NoTls};
+
+const CONNECTIONS_MAX: usize = 6;
+
+pub(crate) struct Pool {
+    config: Config,
+    #[cfg(feature = "tls")]
+    roots: Option<Vec<CertificateDer<'static>>>,
+    permits: Semaphore,
+    idle: Mutex<Vec<Connection>>,
+}
+
+type Connection = (Client, BoxFuture<'static, Result<(), Error>>);
+
+/// Closes the idle connections when it is dropped. They probably share the fate of a failed one,
+/// and each could cost another timeout.
+struct Suspicion<'a>(&'a Pool);
+
+impl Pool {
+    pub(crate) fn new(url: &str) -> Result<Self, StoreError> {
+        // The error of the parser can quote a part of the password.
+        let config = url.replace("sslmode=verify-full", "sslmode=require").parse::<Config>().ok();
+        let Some(mut config) = config.filter(|_| url.starts_with("postgres")) else {
+            return Err(StoreError::new(
+                "its URL is invalid or has an unknown parameter; write \
+                 postgres://user:password@host:port/database, and percent-encode the password",
+            ));
+        };
+        if config.get_ssl_mode() == SslMode::Require && !cfg!(feature = "tls") {
+            let advice = "its URL requires TLS; enable the feature `tls` of ordu-store-postgres";
+            return Err(StoreError::new(advice));
+        }
+        if config.get_application_name().is_none() {
+            config.application_name("ordu");
+        }
+        if 1 < config.get_hosts().len() {
+            let timeout = config.get_connect_timeout().copied().unwrap_or(Duration::from_secs(1));
+            config.target_session_attrs(TargetSessionAttrs::ReadWrite).connect_timeout(timeout);
+        }
+        Ok(Self {
+            config,
+            #[cfg(feature = "tls")]
+            roots: None,
+            permits: Semaphore::new(CONNECTIONS_MAX),
+            idle: Mutex::default(),
+        })
+    }
+
+    pub(crate) async fn run<T>(
+        &self,
+        operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+    ) -> Result<T, StoreError> {
+        let _permit = self.permits.acquire().await;
+        let (client, mut socket) = match self.reuse() {
+            Some(connection) => connection,
+            None => Box::pin(self.connect()).await.map_err(explain)?,
+        };
+        let suspicion = Suspicion(self);
+        let result = match select(pin!(operation(&client)), &mut socket).await {
+            Either::Left((result, _)) => result.map_err(explain)?,
+            Either::Right((end, operation)) => {
+                // The last message of the server has the better reason.
+                let error = operation.now_or_never().and_then(Result::err).or(end.err());
+                return Err(error.map_or(StoreError::new("the connection has closed"), explain));
+            }
+        };
+        std::mem::forget(suspicion);
+        self.idle().push((client, socket));
+        Ok(result)
+    }
+
+    fn reuse(&self) -> Option<Connection> {
+        loop {
+            let (client, mut socket) = self.idle().pop()?;
+            if (&mut socket).now_or_never().is_none() {
+                return Some((client, socket));
+            }
+        }
+    }
+
+    async fn connect(&self) -> Result<Connection, Error> {
+        #[cfg(feature = "tls")]
+        if self.config.get_ssl_mode() == SslMode::Require {
+            let (client, socket) = self.config.connect(self.connector()).await?;
+            return Ok((client, socket.boxed()));
+        }
+        let (client, socket) = self.config.connect(NoTls).await?;
+        Ok((client, socket.boxed()))
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(feature = "tls")]
+impl Pool {
+    pub(crate) fn trust(mut self, pem: &[u8]) -> Result<Self, StoreError> {
+        let roots = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+        let roots = roots.ok().filter(|roots| !roots.is_empty());
+        let advice = "its root certificates are invalid; pass the content of a PEM file";
+        self.roots = Some(roots.ok_or(StoreError::new(advice))?);
+        self.config.ssl_mode(SslMode::Require);
+        Ok(self)
+    }
+
+    fn connector(&self) -> tokio_postgres_rustls::MakeRustlsConnect {
+        static SYSTEM: std::sync::LazyLock<Vec<CertificateDer<'static>>> =
+            std::sync::LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(self.roots.clone().unwrap_or_else(|| SYSTEM.clone()));
+        #[allow(deprecated, reason = "ring has no post-quantum algorithms, but it builds quickly")]
+        let provider = rustls::crypto::ring::default_provider();
+        let config = rustls::ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        tokio_postgres_rustls::MakeRustlsConnect::new(config)
+    }
+}
+
+impl Drop for Suspicion<'_> {
+    fn drop(&mut self) {
+        self.0.idle().clear();
+    }
+}
+
+/// Leaves out the URL, and the details of the server, which can quote a record.
+pub(crate) fn explain(error: Error) -> StoreError {
+    let Some(error) = error.as_db_error() else {
+        let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        return StoreError::new(format!("{error}{cause}; check the URL, and that PostgreSQL runs"));
+    };
+    let advice = match error.code().code() {
+        "25006" => "connect to a primary that allows writes",
+        "28000" | "28P01" => "check the user and the password in the URL, and pg_hba.conf",
+        "3D000" => "create the database, or correct the URL",
+        "42501" => "grant this right to the user in the URL",
+        "53100" => "free some space on the disk of PostgreSQL",
+        "53300" => "raise max_connections, or use PgBouncer",
+        "55P03" => "look in pg_locks for a session that locks the tables ordu_*",
+        _ => "see the log of PostgreSQL",
+    };
+    StoreError::new(format!("{}; {advice}", error.message()))
+}

@@ -1,0 +1,151 @@
+//! Runs the PostgreSQL that is installed on this machine.
+
+use std::io::{self, Write};
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::{env, fs, thread};
+
+/// PostgreSQL refuses to run as root.
+const UNPRIVILEGED: u32 = 65534;
+
+/// Cleans up when its input closes, so also after a test was killed.
+const JANITOR: &str = r#"read _; "$0" stop -m immediate >/dev/null 2>&1; rm -rf "$PWD""#;
+
+/// A throw-away PostgreSQL for tests. Dropping it stops the server and removes its files.
+///
+/// All methods block, and panic if they fail.
+#[derive(Debug)]
+pub struct TestServer {
+    programs: PathBuf,
+    folder: PathBuf,
+    port: u16,
+    /// Keeps other test servers from the port while this one is stopped.
+    _reservation: UdpSocket,
+    password: String,
+    janitor: Option<Child>,
+}
+
+impl TestServer {
+    /// Starts a server on 127.0.0.1. `settings` are further lines of `postgresql.conf`, such as
+    /// `listen_addresses = '*'`.
+    ///
+    /// If PostgreSQL is not installed, prints `SKIPPED` and returns `None`. With the variable
+    /// `ORDU_NEEDS_POSTGRES`, it panics instead.
+    pub fn start(settings: &[&str]) -> Option<Self> {
+        let programs = Self::find("initdb")?.parent()?.to_owned();
+        let server = Self::create(programs, settings).expect("the temporary folder is writable");
+        server.resume();
+        Some(server)
+    }
+
+    /// Returns the path of a program such as `pgbouncer`, or skips as [`TestServer::start`] does.
+    pub fn find(program: &str) -> Option<PathBuf> {
+        let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+        let debian = versions.map(|version| version.path().join("bin"));
+        let found = env::split_paths(&env::var_os("PATH").unwrap_or_default())
+            .chain(debian.chain(["/usr/sbin".into()]))
+            .find_map(|folder| folder.join(program).canonicalize().ok());
+        if found.is_none() {
+            let reason = format!("{program} is missing; install postgresql and pgbouncer");
+            assert!(env::var_os("ORDU_NEEDS_POSTGRES").is_none(), "{reason}");
+            // The test harness would hide the output of `eprintln`.
+            let test = thread::current();
+            drop(writeln!(io::stderr(), "SKIPPED {}: {reason}", test.name().unwrap_or("a test")));
+        }
+        found
+    }
+
+    fn create(programs: PathBuf, settings: &[&str]) -> io::Result<Self> {
+        let folder = tempfile::Builder::new().prefix("ordu-postgres-").tempdir()?.keep();
+        if folder.metadata()?.uid() == 0 {
+            chown(&folder, Some(UNPRIVILEGED), Some(UNPRIVILEGED))?;
+        }
+        let reserve = |port| {
+            let reservation = UdpSocket::bind(("0.0.0.0", port)).ok()?;
+            TcpListener::bind(("0.0.0.0", port)).ok().map(|_| (port, reservation))
+        };
+        // Outgoing connections take higher ports.
+        let (port, _reservation) = (15432..16432).find_map(reserve).expect("a port is free");
+        let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), port);
+        let password = format!("{random:016x}");
+        let mut server = Self { programs, folder, port, _reservation, password, janitor: None };
+        let mut janitor = server.command("/bin/sh");
+        janitor.args(["-c", JANITOR]).arg(server.programs.join("pg_ctl"));
+        server.janitor = Some(janitor.stdin(Stdio::piped()).process_group(0).spawn()?);
+        server.write("password", &server.password);
+        server.run("initdb", &["-Uordu", "-EUTF8", "--no-locale", "-N", "--pwfile=password"]);
+        server.write("data/pg_hba.conf", "host all all all scram-sha-256");
+        let defaults = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''";
+        server.write("data/postgresql.conf", &format!("{defaults}\n{}", settings.join("\n")));
+        Ok(server)
+    }
+
+    /// Returns the URL of the database `postgres`, for a superuser.
+    pub fn url(&self) -> String {
+        self.url_at(&format!("127.0.0.1:{}", self.port))
+    }
+
+    /// Returns the URL with another `host:port`, such as that of a proxy.
+    pub fn url_at(&self, address: &str) -> String {
+        format!("postgres://ordu:{}@{address}/postgres", self.password)
+    }
+
+    /// Returns the TCP port, which stays the same through restarts.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Shuts the server down in order.
+    pub fn stop(&self) {
+        self.run("pg_ctl", &["stop", "-mfast"]);
+    }
+
+    /// Ends the server at once. It loses what it has only in memory.
+    pub fn crash(&self) {
+        self.run("pg_ctl", &["stop", "-mimmediate"]);
+    }
+
+    /// Starts the server again, and waits until it accepts connections.
+    pub fn resume(&self) {
+        self.run("pg_ctl", &["start", "--log=log", "--timeout=300"]);
+    }
+
+    /// Runs a script, and returns a line for each row.
+    pub fn sql(&self, script: &str) -> String {
+        self.run("psql", &["-XAtqc", script])
+    }
+
+    /// Runs a program of PostgreSQL against this server, and returns its output.
+    pub fn run(&self, program: &str, arguments: &[&str]) -> String {
+        let output = self.command(program).args(arguments).output().expect("the program starts");
+        let log = || fs::read_to_string(self.folder.join("log")).unwrap_or_default();
+        assert!(output.status.success(), "{program} has failed: {output:?}\n{}", log());
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
+    /// Writes a private file into the folder in which programs run. The database is in `data`.
+    pub fn write(&self, name: &str, content: &str) {
+        self.run("/bin/sh", &["-c", r#"umask 077; printf '%s\n' "$1" >"$0""#, name, content]);
+    }
+
+    fn command(&self, program: impl AsRef<Path>) -> Command {
+        let mut command = Command::new(self.programs.join(program));
+        if self.folder.metadata().is_ok_and(|folder| folder.uid() == UNPRIVILEGED) {
+            command.uid(UNPRIVILEGED).gid(UNPRIVILEGED);
+        }
+        command.current_dir(&self.folder).env("PGDATA", self.folder.join("data"));
+        command.envs([("PGHOST", "127.0.0.1"), ("PGUSER", "ordu"), ("PGDATABASE", "postgres")]);
+        command.env("PGPORT", self.port.to_string()).env("PGPASSWORD", &self.password);
+        command
+    }
+}
+
+impl Drop for TestServer {
+    fn drop(&mut self) {
+        // Waiting closes the input.
+        drop(self.janitor.as_mut().map(Child::wait));
+    }
+}
