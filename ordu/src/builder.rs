@@ -192,11 +192,11 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the number of shards of each kind of entity, from 1 to 4,096. The store keeps it from
+    /// Sets the number of shards of each kind of entity, from 1 to 1,024. The store keeps it from
     /// its first use. Choose about four for each node that the cluster may get. Default: 64.
     pub fn shards(mut self, shards: u32) -> Self {
-        let is_valid = (1..=4_096).contains(&shards);
-        self.valid("number of shards", is_valid.then_some(()).ok_or("use 1 to 4096"));
+        let is_valid = (1..=1_024).contains(&shards);
+        self.valid("number of shards", is_valid.then_some(()).ok_or("use 1 to 1024"));
         self.entities.settings().shards = shards;
         self
     }

@@ -165,7 +165,11 @@ impl EntitySetup {
                     if supervisor.lookup(name.as_str()).is_none() {
                         let start =
                             supervisor.ensure_fn(name, &shard_kind(kind), (number, store_id));
-                        starts.push(start.placement(Placement::bounded(110)).into_future());
+                        starts.push(
+                            start
+                                .placement(Placement::Even { number, count: shards })
+                                .into_future(),
+                        );
                     }
                 }
             }

@@ -11,6 +11,9 @@ mod documents {
     #[doc = include_str!("../../README.md")]
     pub struct Readme;
 
+    #[doc = include_str!("../../docs/src/entities.md")]
+    pub struct Entities;
+
     #[doc = include_str!("../../docs/src/getting-started.md")]
     pub struct GettingStarted;
 

@@ -1,7 +1,12 @@
 //! The built-in placement strategies.
 
+use alloc::collections::BTreeMap;
+use core::iter::repeat_with;
+use core::mem;
+
 use crate::spec::strategy::{Candidate, Choice, Placement, PlacementStrategy};
 use crate::types::Map;
+use crate::types::{Random, hash64, hash64_seeded};
 
 impl PlacementStrategy for Placement {
     fn name(&self) -> &str {
@@ -10,6 +15,7 @@ impl PlacementStrategy for Placement {
             Self::Random => "random/1",
             Self::Bounded { .. } => "bounded/1",
             Self::Spread { .. } => "spread/1",
+            Self::Even { .. } => "even/1",
             Self::User(name) => name,
         }
     }
@@ -25,19 +31,42 @@ impl PlacementStrategy for Placement {
                 choice.able().find(|candidate| has_room(candidate))
             }
             Self::Spread { label } => choose_apart(choice, label.as_deref()),
+            Self::Even { number, count } => choose_in_turns(choice, *number, *count),
             Self::User(_) => None,
         }
     }
 
     fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
         match self {
-            Self::Ring => self.choose(choice).is_none_or(|first| first.node == candidate.node),
+            Self::Ring | Self::Even { .. } => {
+                self.choose(choice).is_none_or(|first| first.node == candidate.node)
+            }
             // The margin for keeping a child is twice the margin for accepting one. If `percent` is
             // 110, a member keeps children up to 120% of its fair share. With equal margins,
             // children would move back and forth whenever a child starts or ends.
             Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }
+    }
+}
+
+/// Lets the members take turns to draw a free place of the set, until one draws `number`.
+fn choose_in_turns<'a>(choice: &Choice<'a>, number: u32, count: u32) -> Option<&'a Candidate<'a>> {
+    let mut is_free = [true; 1_024];
+    let count = u64::from(count).clamp(1, 1_024);
+    let (wanted, kind) =
+        (u64::from(number).checked_rem(count)?, hash64(choice.spec.kind.as_bytes()));
+    let seed = |of: &Candidate<'_>| hash64_seeded(of.node.as_str().as_bytes(), kind);
+    let pace = |of: &Candidate<'_>| (1_u64 << 40).checked_div(points(of)).unwrap_or(u64::MAX);
+    let mut turns: BTreeMap<_, _> =
+        choice.able().map(|of| ((pace(of), seed(of)), (of, Random::new(seed(of))))).collect();
+    loop {
+        let ((turn, seed), (member, mut random)) = turns.pop_first()?;
+        let take = |place: &u64| is_free.get_mut(*place as usize).is_some_and(mem::take);
+        if repeat_with(|| random.below(count)).find(take)? == wanted {
+            return Some(member);
+        }
+        turns.insert((turn.saturating_add(pace(member)), seed), (member, random));
     }
 }
 

@@ -58,6 +58,15 @@ pub enum Placement {
     /// The user-defined strategy with this name. The child runs only on members that have
     /// registered a strategy with this name.
     User(String),
+    /// For the child `number` of a fixed set of up to 1,024, such as shards. Each member gets its
+    /// exact share of the set, by its weight. A change of the members moves somewhat more children
+    /// than with `Ring`. The table is that of Maglev (Eisenbud et al., 2016).
+    Even {
+        /// The position of the child in the set, from 0.
+        number: u32,
+        /// The size of the set.
+        count: u32,
+    },
 }
 
 impl Placement {
@@ -85,7 +94,11 @@ impl Placement {
     /// and `users` does not contain its implementation.
     pub fn strategy<'a>(&'a self, users: &'a UserStrategies) -> Option<&'a dyn PlacementStrategy> {
         match self {
-            Self::Ring | Self::Random | Self::Bounded { .. } | Self::Spread { .. } => Some(self),
+            Self::Ring
+            | Self::Random
+            | Self::Bounded { .. }
+            | Self::Spread { .. }
+            | Self::Even { .. } => Some(self),
             Self::User(name) => users.code(name),
         }
     }

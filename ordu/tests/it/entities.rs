@@ -365,7 +365,7 @@ async fn shards_spread_evenly_and_move_while_a_client_calls() {
         let c = started(world.node("c").shards(64).seeds(["a"])).await;
         pass(25).await;
         let shards = [&a, &b, &c].map(|node| node.stats().entities.shards);
-        assert!(shards.iter().all(|shards| (16..=24).contains(shards)), "{shards:?}");
+        assert!(shards.iter().all(|shards| (21..=22).contains(shards)), "{shards:?}");
         a.leave().await.unwrap();
     };
     tokio::join!(calls, changes);
