@@ -85,7 +85,7 @@ impl<R: Data> Call<R> {
     /// call with the same id has no effect and gets the same reply, from any node. So the caller can
     /// repeat it after each error. With an id, a call to another kind of process fails.
     ///
-    /// An entity remembers its last 128 ids, each for at least 24 hours by the wall clock. It keeps
+    /// An entity remembers its last 128 ids, each for 24 hours by the wall clock. It keeps
     /// the last 1,020 KiB of replies. Without the reply, a repetition fails with
     /// [`CallError::InDoubt`].
     pub fn id(mut self, id: impl TryInto<Name, Error: Into<NameError>>) -> Self {

@@ -53,11 +53,6 @@ impl Waiting {
         Self { path: path.into(), until, trace: trace.map(Box::new) }
     }
 
-    /// Returns whether the caller is a process.
-    pub(crate) fn is_nested(&self) -> bool {
-        !self.path.is_empty()
-    }
-
     pub(crate) fn trace(&self) -> Option<TraceContext> {
         self.trace.as_deref().copied()
     }

@@ -2,9 +2,11 @@
 //! follows the gate of Cloudflare's Durable Objects.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ordu_core::transport::BoxFuture;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::locks::lock;
 use crate::publications::Author;
@@ -20,11 +22,18 @@ pub(crate) trait Barrier: Send + Sync {
 pub(crate) struct Gate {
     barrier: Arc<dyn Barrier>,
     held: Mutex<Vec<BoxFuture<()>>>,
+    has_called: AtomicBool,
+    permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl Gate {
     pub(crate) fn new(barrier: Arc<dyn Barrier>) -> Arc<Self> {
-        Arc::new(Self { barrier, held: Mutex::default() })
+        Arc::new(Self {
+            barrier,
+            held: Mutex::default(),
+            has_called: false.into(),
+            permit: Mutex::default(),
+        })
     }
 
     /// Runs `output` after the commit of the turn, and after the entity's earlier outputs.
@@ -40,8 +49,20 @@ impl Gate {
         std::mem::take(&mut lock(&self.held))
     }
 
-    pub(crate) fn earlier_turns(&self) -> BoxFuture<()> {
+    /// Keeps the permit of a wake until the next call, because the called entity may need one.
+    pub(crate) fn set_permit(&self, permit: Option<OwnedSemaphorePermit>) {
+        *lock(&self.permit) = permit;
+    }
+
+    /// Completes when the turn may make a call.
+    pub(crate) fn begin_call(&self) -> BoxFuture<()> {
+        self.has_called.store(true, Ordering::Relaxed);
+        self.set_permit(None);
         Arc::clone(&self.barrier).passed()
+    }
+
+    pub(crate) fn has_called(&self) -> bool {
+        self.has_called.load(Ordering::Relaxed)
     }
 
     pub(crate) fn author(&self) -> Author {

@@ -163,7 +163,7 @@ impl Key {
 /// What a store keeps of one entity.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Record {
-    /// The state, the timers and the recent calls: up to 4 MiB.
+    /// The state, the timers and the recent calls: up to 5 MiB.
     pub bytes: Blob,
     /// When the entity must wake.
     pub due: Option<WallTime>,

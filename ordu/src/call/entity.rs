@@ -32,6 +32,8 @@ pub(crate) struct ShardRequest {
     pub(crate) action: Action,
     /// Whether a committed turn of an entity sends the request.
     pub(crate) is_output: bool,
+    /// Whether the caller accepts [`Verdict::Stalled`]. It does once, so that a slow store answers.
+    pub(crate) may_stall: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -114,6 +116,7 @@ pub(super) async fn request(
             id: numbered.id(),
             action: action.clone(),
             is_output: terms.is_admitted,
+            may_stall: cause.is_none(),
         };
         let mut message = Some(Message::Moved(&("", SHARD_METHOD), Box::new(request)));
         let verdict = match shard_route(node, kind, &key).transmit(&mut message, &attempt).await {
@@ -146,15 +149,26 @@ pub(super) async fn request(
         }
         shared.runtime.sleep_until(next).await;
     };
+    Err(final_error(node, kind, error, cause, is_in_doubt))
+}
+
+/// `error` is that of the last attempt, and `cause` what the shard has said about its store.
+fn final_error(
+    node: &Node,
+    kind: &str,
+    error: CallError,
+    cause: Option<CallError>,
+    is_in_doubt: bool,
+) -> CallError {
     if matches!(error, CallError::TimedOut { .. }) {
-        let own = shared.entities.store_trouble(shared.runtime.now());
-        Err(cause.or(own.map(|reason| CallError::StoreUnavailable { reason })).unwrap_or(error))
+        let own = node.shared.entities.store_trouble(node.shared.runtime.now());
+        own.map(|reason| CallError::StoreUnavailable { reason }).or(cause).unwrap_or(error)
     } else if is_in_doubt && error.is_safe_to_retry() {
-        Err(CallError::InDoubt { reason: error.to_string() })
+        CallError::InDoubt { reason: error.to_string() }
     } else if error == CallError::NotFound {
-        Err(CallError::NoShard { kind: kind.clone() })
+        CallError::NoShard { kind: kind.to_owned() }
     } else {
-        Err(error)
+        error
     }
 }
 

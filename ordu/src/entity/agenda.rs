@@ -21,6 +21,9 @@ const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 300_000;
 const OVERDUE_MS: u64 = 10_000;
 
+/// The due time and the name of a timer.
+pub(super) type Alarm = (WallTime, String);
+
 type Appointment = (WallTime, Key);
 
 #[derive(Default)]
@@ -28,8 +31,8 @@ pub(super) struct Agenda {
     by_time: BTreeSet<Appointment>,
     by_key: BTreeMap<Key, WallTime>,
     firing: BTreeMap<Key, WallTime>,
-    /// The failed timers of each entity, by name.
-    retries: BTreeMap<Key, BTreeMap<String, Retry>>,
+    /// The failed timers of each entity, by due time and name.
+    retries: BTreeMap<Key, BTreeMap<Alarm, Retry>>,
     /// The end of the last page.
     cursor: Option<Appointment>,
     until: WallTime,
@@ -45,6 +48,10 @@ struct Retry {
 impl Agenda {
     /// Returns the bounds of the page that the shard must read now.
     pub(super) fn poll_page(&mut self, now: WallTime) -> Option<(Option<Appointment>, WallTime)> {
+        // After the clock has jumped back, the retries are far away. The store has all timers.
+        if later(now, 2 * AHEAD_MS) < self.until {
+            *self = Self { firing: std::mem::take(&mut self.firing), ..Self::default() };
+        }
         let is_needed = if self.has_more {
             self.by_time.first().is_none_or(|first| self.cursor.as_ref() < Some(first))
         } else {
@@ -91,31 +98,31 @@ impl Agenda {
     pub(super) fn first<'a>(
         &self,
         key: &Key,
-        timers: &'a [(WallTime, String)],
-    ) -> Option<(WallTime, &'a str)> {
-        let retry = |name| Some(self.retries.get(key)?.get(name)?.at);
-        timers.iter().map(|(due, name)| (retry(name).unwrap_or(*due).max(*due), &**name)).min()
+        timers: &'a [Alarm],
+    ) -> Option<(WallTime, &'a Alarm)> {
+        let retry = |timer| Some(self.retries.get(key)?.get(timer)?.at);
+        timers.iter().map(|timer| (retry(timer).unwrap_or(timer.0).max(timer.0), timer)).min()
     }
 
     pub(super) fn handle_attempt(
         &mut self,
         now: WallTime,
         key: &Key,
-        name: &str,
+        timer: &Alarm,
         failure: Option<String>,
     ) {
-        let last = self.retries.get_mut(key).and_then(|retries| retries.remove(name));
+        let last = self.retries.get_mut(key).and_then(|retries| retries.remove(timer));
         let Some(reason) = failure else { return };
         let delay_ms = last.map_or(RETRY_MS_MIN, |last| RETRY_MS_MAX.min(2 * last.delay_ms));
         let retry = Retry { at: later(now, delay_ms), delay_ms, reason };
-        self.retries.entry(key.clone()).or_default().insert(name.to_owned(), retry);
+        self.retries.entry(key.clone()).or_default().insert(timer.clone(), retry);
     }
 
     /// `timers` are those that the entity has now.
-    pub(super) fn handle_fired(&mut self, now: WallTime, key: &Key, timers: &[(WallTime, String)]) {
+    pub(super) fn handle_fired(&mut self, key: &Key, timers: &[Alarm]) {
         self.firing.remove(key);
         let mut retries = self.retries.remove(key).unwrap_or_default();
-        retries.retain(|failed, _| timers.iter().any(|(due, name)| name == failed && *due <= now));
+        retries.retain(|failed, _| timers.contains(failed));
         self.retries.extend((!retries.is_empty()).then(|| (key.clone(), retries)));
         if timers.iter().any(|(due, _)| *due < self.until)
             && let Some((at, _)) = self.first(key, timers)

@@ -99,13 +99,15 @@ impl Lanes {
             return;
         }
         let shared = &self.node.shared;
+        let records = commits.iter().map(|commit| commit.writes.len()).sum();
+        // A leave waits for the outputs of these turns.
+        let _open = (0 < records).then(|| shared.open_calls.open_anyway());
         let (began, mut attempts) = (shared.runtime.now(), 0);
         let results = self.persist(|store| {
             attempts += 1;
             counted(commits.len(), store.commit(&commits))
         });
         let results = results.await;
-        let records = commits.iter().map(|commit| commit.writes.len()).sum();
         if 0 < records {
             shared.entities.count_commit(shared.runtime.now().since(began), records);
         }

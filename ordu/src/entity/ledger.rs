@@ -84,9 +84,9 @@ impl<T> Ledger<T> {
         self.batches.iter_mut().flat_map(|batch| batch.outputs.extract_if(.., select)).collect()
     }
 
-    /// Returns the outputs of the batch that may have reached the store.
-    pub(super) fn in_doubt(&self) -> &[T] {
-        self.batches.front().filter(|_| self.is_sent).map_or(&[], |batch| &batch.outputs)
+    /// Removes the batches that cannot have reached the store, and returns their outputs.
+    pub(super) fn abandon(&mut self) -> Vec<T> {
+        self.batches.drain(usize::from(self.is_sent)..).flat_map(|batch| batch.outputs).collect()
     }
 
     pub(super) fn committed(&self) -> u64 {

@@ -97,8 +97,8 @@ impl RecentCalls {
         }
     }
 
-    pub(super) fn reply_to(&self, given: &Name) -> Option<Option<Blob>> {
-        self.ids.iter().find(|(id, ..)| id == given).map(|(.., reply)| reply.clone())
+    pub(super) fn reply_to(&self, now: WallTime, given: &Name) -> Option<Option<Blob>> {
+        self.ids.iter().find(|(id, expiry, _)| id == given && now < *expiry).map(|of| of.2.clone())
     }
 
     pub(super) fn insert(
@@ -132,12 +132,8 @@ impl RecentCalls {
         }
         self.ids.retain(|(_, expiry, _)| now < *expiry);
         self.ids.drain(..self.ids.len().saturating_sub(IDS_MAX));
-        let replies = self.callers.iter_mut().flat_map(|of| &mut of.replies).map(|of| &mut of.1);
-        let mut bytes = 0;
-        for reply in self.ids.iter_mut().map(|of| &mut of.2).chain(replies).rev() {
-            bytes += reply.as_ref().map_or(0, |reply| reply.len());
-            reply.take_if(|_| PAYLOAD_BYTES_MAX < bytes);
-        }
+        drop_old(self.callers.iter_mut().flat_map(|of| &mut of.replies).map(|of| &mut of.1));
+        drop_old(self.ids.iter_mut().map(|of| &mut of.2));
     }
 
     /// Returns when the last call can be forgotten.
@@ -157,9 +153,27 @@ impl CallsOfNode {
     }
 }
 
+fn drop_old<'a>(replies: impl DoubleEndedIterator<Item = &'a mut Option<Blob>>) {
+    let mut bytes = 0;
+    for reply in replies.rev() {
+        bytes += reply.as_ref().map_or(0, |reply| reply.len());
+        reply.take_if(|_| PAYLOAD_BYTES_MAX < bytes);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn given_id_keeps_a_large_reply_until_its_window_ends() {
+        let (mut calls, given) = (RecentCalls::default(), Name::new("report").unwrap());
+        let (id, reply) =
+            (CallId { origin: 1, number: 1, oldest: 1 }, Some(vec![7; 900_000].into()));
+        calls.insert(WallTime::default(), id, Some(given.clone()), reply.clone());
+        assert!(calls.reply_to(WallTime::from_millis(ID_WINDOW_MS - 1), &given) == Some(reply));
+        assert!(calls.reply_to(WallTime::from_millis(ID_WINDOW_MS), &given).is_none());
+    }
 
     /// Each limit in turn makes the entity forget: callers, calls, time, bytes, acknowledgements.
     #[test]

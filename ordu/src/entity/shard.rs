@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use crate::call::entity::{Action, ShardRequest, Verdict};
 use crate::encoding::decode;
 use crate::entity::EntitySettings;
-use crate::entity::agenda::PAGE;
+use crate::entity::agenda::{Alarm, PAGE};
 use crate::entity::lanes::Lanes;
 use crate::entity::roster::Roster;
 use crate::entity::tenure::Tenure;
@@ -36,6 +36,7 @@ const MAILBOXES_MAX: usize = 4;
 /// How many entities of a shard go to sleep at a time.
 const SLEEPS_MAX: usize = 1_024;
 
+const SCANS_MAX: usize = 2;
 const KEYS_MAX: usize = 1_000;
 
 /// How often an idle shard checks its epoch, in seconds.
@@ -57,13 +58,20 @@ pub(super) struct Site {
     methods: Arc<Kind>,
     /// The encoding of the default value. A new entity needs no record while it has this state.
     blank: Vec<u8>,
-    wakes: Semaphore,
+    wakes: Arc<Semaphore>,
+    scans: Semaphore,
     started: OnceLock<(Weak<Lanes>, EntitySettings)>,
 }
 
 impl Site {
     pub(super) fn new(methods: Arc<Kind>, blank: Vec<u8>) -> Self {
-        Self { methods, blank, wakes: Semaphore::new(WAKES_MAX), started: OnceLock::new() }
+        Self {
+            methods,
+            blank,
+            wakes: Semaphore::new(WAKES_MAX).into(),
+            scans: Semaphore::new(SCANS_MAX),
+            started: OnceLock::new(),
+        }
     }
 
     pub(super) fn start(&self, lanes: &Arc<Lanes>, settings: EntitySettings) {
@@ -78,7 +86,7 @@ impl Site {
         &self.blank
     }
 
-    pub(super) fn wakes(&self) -> &Semaphore {
+    pub(super) fn wakes(&self) -> &Arc<Semaphore> {
         &self.wakes
     }
 }
@@ -193,10 +201,8 @@ impl<P: Process<Args = ()>> Owner<P> {
         if key.shard(self.settings.shards) != self.tenure.shard().number() {
             return cell.reply(Box::new(Verdict::Shards(self.settings.shards)));
         }
-        // An entity with unsent outputs keeps room for those of entities, or two would jam.
-        let unsent = self.tenure.unsent(&key) / if request.is_output { MAILBOXES_MAX } else { 1 };
         let roster = lock(&self.roster);
-        let is_full = max <= roster.jobs_of(&key) + unsent || max <= roster.load() / MAILBOXES_MAX;
+        let is_full = max <= roster.jobs_of(&key) || max <= roster.load() / MAILBOXES_MAX;
         drop(roster);
         if is_full {
             return cell.fail(CallFailure::Overloaded);
@@ -205,6 +211,9 @@ impl<P: Process<Args = ()>> Owner<P> {
     }
 
     async fn list(self: Arc<Self>, after: Option<Name>, limit: usize, cell: ReplyCell) {
+        let Ok(_permit) = self.site.scans.try_acquire() else {
+            return cell.fail(CallFailure::Overloaded);
+        };
         let after = after.map(|after| Key::of(after.as_bytes()));
         let scan = self.lanes.persist(|store| store.scan(P::KIND, after.as_ref(), limit));
         let until = cell.deadline().unwrap_or_default();
@@ -275,8 +284,8 @@ impl<P: Process<Args = ()>> Owner<P> {
             Job::Request(_, cell) => cell.reply(Box::new(Verdict::from(error))),
             Job::Fire => {
                 let (now, mut agenda) = (self.wall(), self.tenure.agenda());
-                agenda.handle_attempt(now, key, "", Some(error.to_string()));
-                agenda.handle_fired(now, key, &[(WallTime::from_millis(0), String::new())]);
+                agenda.handle_attempt(now, key, &Alarm::default(), Some(error.to_string()));
+                agenda.handle_fired(key, &[Alarm::default()]);
                 self.tenure.agenda_changed().notify_one();
             }
             Job::Sleep => (),
@@ -349,7 +358,8 @@ impl<P: Process<Args = ()>> Owner<P> {
 
     /// Tells the waiting callers what is wrong with the store. They ask again until their deadline.
     fn tell_callers(&self, reason: &str) {
-        let jobs = lock(&self.roster).withdraw(|job| matches!(job, Job::Request(..)));
+        let jobs =
+            lock(&self.roster).withdraw(|job| matches!(job, Job::Request(of, _) if of.may_stall));
         let caller = |job| if let Job::Request(_, cell) = job { Some(cell) } else { None };
         for cell in self.tenure.withdraw_callers().chain(jobs.into_iter().filter_map(caller)) {
             cell.reply(Box::new(Verdict::Stalled(reason.to_owned())));

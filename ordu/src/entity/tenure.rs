@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
-use std::mem;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -27,7 +26,11 @@ use crate::store::{Commit, Key, Shard};
 
 /// What waits for a commit.
 pub(super) enum Held {
-    Answer(ReplyCell, Verdict),
+    Answer {
+        cell: ReplyCell,
+        verdict: Verdict,
+        may_stall: bool,
+    },
     /// A send, a publication, or the start of a task.
     Output(Key, BoxFuture<()>),
     Waiter(oneshot::Sender<()>),
@@ -123,19 +126,21 @@ impl Tenure {
     }
 
     /// Answers after the commit `sequence`, which began during the call, or else after a new one.
-    pub(super) fn stage_answer(
-        self: &Arc<Self>,
-        cell: ReplyCell,
-        verdict: Verdict,
-        sequence: Option<u64>,
-    ) {
+    pub(super) fn stage_answer(self: &Arc<Self>, answer: Held, sequence: Option<u64>) {
         let sequence = sequence.unwrap_or_else(|| self.stage(Vec::new(), Vec::new()));
         let mut ledger = lock(&self.ledger);
         if !self.ended.initialized()
-            && let Some(Held::Answer(cell, verdict)) =
-                ledger.attach(sequence, Held::Answer(cell, verdict))
+            && let Some(answer) = ledger.attach(sequence, answer)
         {
-            cell.reply(Box::new(verdict));
+            self.release(answer);
+        }
+    }
+
+    fn release(self: &Arc<Self>, held: Held) {
+        match held {
+            Held::Answer { cell, verdict, .. } => cell.reply(Box::new(verdict)),
+            Held::Output(key, output) => self.post(key, output),
+            Held::Waiter(waiter) => drop(waiter.send(())),
         }
     }
 
@@ -172,10 +177,11 @@ impl Tenure {
 
     /// Takes the callers that wait for a commit.
     pub(super) fn withdraw_callers(&self) -> impl Iterator<Item = ReplyCell> {
-        let answers = lock(&self.ledger).withdraw(|held| matches!(held, Held::Answer(..)));
+        let answers = lock(&self.ledger)
+            .withdraw(|held| matches!(held, Held::Answer { may_stall: true, .. }));
         answers
             .into_iter()
-            .filter_map(|of| if let Held::Answer(cell, _) = of { Some(cell) } else { None })
+            .filter_map(|of| if let Held::Answer { cell, .. } = of { Some(cell) } else { None })
     }
 
     pub(super) fn agenda(&self) -> MutexGuard<'_, Agenda> {
@@ -202,18 +208,13 @@ impl Tenure {
         self.ended.wait().await;
     }
 
+    /// Keeps only the outputs of the commit in progress. If it succeeds, no repetition sends them.
     pub(super) fn end(&self) {
-        if self.ended.set(()).is_err() {
-            return;
-        }
-        let ledger = mem::replace(&mut *lock(&self.ledger), Ledger::new());
-        let lost = ledger.in_doubt().iter().filter(|of| matches!(of, Held::Output(..))).count();
-        if 0 < lost {
-            // If their turns have committed, no repetition sends them.
-            self.instance.node.record_dropped_messages(self.instance.process.number, lost as u64);
-            self.instance.node.shared.links.interrupt();
-        }
-        discard(ledger);
+        let mut ledger = lock(&self.ledger);
+        self.ended.set(()).ok();
+        let void = (ledger.abandon(), ledger.withdraw(|held| !matches!(held, Held::Output(..))));
+        drop(ledger);
+        discard(void);
     }
 
     fn post(self: &Arc<Self>, key: Key, output: BoxFuture<()>) {
@@ -224,9 +225,9 @@ impl Tenure {
         outboxes.insert(key.clone(), [output].into());
         drop(outboxes);
         // The task outlives the tenure, and a leave waits for it.
-        let tenure = Arc::clone(self);
+        let (tenure, open) = (Arc::clone(self), self.instance.node.shared.open_calls.open_anyway());
         self.instance.node.shared.runtime.spawn(Box::pin(async move {
-            let _open = tenure.instance.node.shared.open_calls.open();
+            let _open = open;
             while let Some(output) = tenure.next_output(&key) {
                 output.await;
             }
@@ -248,11 +249,13 @@ impl Committer for Tenure {
 
     fn settle(self: Arc<Self>, commit: Commit, is_accepted: bool, was_repeated: bool) {
         if !is_accepted {
-            if !was_repeated {
-                let void = lock(&self.ledger).withdraw(|held| matches!(held, Held::Output(..)));
-                discard(void);
+            self.end();
+            let (void, node) = (lock(&self.ledger).withdraw(|_| true), &self.instance.node);
+            if was_repeated && !void.is_empty() {
+                node.record_dropped_messages(self.instance.process.number, void.len() as u64);
+                node.shared.links.interrupt();
             }
-            return self.end();
+            return discard(void);
         }
         for (key, record) in &commit.writes {
             let due = record.as_ref().and_then(|record| record.due);
@@ -261,13 +264,7 @@ impl Committer for Tenure {
         }
         // The lock keeps the outputs of the next batch behind these.
         let mut ledger = lock(&self.ledger);
-        for held in ledger.confirm() {
-            match held {
-                Held::Answer(cell, verdict) => cell.reply(Box::new(verdict)),
-                Held::Output(key, output) => self.post(key, output),
-                Held::Waiter(waiter) => drop(waiter.send(())),
-            }
-        }
+        ledger.confirm().into_iter().for_each(|held| self.release(held));
         if !ledger.is_empty() {
             self.lanes.commit(Arc::clone(&self) as _);
         }

@@ -18,7 +18,7 @@ use crate::entity::EntityView;
 use crate::entity::record::{ENTITY_BYTES_MAX, Recall, RecentCalls, Stored};
 use crate::entity::shard::Site;
 use crate::entity::tenure::{Held, Tenure};
-use crate::gate::Gate;
+use crate::gate::{Barrier, Gate};
 use crate::message::{AnyData, Message};
 use crate::node::instance::delivery::ReplyCell;
 use crate::node::instance::inspection::shown_state;
@@ -141,6 +141,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
             return;
         }
         self.waiting = cell.begin();
+        let may_stall = request.may_stall;
         let result = match self.entity.calls.recall(request.id) {
             Recall::BelowFloor(floor) => Err(Verdict::BelowFloor(floor)),
             Recall::Handled(reply) => kept(reply).map_err(Verdict::from),
@@ -157,12 +158,12 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         if is_checked && self.entity.written == 0 {
             cell.reply(Box::new(verdict));
         } else {
-            tenure.stage_answer(cell, verdict, self.staged);
+            tenure.stage_answer(Held::Answer { cell, verdict, may_stall }, self.staged);
         }
     }
 
     fn answer_later(&self, cell: ReplyCell, later: BoxFuture<Box<dyn AnyData>>) {
-        let (tenure, committed) = (Arc::clone(self.tenure), self.gate.earlier_turns());
+        let (tenure, committed) = (Arc::clone(self.tenure), Arc::clone(self.tenure).passed());
         let until = self.waiting.as_ref().map(|waiting| waiting.until).unwrap_or_default();
         self.tenure.spawn(async move {
             let reply = catch_future(async move {
@@ -173,7 +174,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
             let failed = |reason| CallError::InDoubt { reason }.into();
             let verdict = reply.and_then(|reply| reply).map_or_else(failed, Verdict::Reply);
             // The reply can contain what later turns have done.
-            tenure.stage_answer(cell, verdict, None);
+            tenure.stage_answer(Held::Answer { cell, verdict, may_stall: false }, None);
         });
     }
 
@@ -182,16 +183,17 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         let (tenure, key, now) = (self.tenure, self.key, self.entity.cx.wall_time());
         let mut timers = self.entity.timers();
         let first = tenure.agenda().first(key, &timers).filter(|(at, _)| *at <= now);
-        if let Some((_, name)) = first {
+        if let Some((_, timer @ (_, name))) = first {
             let result = contain(tenure, self.run_timer(name, now)).await;
             let failure = self.check(result).err().map(|error| format!("timer {name:?}: {error}"));
-            tenure.agenda().handle_attempt(now, key, name, failure.clone());
+            self.entity.is_spent |= failure.is_some();
+            tenure.agenda().handle_attempt(self.entity.cx.wall_time(), key, timer, failure.clone());
             match failure {
                 Some(reason) => tracing::warn!(reason, "a timer has failed, and will fire again"),
                 None => timers = self.entity.timers(),
             }
         }
-        tenure.agenda().handle_fired(now, key, &timers);
+        tenure.agenda().handle_fired(key, &timers);
     }
 
     /// Runs the stop hook if the entity goes to sleep. Returns whether it stays in memory.
@@ -209,11 +211,11 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         stays
     }
 
-    /// Discards a failed turn.
+    /// Discards a failed turn. The other errors come before any change.
     fn check<T>(&mut self, result: Result<T, CallError>) -> Result<T, CallError> {
         result.map_err(|mut error| {
-            self.entity.is_spent = true;
             if let CallError::Discarded { reason } = &mut error {
+                self.entity.is_spent = true;
                 *reason = format!("{}: {reason}", self.entity.cx.describe());
             }
             error
@@ -222,10 +224,10 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
 
     async fn perform(
         &mut self,
-        ShardRequest { id, action, .. }: ShardRequest,
+        ShardRequest { id, action, is_output, .. }: ShardRequest,
     ) -> Result<MethodReply, CallError> {
         match action {
-            Action::Call(message, given) => self.call(id, message, given).await,
+            Action::Call(message, given) => self.call(id, message, given, is_output).await,
             Action::Delete => {
                 let reply = plain(&self.entity.exists)?;
                 self.remember(id, None, Some(reply.clone()));
@@ -242,8 +244,12 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         id: CallId,
         message: Blob,
         given: Option<Name>,
+        is_output: bool,
     ) -> Result<MethodReply, CallError> {
-        if let Some(reply) = given.as_ref().and_then(|given| self.entity.calls.reply_to(given)) {
+        if let Some(reply) = given
+            .as_ref()
+            .and_then(|given| self.entity.calls.reply_to(self.entity.cx.wall_time(), given))
+        {
             return kept(reply);
         }
         self.wake().await?;
@@ -256,11 +262,25 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
             Either::Right(later) => (Either::Right(later), None),
         };
         let is_deleted = self.take_end()?;
-        if !is_read || given.is_some() || !self.gate.is_empty() {
+        // The messages of entities have more room, or two entities could block each other.
+        self.check_unsent(if is_output { 64 } else { 1 })?;
+        if !is_read || given.is_some() || !self.gate.is_empty() || self.gate.has_called() {
             self.remember(id, given, known);
-            self.commit(is_deleted)?;
+            self.commit(is_deleted || is_read && !self.entity.exists)?;
         }
         Ok(reply)
+    }
+
+    /// Discards a turn with outputs if the unsent ones would fill so many `mailboxes`.
+    fn check_unsent(&mut self, mailboxes: usize) -> Result<(), CallError> {
+        let shard = self.tenure.instance();
+        if self.gate.is_empty()
+            || self.tenure.unsent(self.key) / mailboxes < shard.node.shared.messages_max
+        {
+            return Ok(());
+        }
+        self.entity.is_spent = true;
+        Err(CallFailure::Overloaded.at(shard.process.clone()))
     }
 
     async fn run_timer(&mut self, name: &str, now: WallTime) -> Result<(), CallError> {
@@ -270,14 +290,12 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
             self.entity.is_spent = true;
             return Ok(());
         }
-        if self.entity.cx.node().shared.messages_max <= self.tenure.unsent(self.key) {
-            return Err(discarded("the receivers of its messages are too slow".into()));
-        }
         self.wake().await?;
         let Some(message) = self.entity.cx.durable().fire(name, now) else { return Ok(()) };
-        if let Either::Right(later) = self.run_method(message).await?.0.into_inner() {
-            later.await;
+        if let Either::Right(mut later) = self.run_method(message).await?.0.into_inner() {
+            run_as(self.caller(), later.as_mut()).await;
         }
+        self.check_unsent(1)?;
         let is_deleted = self.take_end()?;
         self.commit(is_deleted)
     }
@@ -305,9 +323,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         if self.entity.value.is_some() {
             return Ok(());
         }
-        // The caller of a nested call can be a start hook, which has a permit.
-        let is_nested = self.waiting.as_ref().is_some_and(Waiting::is_nested);
-        let _permit = if is_nested { None } else { self.site.wakes().acquire().await.ok() };
+        self.gate.set_permit(Arc::clone(self.site.wakes()).acquire_owned().await.ok());
         let (caller, decoded) = (self.caller(), self.decode()?);
         let before = match &decoded {
             Some(value) => self.snapshot(value)?,
@@ -326,6 +342,10 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         if self.take_end()? {
             return Err(discarded("its start hook cannot delete it".into()));
         }
+        self.gate.set_permit(None);
+        // The hook must not postpone the timer that has woken the entity.
+        let now = self.entity.cx.wall_time();
+        self.entity.cx.durable().keep_due(&before.1, now);
         self.entity.packed = None;
         self.commit_hook(value, &before, false)
     }

@@ -56,6 +56,13 @@ impl Durable {
         }
     }
 
+    /// Gives the timers that were due in `before` their times back.
+    pub(crate) fn keep_due(&mut self, before: &[DurableTimer], now: WallTime) {
+        for old in before.iter().filter(|old| old.due <= now) {
+            self.timers.iter_mut().filter(|of| of.name == old.name).for_each(|of| of.due = old.due);
+        }
+    }
+
     pub(super) fn cancel_timer(&mut self, name: &str) {
         self.timers.retain(|timer| timer.name != name);
     }

@@ -34,7 +34,10 @@ struct Tally {
 #[ordu::process(kind = "tally", env = Arc<Mutex<Outside>>)]
 impl Tally {
     #[ordu(start)]
-    fn wake(&self, cx: &Context<Self>) {
+    fn wake(&self, cx: &mut Context<Self>) {
+        if cx.name().is_some_and(|key| key.as_bytes() == b"self-arming") {
+            cx.set_timer("once", 100 * SECOND, cx.handle().alarm());
+        }
         cx.env().lock().unwrap().wakes += 1;
     }
 
@@ -75,9 +78,21 @@ impl Tally {
         other.add(self.sum).await
     }
 
+    async fn scatter(&mut self, count: u32, cx: &mut Context<Self>) {
+        for key in 0..count {
+            cx.node().entity::<Self>(format!("t{key}")).ask(cx.handle()).send().await.unwrap();
+        }
+    }
+
+    fn leak(&mut self, cx: &mut Context<Self>) -> Later<()> {
+        cx.fail("on demand");
+        Later::new(cx.node().entity::<Self>("other").add(1).send().map(drop))
+    }
+
     fn arm(&mut self, name: String, seconds: u32, cx: &mut Context<Self>) {
         match &*name {
             "periodic" => cx.set_periodic_timer(&name, seconds * SECOND, cx.handle().alarm()),
+            "leaking" => cx.set_timer(&name, seconds * SECOND, cx.handle().leak()),
             "robust" => cx.set_timer(&name, seconds * SECOND, cx.handle().add(100)),
             _ => cx.set_timer(&name, seconds * SECOND, cx.handle().alarm()),
         }
@@ -173,6 +188,7 @@ async fn failed_turn_leaves_no_trace() {
     let other = node.entity::<Tally>("other");
     let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
     world.set_fault(Fault::Delay(SECOND / 100));
+    tally.arm("leaking".into(), 1).await.unwrap();
     for end in ["panicked", "refused", "over the limit", "did not end"] {
         // The turn before it has not committed yet, and must stay.
         let failing = tally.tell(other.clone(), end.into()).timeout(99 * SECOND);
@@ -369,4 +385,44 @@ async fn shards_spread_evenly_and_move_while_a_client_calls() {
         a.leave().await.unwrap();
     };
     tokio::join!(calls, changes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_store_still_answers_and_a_repeated_call_runs_once() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    let process = node.spawn::<Tally>(Arc::default(), ()).await.unwrap();
+    world.set_fault(Fault::Delay(SECOND * 11 / 10));
+    assert_eq!(tally.add(1).timeout(30 * SECOND).await, Ok(2));
+    assert_eq!(tally.ask(process).timeout(30 * SECOND).await, Ok(Ok(2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_hook_does_not_postpone_the_timer_that_wakes_its_entity() {
+    let world = World::new();
+    world.tally().await.0.entity::<Tally>("self-arming").sum().await.unwrap();
+    pass(101).await;
+    assert_eq!(world.outside().alarms, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn receivers_can_call_a_sender_with_many_unsent_messages() {
+    let world = World::new();
+    let node = started(world.node("a").messages_max(4)).await;
+    node.entity::<Tally>("7").scatter(20).await.unwrap();
+    pass(1).await;
+    assert_eq!(world.outside().wakes, 21);
+    assert_eq!(node.entity_keys::<Tally>(None, 9).await.unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn send_leaves_if_its_commit_outlasts_the_shard() {
+    let world = World::new();
+    let (a, tally) = world.tally().await;
+    let b = started(world.node("b").seeds(["a"])).await;
+    let process = b.spawn::<Tally>(Arc::default(), ()).await.unwrap();
+    world.set_fault(Fault::Delay(SECOND * 9 / 10));
+    tally.tell(process.clone(), String::new()).timeout(SECOND / 50).await.unwrap_err();
+    a.leave().await.unwrap();
+    assert_eq!(process.sum().await, Ok(1));
 }
