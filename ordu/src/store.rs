@@ -4,6 +4,7 @@
 //! [`Store::open`], which raises the epoch of the shard. The store refuses each commit of an older
 //! epoch, so safety needs no lease and no clock. Temporal fences its history shards in this way.
 
+pub mod conformance;
 mod memory;
 
 use std::fmt;

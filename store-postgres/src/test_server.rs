@@ -1,18 +1,20 @@
 //! Runs the PostgreSQL that is installed on this machine.
 
 use std::io::{self, Write};
-use std::net::{TcpListener, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 use std::{env, fs, thread};
 
 /// PostgreSQL refuses to run as root.
 const UNPRIVILEGED: u32 = 65534;
 
 /// Cleans up when its input closes, so also after a test was killed.
-const JANITOR: &str = r#"read _; "$0" stop -m immediate >/dev/null 2>&1; rm -rf "$PWD""#;
+const JANITOR: &str = r#"exec >/dev/null 2>&1; read _
+    kill -9 $(cat pgbouncer.pid); "$0" stop -m immediate; rm -rf "$PWD""#;
 
 /// A throw-away PostgreSQL for tests. Dropping it stops the server and removes its files.
 ///
@@ -96,6 +98,24 @@ impl TestServer {
     /// Returns the TCP port, which stays the same through restarts.
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Starts PgBouncer in transaction mode before this server, and returns its URL. Skips as
+    /// [`TestServer::start`] does.
+    pub fn start_pgbouncer(&self) -> Option<String> {
+        let (program, server, port) = (Self::find("pgbouncer")?, self.port, self.port + 1_000);
+        let settings = format!(
+            "[databases]\n* = host=127.0.0.1 port={server}\n[pgbouncer]\npool_mode = transaction\n\
+             listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_file = users\n\
+             max_client_conn = 500\nserver_round_robin = 1\nlogfile = log\npidfile = pgbouncer.pid"
+        );
+        self.write("pgbouncer.ini", &settings);
+        self.write("users", &format!(r#""ordu" "{}""#, self.password));
+        self.run(&program.to_string_lossy(), &["--daemon", "pgbouncer.ini"]);
+        let (address, pause) = (format!("127.0.0.1:{port}"), Duration::from_millis(10));
+        let connect = || TcpStream::connect(&address).inspect_err(|_| thread::sleep(pause));
+        assert!((0..6_000).any(|_| connect().is_ok()), "PgBouncer does not listen");
+        Some(self.url_at(&address))
     }
 
     /// Shuts the server down in order.

@@ -1,23 +1,234 @@
 //! Tests against a real PostgreSQL.
 
-use ordu::WallTime;
-use ordu::store::{Commit, Key, Manifest, Record, Shard, Store};
+#![cfg(all(test, unix))]
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use ordu::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError, conformance};
+use ordu::{CallError, Node, NodeBuilder, StartNodeError, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+/// Only a failing test waits for so long.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// A slow disk must not make a racing operation reach the lock timeout.
+const NO_FSYNC: &str = "fsync = off";
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Tally(u64);
+
+#[ordu::process(kind = "tally")]
+impl Tally {
+    fn add(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+fn node(store: Postgres) -> NodeBuilder {
+    Node::builder("a").store(store).shards(1).entity::<Tally>(())
+}
+
+async fn assert_refused(node: NodeBuilder, advice: &str) {
+    let Err(StartNodeError::Store { source }) = node.start().await else { panic!("no {advice}") };
+    let text = source.to_string();
+    assert!(text.contains(advice) && !text.contains("hush"), "{text}");
+}
+
+fn shard() -> Shard {
+    Shard::new("tally", 0, 1)
+}
+
+async fn opened(url: String) -> Postgres {
+    let store = Postgres::new(url);
+    store.prepare(&Manifest { cluster: "ordu".into(), shards: 1, id: 7 }).await.unwrap();
+    store.open(&shard()).await.unwrap();
+    store
+}
+
+async fn commit(store: &Postgres, keys: &[&str]) -> Result<Vec<bool>, StoreError> {
+    let record = Record { bytes: "x".into(), due: None, is_listed: true };
+    let writes = keys.iter().map(|key| (Key::of(key), Some(record.clone()))).collect();
+    store.commit(&[Commit { shard: shard(), epoch: 1, sequence: 1, writes }]).await
+}
+
+async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !holds().await {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, wait).await.unwrap();
+}
 
 #[tokio::test]
-async fn commit_survives_a_crash() {
-    let Some(server) = TestServer::start(&["synchronous_commit = off"]) else { return };
-    let (store, shard, key) = (Postgres::new(server.url()), Shard::new("a", 0, 1), Key::of("7"));
-    store.prepare(&Manifest { cluster: "shop".into(), shards: 1, id: 7 }).await.unwrap();
-    let epoch = store.open(&shard).await.unwrap();
-    let record = Record { bytes: "x".into(), due: Some(WallTime::from_millis(1)), is_listed: true };
-    let writes = vec![(key.clone(), Some(record))];
-    let commit = Commit { shard: shard.clone(), epoch, sequence: 1, writes };
-    assert_eq!(store.commit(&[commit]).await.unwrap(), [true]);
-    server.crash();
+async fn store_conforms_directly_and_through_pgbouncer() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    for url in [server.url()].into_iter().chain(server.start_pgbouncer()) {
+        conformance::check(&Postgres::new(&url), &Postgres::new(&url)).await.unwrap();
+        server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+    }
+}
+
+#[tokio::test]
+async fn nodes_start_at_once_and_a_wrong_setup_says_what_to_do() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    let at = |url: &str| node(Postgres::new(url));
+    let guest = format!("postgres://guest:hush@127.0.0.1:{}/postgres", server.port());
+    assert_refused(at("postgres://guest:a@b?hush=@host"), "URL is invalid").await;
+    assert_refused(at("postgres://guest:hush@127.0.0.1:1/shop"), "that PostgreSQL runs").await;
+    assert_refused(at(&guest), "check the user and the password").await;
+    server.sql("CREATE USER guest PASSWORD 'hush'; REVOKE CREATE ON SCHEMA public FROM public");
+    assert_refused(at(&format!("{guest}2")), "create the database").await;
+    assert_refused(at(&format!("{guest}?sslmode=require")), "does not support TLS").await;
+    assert_refused(at(&guest), "grant this right").await;
+    try_join_all((0..12).map(|_| at(&server.url()).start())).await.unwrap();
+    server.sql("GRANT SELECT ON ordu_manifest TO guest");
+    assert_refused(at(&guest).cluster("other"), "its own store").await;
+    assert_refused(at(&guest).shards(2), "set `.shards(1)`").await;
+    server.sql("UPDATE ordu_manifest SET version = 2");
+    assert_refused(at(&guest), "upgrade ordu-store-postgres").await;
+}
+
+#[tokio::test]
+async fn tls_verifies_the_issuer_and_the_name() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    let issue = || rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
+    let (own, url) = (issue(), server.url_at(&format!("localhost:{}", server.port())));
+    server.stop();
+    server.write("data/server.crt", &own.cert.pem());
+    server.write("data/server.key", &own.signing_key.serialize_pem());
+    server.write("data/postgresql.auto.conf", "ssl = on");
+    server.write("data/pg_hba.conf", "hostssl all all all scram-sha-256");
     server.resume();
-    let store = Postgres::new(server.url());
-    assert_eq!(store.scan("a", None, 9).await.unwrap().len(), 1);
-    assert_eq!(store.due(&shard, None, WallTime::from_millis(2), 9).await.unwrap().len(), 1);
-    assert_eq!(store.load(&[(shard, key)]).await.unwrap(), [(1, Some("x".into()))]);
+    let trusting = |url: &str, pem| node(Postgres::new(url).root_certificates(pem));
+    assert_refused(node(Postgres::new(&url)), "pg_hba.conf").await;
+    assert_refused(node(Postgres::new(format!("{url}?sslmode=verify-full"))), "Issuer").await;
+    assert_refused(trusting(&url, "ca.pem".into()), "PEM file").await;
+    assert_refused(trusting(&url, issue().cert.pem()), "invalid peer certificate").await;
+    assert_refused(trusting(&server.url(), own.cert.pem()), "not valid for name").await;
+    let node = trusting(&url, own.cert.pem()).start().await.unwrap();
+    assert_eq!(node.entity::<Tally>("7").add().timeout(PATIENCE).await, Ok(1));
+}
+
+#[tokio::test]
+async fn commit_survives_a_crash_and_a_standby_never_answers() {
+    let lazy = ["synchronous_commit = off", "wal_writer_delay = 10s", NO_FSYNC];
+    let Some(server) = TestServer::start(&lazy) else { return };
+    assert_eq!(commit(&opened(server.url()).await, &["7"]).await, Ok(vec![true]));
+    server.crash();
+    server.write("data/standby.signal", "");
+    server.resume();
+    let (store, keys) = (Postgres::new(server.url()), [(shard(), Key::of("7"))]);
+    assert_refused(node(Postgres::new(server.url())), "standby; connect to a primary").await;
+    assert!(store.load(&keys).await.is_err() && commit(&store, &[]).await.is_err());
+    assert!(store.scan("tally", None, 1).await.is_err());
+    assert!(store.due(&shard(), None, WallTime::default(), 1).await.is_err());
+    server.sql("SELECT pg_promote()");
+    assert_eq!(store.load(&keys).await, Ok(vec![(1, Some("x".into()))]));
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_name_the_trouble_and_continue_after_it() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    let node = node(Postgres::new(server.url())).start().await.unwrap();
+    let table = server.sql("SELECT pg_relation_filepath('ordu_records')");
+    let shell = |script| server.run("/bin/sh", &["-c", &format!("cd data; {script}"), &table]);
+    let read_only = "echo default_transaction_read_only = on >postgresql.auto.conf";
+    for (sum, cause, damage, repair) in [
+        (1, "free some space", Some("ln -sf /dev/full $0"), "rm $0; touch $0"),
+        (2, "allows writes", Some(read_only), "rm postgresql.auto.conf"),
+        (3, "that PostgreSQL runs", None, ""),
+    ] {
+        let add = |timeout| node.entity::<Tally>("7").add().id(cause).timeout(timeout);
+        let is_reported = async || format!("{:?}", node.health().await.problems).contains(cause);
+        server.stop();
+        damage.map(shell).inspect(|_| server.resume());
+        eventually(async || {
+            let error = add(Duration::from_millis(200)).await.unwrap_err();
+            matches!(error, CallError::StoreUnavailable { reason } if reason.contains(cause))
+        })
+        .await;
+        eventually(is_reported).await;
+        damage.inspect(|_| server.stop());
+        shell(repair);
+        server.resume();
+        assert_eq!(add(PATIENCE).await, Ok(sum));
+        eventually(async || !is_reported().await).await;
+    }
+}
+
+#[tokio::test]
+async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
+    let settings = ["max_prepared_transactions = 1", "autovacuum = off", NO_FSYNC];
+    let Some(server) = TestServer::start(&settings) else { return };
+    let store = opened(server.url()).await;
+    server.sql("BEGIN; SELECT FROM ordu_shards FOR UPDATE; PREPARE TRANSACTION 'lock'");
+    let transaction = || server.sql("SELECT txid_current()").parse::<u64>().unwrap();
+    let before = transaction();
+    assert_eq!(commit(&store, &[]).await, Ok(vec![true]));
+    assert_eq!(transaction(), before + 1, "a check needs no id, and so no flush");
+    drop(timeout(Duration::from_millis(100), commit(&store, &["7"])).await);
+    let backends = "SELECT pid FROM pg_stat_activity WHERE application_name = 'ordu'";
+    eventually(async || server.sql(backends).is_empty()).await;
+}
+
+#[tokio::test]
+async fn frozen_connection_holds_no_lock_and_is_not_reused() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    let (proxy, port) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.port());
+    let store = Postgres::new(server.url_at(&proxy.local_addr().unwrap().to_string()));
+    tokio::spawn(async move {
+        while let Ok((client, _)) = proxy.accept().await {
+            tokio::spawn(freeze_in_commit(client, port));
+        }
+    });
+    let direct = opened(server.url()).await;
+    tokio::select! {
+        answer = commit(&store, &["7"]) => panic!("{answer:?}"),
+        () = eventually(async || direct.scan("tally", None, 1).await.unwrap().len() == 1) => (),
+    }
+    assert_eq!(timeout(PATIENCE, store.open(&shard())).await, Ok(Ok(2)));
+}
+
+/// Forwards all but the last byte of the first commit, and then keeps the connection open.
+async fn freeze_in_commit(client: TcpStream, port: u16) -> std::io::Result<()> {
+    let (mut answers, mut server) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
+    let ((mut requests, mut client), mut seen) = (client.into_split(), String::new());
+    tokio::spawn(async move { tokio::io::copy(&mut answers, &mut client).await });
+    loop {
+        let byte = requests.read_u8().await?;
+        seen.push(byte.into());
+        if seen.ends_with("S\0\0\0\x04") && seen.contains("ordu_commit") {
+            return std::future::pending().await;
+        }
+        server.write_u8(byte).await?;
+    }
+}
+
+/// The plans date from the empty table. Then all timers are due at one moment.
+#[test]
+fn operations_read_few_blocks_among_100_000_timers() {
+    let Some(server) = TestServer::start(&["autovacuum = off", NO_FSYNC]) else { return };
+    let queries = [
+        "ordu_due('a', 63, 5, 90000, '', 9, 10)",
+        "ordu_scan('a', 90000, '', 10)",
+        "ordu_load('{a}', '{0}', '{90000}', '{k}')",
+    ];
+    let measure =
+        queries.map(|of| format!("EXPLAIN (ANALYZE, BUFFERS) SELECT FROM {of};")).concat();
+    let plans = server.sql(&format!(
+        "{} ANALYZE ordu_records; {measure} INSERT INTO ordu_records \
+         SELECT n, n % 64, 5, true, 'a', 'k', '' FROM generate_series(1, 100000) n; {measure}",
+        include_str!("../../src/schema.sql")
+    ));
+    for plan in plans.rsplit("Function Scan").take(queries.len()) {
+        let blocks = plan.split("hit=").nth(1).and_then(|rest| rest.split_whitespace().next());
+        assert!(blocks.unwrap().parse::<u32>().unwrap() < 30, "{plan}");
+    }
 }

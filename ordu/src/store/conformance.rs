@@ -1,0 +1,222 @@
+//! The tests that each [`Store`] must pass. They need no particular runtime, and no clock.
+//!
+//! They cannot show that a commit survives a crash. Test that with the means of your store.
+
+use futures_util::future::{try_join, try_join_all};
+use ordu_core::{Blob, WallTime};
+
+use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
+
+const SHARDS: u32 = 8;
+const RACES: u64 = 40;
+
+type Checked<T = ()> = Result<T, StoreError>;
+
+/// Runs all tests. `a` and `b` lead to the same empty store, as they would on two nodes.
+///
+/// # Errors
+///
+/// Returns the first error of an operation.
+///
+/// # Panics
+///
+/// Panics if the store breaks its contract.
+pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
+    one_manifest_wins(a, b).await?;
+    each_open_gets_its_own_epoch(a, b).await?;
+    only_the_current_epoch_commits(a, b).await?;
+    repeated_and_late_commits_change_nothing(a, b).await?;
+    records_keep_their_bytes(a, b).await?;
+    pages_follow_the_order_of_bytes(a, b).await?;
+    racing_commit_precedes_the_open_or_fails(a, b).await?;
+    racing_batches_end_with_the_higher_sequence(a, b).await
+}
+
+async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
+    let manifest =
+        |id: u64| Manifest { cluster: format!("it's \\ é{id}"), shards: SHARDS, id: !id };
+    let proposed: Vec<_> = (0..8).map(manifest).collect();
+    let starts = proposed.iter().zip([a, b].repeat(4)).map(|(own, store)| store.prepare(own));
+    let found = try_join_all(Vec::from_iter(starts)).await?;
+    let kept = a.prepare(&Manifest { shards: 1, ..manifest(9) }).await?;
+    assert!(proposed.contains(&kept), "the first manifest must stay");
+    assert_eq!(found, vec![kept; 8]);
+    Ok(())
+}
+
+async fn each_open_gets_its_own_epoch(a: &dyn Store, b: &dyn Store) -> Checked {
+    let opened = shard("open", 0);
+    let mut epochs = try_join_all([a, b, a, b, a, b].map(|store| store.open(&opened))).await?;
+    epochs.sort_unstable();
+    assert!(epochs[0] == 1 && epochs.is_sorted_by(|low, high| low < high), "{epochs:?}");
+    assert_eq!(read(b, &opened).await?, (epochs[5], None));
+    for other in [shard("open", 1), shard("Open", 0)] {
+        assert_eq!(a.commit(&[put(&other, 1, 1)]).await?, [false], "{other} was never opened");
+        assert_eq!(read(b, &other).await?, (0, None));
+    }
+    Ok(())
+}
+
+async fn only_the_current_epoch_commits(a: &dyn Store, b: &dyn Store) -> Checked {
+    let (kept, taken) = (shard("fence", 0), shard("fence", 1));
+    let (only, old, new) = (a.open(&kept).await?, a.open(&taken).await?, b.open(&taken).await?);
+    let mut batch =
+        [put(&taken, new, 1), put(&taken, old, 2), put(&taken, new + 1, 3), put(&kept, only, 1)];
+    for _ in 0..2 {
+        assert_eq!(a.commit(&batch).await?, [true, false, false, true]);
+        assert_eq!(read(b, &taken).await?, (new, Some(mark(new, 1))));
+        assert_eq!(read(b, &kept).await?, (only, Some(mark(only, 1))));
+        batch.iter_mut().for_each(|commit| commit.writes.clear());
+    }
+    Ok(())
+}
+
+async fn repeated_and_late_commits_change_nothing(a: &dyn Store, b: &dyn Store) -> Checked {
+    let shard = shard("repeat", 0);
+    // Each epoch counts its sequences anew.
+    for _ in 0..2 {
+        let epoch = a.open(&shard).await?;
+        let write = |sequence| put(&shard, epoch, sequence);
+        let remove = |sequence| Commit { writes: vec![(own_key(&shard), None)], ..write(sequence) };
+        for (commit, stored) in [
+            (write(1), Some(1)),
+            (write(3), Some(3)),
+            (write(1), Some(3)),
+            (write(2), Some(3)),
+            (remove(3), Some(3)),
+            (Commit { writes: Vec::new(), ..write(9) }, Some(3)),
+            (remove(4), None),
+            (write(3), None),
+            (remove(5), None),
+        ] {
+            assert_eq!(a.commit(std::slice::from_ref(&commit)).await?, [true], "{commit:?}");
+            let expected = stored.map(|sequence| mark(epoch, sequence));
+            assert_eq!(read(b, &shard).await?, (epoch, expected), "after {commit:?}");
+        }
+    }
+    Ok(())
+}
+
+async fn records_keep_their_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
+    let (shard, other) = (shard("bytes", 7), shard("Bytes", 7));
+    let bytes = |length| Blob::from(&Vec::from_iter(0..=255).repeat(length / 256 + 1)[..length]);
+    let key = |length: usize| Key::from_parts(u32::MAX, bytes(length.min(512)));
+    let writes = [0, 1, 4 << 20].map(|length| (key(length), record(bytes(length)))).into();
+    let epoch = a.open(&shard).await?;
+    a.commit(&[Commit { writes, ..put(&shard, epoch, 1) }]).await?;
+    let lengths = [1, 4 << 20, 2, 0, 1];
+    let found = b.load(&lengths.map(|length| (shard.clone(), key(length)))).await?;
+    let expected = lengths.map(|length| (epoch, (length != 2).then(|| bytes(length))));
+    assert!(found == expected, "a load must return the exact bytes, in the order of its keys");
+    let absent = [(other, key(1)), (shard, Key::from_parts(u32::MAX - 1, bytes(1)))];
+    assert_eq!(b.load(&absent).await?, [(0, None), (epoch, None)]);
+    assert!(b.load(&[]).await?.is_empty() && b.commit(&[]).await?.is_empty());
+    Ok(())
+}
+
+/// The second round moves, hides and removes records of the first.
+async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
+    let names: [&[u8]; 8] = [b"", b"\0", b"B", b"a", b"a\0", b"b", b"\x80", b"\xff"];
+    let times = [Some(256), None, Some(0), Some(1 << 41), Some(1), Some(256), Some(u64::MAX)];
+    let until = WallTime::from_millis(1 << 41);
+    for (kind, round) in [("pages", 0), ("page", 1), ("page", 2)] {
+        let mut listed = Vec::new();
+        for shard in [0, 3, 4, 7].map(|number| shard(kind, number)) {
+            let hashes = <[u32; 2]>::from(shard.hashes().into_inner());
+            let keys = hashes.map(|hash| names.map(|name| Key::from_parts(hash, name.into())));
+            let (mut writes, mut timers) = (Vec::new(), Vec::new());
+            for (index, key) in (round..).zip(keys.concat()) {
+                let (due, is_listed) = (times[index % 7].map(WallTime::from_millis), index % 5 > 0);
+                let exists = index != 9;
+                listed.extend((exists && is_listed).then(|| key.clone()));
+                timers.extend(due.filter(|due| exists && *due < until).zip(Some(key.clone())));
+                writes.push((key, exists.then(|| Record { bytes: "x".into(), due, is_listed })));
+            }
+            writes.reverse();
+            timers.sort();
+            a.commit(&[Commit { writes, ..put(&shard, a.open(&shard).await?, 1) }]).await?;
+            for (after, page) in pages(&timers) {
+                assert_eq!(b.due(&shard, after, until, 3).await?, page, "{shard} after {after:?}");
+            }
+        }
+        for (after, page) in pages(&listed) {
+            assert_eq!(b.scan(kind, after, 3).await?, page, "after {after:?}");
+        }
+    }
+    Ok(())
+}
+
+/// Returns each cursor with the three items after it.
+fn pages<T>(all: &[T]) -> Vec<(Option<&T>, &[T])> {
+    (0..=all.len()).map(|at| (all[..at].last(), &all[at..all.len().min(at + 3)])).collect()
+}
+
+async fn racing_commit_precedes_the_open_or_fails(a: &dyn Store, b: &dyn Store) -> Checked {
+    let (shard, mut accepted) = (shard("race", 0), None);
+    let key = |hash| Key::from_parts(hash, Blob::default());
+    let keys: Vec<_> = (0..100).map(|hash| (shard.clone(), key(hash))).collect();
+    for race in 0..RACES {
+        let epoch = a.open(&shard).await?;
+        let old_owner = async {
+            for sequence in 1..=3 {
+                let writes = (0..100).map(|of| (key(of), record(mark(epoch, sequence)))).collect();
+                if a.commit(&[Commit { writes, ..put(&shard, epoch, sequence) }]).await?[0] {
+                    accepted = Some(mark(epoch, sequence));
+                }
+            }
+            Ok(())
+        };
+        let new_owner = async {
+            for _ in 0..race % 4 {
+                read(b, &shard).await?;
+            }
+            Ok((b.open(&shard).await?, b.load(&keys).await?))
+        };
+        let ((), (new, first_read)) = try_join(old_owner, new_owner).await?;
+        for found in [first_read, b.load(&keys).await?].concat() {
+            assert_eq!(found, (new, accepted.clone()), "an owner must see all accepted commits");
+        }
+    }
+    Ok(())
+}
+
+/// An abandoned attempt can run beside the next commit, with its shards in another order.
+async fn racing_batches_end_with_the_higher_sequence(a: &dyn Store, b: &dyn Store) -> Checked {
+    let shards: Vec<_> = (0..SHARDS).map(|number| shard("batch", number)).collect();
+    try_join_all(shards.iter().map(|shard| a.open(shard))).await?;
+    for race in 1..RACES {
+        let late: Vec<_> = shards.iter().map(|shard| put(shard, 1, 2 * race)).collect();
+        let mut next: Vec<_> = shards.iter().rev().map(|of| put(of, 1, 2 * race + 1)).collect();
+        next[0].writes[0].1 = None;
+        let results = try_join_all([a.commit(&late), b.commit(&next), b.commit(&late)]).await?;
+        assert_eq!(results, [[true; SHARDS as usize]; 3]);
+        assert_eq!(read(a, &next[0].shard).await?, (1, None));
+        assert_eq!(read(a, &shards[0]).await?, (1, Some(mark(1, 2 * race + 1))));
+    }
+    Ok(())
+}
+
+fn shard(kind: &str, number: u32) -> Shard {
+    Shard::new(kind, number, SHARDS)
+}
+
+fn own_key(shard: &Shard) -> Key {
+    Key::from_parts(*shard.hashes().start(), Blob::default())
+}
+
+fn mark(epoch: u64, sequence: u64) -> Blob {
+    format!("epoch {epoch}, sequence {sequence}").into()
+}
+
+fn record(bytes: Blob) -> Option<Record> {
+    Some(Record { bytes, due: None, is_listed: true })
+}
+
+fn put(shard: &Shard, epoch: u64, sequence: u64) -> Commit {
+    let writes = vec![(own_key(shard), record(mark(epoch, sequence)))];
+    Commit { shard: shard.clone(), epoch, sequence, writes }
+}
+
+async fn read(store: &dyn Store, shard: &Shard) -> Checked<(u64, Option<Blob>)> {
+    Ok(store.load(&[(shard.clone(), own_key(shard))]).await?.remove(0))
+}

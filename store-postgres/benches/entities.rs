@@ -1,0 +1,324 @@
+//! Measures three nodes beside `pgbench`, on a throw-away server. `docs/src/benchmarks.md` explains
+//! the rows. Arguments select parts: `speed`, `timers`, `scale`. Needs Linux, and 4 GB of disk.
+
+#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
+
+use std::io::{BufRead, BufReader};
+use std::ops::Range;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
+use ordu::config::Role;
+use ordu::placement::Rebalance;
+use ordu::store::Key;
+use ordu::{Context, Node, NodeBuilder};
+use ordu_store_postgres::{Postgres, TestServer};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+const SECOND: Duration = Duration::from_secs(1);
+const STATE_BYTES: usize = 1_000;
+const KEYS: u32 = 10_000;
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Page {
+    text: String,
+    writes: u32,
+}
+
+#[ordu::process(kind = "page")]
+impl Page {
+    fn write(&mut self, bytes: usize) {
+        (self.text, self.writes) = ("x".repeat(bytes), self.writes + 1);
+    }
+
+    fn writes(&self) -> u32 {
+        self.writes
+    }
+
+    fn arm(&mut self, due: Duration, cx: &mut Context<Self>) {
+        cx.set_timer("write", due - UNIX_EPOCH.elapsed().unwrap(), cx.handle().write(STATE_BYTES));
+    }
+}
+
+fn builder(name: &str, url: &str) -> NodeBuilder {
+    let builder = Node::builder(name).store(Postgres::new(url)).entity::<Page>(());
+    let builder = builder.rebalance(Rebalance::Active { stable_for: Duration::ZERO });
+    builder.awake_bytes_max(4 << 30).sleep_after(3_600 * SECOND)
+}
+
+/// This process makes the calls. It is one of the three nodes, or their client.
+struct Cluster {
+    node: Node,
+    url: String,
+    others: Vec<(Child, String)>,
+}
+
+impl Cluster {
+    async fn start(url: String, is_client: bool) -> Self {
+        let mut others = vec![spawn(0, &url, None)];
+        for number in 1..2 + usize::from(is_client) {
+            others.push(spawn(number, &url, Some(&others[0].1)));
+        }
+        let client = Node::builder("caller").role(Role::Client);
+        let node = if is_client { client } else { builder("caller", &url) };
+        let node = node.seeds([&others[0].1]).start().await.unwrap();
+        let cluster = Self { node, url, others };
+        cluster.balance().await;
+        cluster
+    }
+
+    /// Returns when each node has its shards, and all shards have answered.
+    async fn balance(&self) {
+        self.node.wait_converged().await.unwrap();
+        loop {
+            let shards = self.node.supervisor("shards").children().into_iter();
+            let mut owners = Vec::from_iter(shards.filter_map(|shard| Some(shard.process?.node)));
+            owners.sort();
+            if owners.len() == 64 && owners.chunk_by(|a, b| a == b).all(|own| own.len() <= 22) {
+                break;
+            }
+            sleep(SECOND / 100).await;
+        }
+        self.each(0..500, async |page| page.writes().await.map(drop).unwrap()).await;
+    }
+
+    async fn each(&self, keys: Range<u32>, call: impl AsyncFn(PageHandle)) {
+        stream::iter(keys).for_each_concurrent(512, |key| call(page(&self.node, key))).await;
+    }
+
+    async fn expect_writes(&self, keys: Range<u32>, writes: u32) {
+        self.each(keys, async |page| assert_eq!(page.writes().await, Ok(writes))).await;
+    }
+
+    /// Copies the record of an entity with one write. That is faster than millions of calls.
+    async fn fill(&self, keys: Range<u32>, bytes: usize) {
+        let model = format!("model {keys:?}");
+        self.node.entity::<Page>(&*model).write(bytes).timeout(60 * SECOND).await.unwrap();
+        let (client, socket) =
+            tokio_postgres::connect(&self.url, tokio_postgres::NoTls).await.unwrap();
+        tokio::spawn(socket);
+        let hash = |name: &str| i64::from(Key::of(name).hash());
+        let mut keys: Vec<_> = keys.map(|key| (hash(&key.to_string()), key)).collect();
+        keys.sort_unstable();
+        let (hashes, keys): (Vec<_>, Vec<_>) = keys.into_iter().unzip();
+        let copy = "INSERT INTO ordu_records SELECT h, h >> 26, NULL, true, 'page', k::text::bytea,
+            (SELECT bytes FROM ordu_records WHERE hash = $3 AND key = $4)
+            FROM unnest($1::bigint[], $2::oid[]) AS new(h, k)";
+        client.execute(copy, &[&hashes, &keys, &hash(&model), &model.as_bytes()]).await.unwrap();
+        for sql in ["VACUUM ANALYZE", "CHECKPOINT"] {
+            client.batch_execute(sql).await.unwrap();
+        }
+    }
+
+    /// Returns the sorted durations of the writes that `callers` make during `event`.
+    async fn write_during(node: &Node, callers: u32, event: impl Future) -> Vec<Duration> {
+        let shared = Arc::new((AtomicBool::new(false), AtomicU32::new(0)));
+        let tasks = Vec::from_iter((0..callers).map(|_| {
+            let (node, shared, mut waits) = (node.clone(), Arc::clone(&shared), Vec::new());
+            tokio::spawn(async move {
+                while !shared.0.load(Relaxed) {
+                    let (began, key) = (Instant::now(), shared.1.fetch_add(1, Relaxed) % KEYS);
+                    page(&node, key).write(STATE_BYTES).await.expect("no call fails");
+                    waits.push(began.elapsed());
+                }
+                waits
+            })
+        }));
+        event.await;
+        shared.0.store(true, Relaxed);
+        let mut waits = try_join_all(tasks).await.unwrap().concat();
+        waits.sort_unstable();
+        waits
+    }
+
+    async fn replace(&mut self, number: usize) {
+        // Waiting closes the input.
+        self.others[number].0.wait().unwrap();
+        self.others[number] = spawn(number, &self.url, Some(&self.others[(number + 1) % 3].1));
+        self.balance().await;
+    }
+
+    /// Returns the resident bytes of the other processes.
+    fn memory(&self) -> usize {
+        let resident = |(child, _): &(Child, _)| {
+            let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
+            1_024 * number_after("VmRSS:", &status) as usize
+        };
+        self.others.iter().map(resident).sum()
+    }
+
+    async fn stop(self) {
+        self.node.abort().await;
+        for (mut child, _) in self.others {
+            child.kill().and_then(|()| child.wait()).unwrap();
+        }
+    }
+}
+
+/// Returns a node and its address. It leaves when its input closes.
+fn spawn(number: usize, url: &str, seed: Option<&str>) -> (Child, String) {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["node", &format!("n{number}"), url]).args(seed);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let address = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    (child, address)
+}
+
+fn page(node: &Node, key: u32) -> PageHandle {
+    node.entity::<Page>(key.to_string())
+}
+
+fn number_after(label: &str, text: &str) -> f64 {
+    text.split_once(label).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values = Vec::from_iter(values);
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// Lets Ordu and `pgbench` take turns. `ordu` returns how many calls it has made.
+async fn compare(row: &str, pgbench: impl Fn() -> f64, mut ordu: impl AsyncFnMut() -> usize) {
+    let mut rates = Vec::new();
+    for _ in 0..3 {
+        let began = Instant::now();
+        rates.push((ordu().await as f64 / began.elapsed().as_secs_f64(), pgbench()));
+    }
+    let (own, bare) = (median(rates.iter().map(|of| of.0)), median(rates.iter().map(|of| of.1)));
+    let ratios: Vec<_> = rates.iter().map(|(own, bare)| own / bare).collect();
+    println!("{row}: {own:.0}/s, pgbench {bare:.0}/s, ratios of the rates {ratios:.2?}");
+}
+
+async fn speed(server: &TestServer) {
+    let text = "x".repeat(STATE_BYTES);
+    server.sql(&format!(
+        "CREATE TABLE bare (key int PRIMARY KEY, text text) WITH (fillfactor = 80);
+         INSERT INTO bare SELECT generate_series(1, {KEYS}), '{text}'"
+    ));
+    let pgbench = |url: &str, clients: u32, sql: &str| {
+        server.write("script", &format!("\\set key random(1, {KEYS})\n{sql} WHERE key = :key"));
+        let mode = if url == server.url() { "prepared" } else { "extended" };
+        let line = format!(
+            "-n -fscript -t{} -c{clients} -M{mode} -Dtext={text} {url}",
+            (20_000 / clients).min(5_000)
+        );
+        number_after("tps =", &server.run("pgbench", &Vec::from_iter(line.split(' '))))
+    };
+    let writes = async |row, cluster: &Cluster, callers, clients| {
+        let write = async || Cluster::write_during(&cluster.node, callers, sleep(2 * SECOND)).await;
+        cluster.each(0..KEYS, async |page| page.write(STATE_BYTES).await.unwrap()).await;
+        let update = || pgbench(&cluster.url, clients, "UPDATE bare SET text = :text");
+        compare(row, update, async || write().await.len()).await;
+    };
+    let (cluster, mut asleep) = (Cluster::start(server.url(), false).await, KEYS..);
+    cluster.fill(KEYS..KEYS + 15_000, STATE_BYTES).await;
+    let wake = async || {
+        let (node, keys) = (cluster.node.clone(), Vec::from_iter(asleep.by_ref().take(5_000)));
+        let reads = stream::iter(keys).then(move |key| page(&node, key).writes().into_future());
+        tokio::spawn(reads.map(|writes| assert_eq!(writes, Ok(1))).count()).await.unwrap()
+    };
+    compare("wake and read", || pgbench(&cluster.url, 1, "SELECT text FROM bare"), wake).await;
+    writes("write, one caller", &cluster, 1, 1).await;
+    writes("writes, 256 callers", &cluster, 256, 256).await;
+    writes("the same, beside 16 clients of pgbench", &cluster, 256, 16).await;
+    cluster.stop().await;
+    let cluster = Cluster::start(server.start_pgbouncer().unwrap(), false).await;
+    writes("writes, 256 callers, through PgBouncer", &cluster, 256, 256).await;
+    cluster.stop().await;
+}
+
+async fn timers(server: &TestServer) {
+    let (cluster, keys) = (Cluster::start(server.url(), true).await, KEYS..KEYS + 100_000);
+    cluster.fill(keys.clone(), STATE_BYTES).await;
+    let due = UNIX_EPOCH.elapsed().unwrap() + 40 * SECOND;
+    cluster.each(keys.clone(), async |page| page.arm(due).await.unwrap()).await;
+    // In a new cluster, all entities sleep.
+    cluster.stop().await;
+    let cluster = Cluster::start(server.url(), true).await;
+    sleep(due - UNIX_EPOCH.elapsed().unwrap()).await;
+    let pending = "SET enable_seqscan = off; SELECT 1 FROM ordu_records WHERE 0 < due LIMIT 1";
+    while !server.sql(pending).is_empty() {
+        sleep(SECOND / 4).await;
+    }
+    let late = (UNIX_EPOCH + due).elapsed().unwrap();
+    cluster.expect_writes(keys, 2).await;
+    println!("100,000 timers: all committed after {late:.1?}, each once");
+    cluster.stop().await;
+}
+
+async fn scale(server: &TestServer) {
+    let cluster = Cluster::start(server.url(), true).await;
+    cluster.fill(0..KEYS, STATE_BYTES).await;
+    let cluster = churn("10,000 asleep", cluster).await;
+    cluster.fill(KEYS..KEYS + 1_000_000, STATE_BYTES).await;
+    cluster.fill(KEYS + 1_000_000..5_000_000, 0).await;
+    let cluster = churn("5 million asleep", cluster).await;
+    let before = cluster.memory();
+    cluster.expect_writes(KEYS..KEYS + 1_000_000, 1).await;
+    let each = (cluster.memory() - before) / 1_000_000 - STATE_BYTES;
+    println!("1 million awake: {each} bytes each beside the state");
+    cluster.stop().await;
+}
+
+/// Starts the cluster anew. Then kills each node, and restarts each node in order.
+async fn churn(row: &str, old: Cluster) -> Cluster {
+    let url = old.url.clone();
+    old.stop().await;
+    let mut cluster = Cluster::start(url, true).await;
+    println!("{row}: {} kB for each node", cluster.memory() / 3_000);
+    let (node, mut kills, mut joins) = (cluster.node.clone(), Vec::new(), Vec::new());
+    for number in 0..3 {
+        let kill = async {
+            sleep(SECOND).await;
+            cluster.others[number].0.kill().unwrap();
+            sleep(SECOND).await;
+        };
+        kills.extend(Cluster::write_during(&node, 16, kill).await.pop());
+        let began = Instant::now();
+        cluster.replace(number).await;
+        joins.push(began.elapsed());
+    }
+    println!("  SIGKILL, longest waits: {kills:.0?}\n  joins: {joins:.0?}");
+    let roll = async {
+        for number in 0..3 {
+            cluster.replace(number).await;
+        }
+    };
+    let waits = Cluster::write_during(&node, 16, roll).await;
+    let (calls, most) = (waits.len(), waits[waits.len() * 99 / 100]);
+    println!("  rolling restart: {calls} calls, p99 {most:.0?}, longest {:.0?}", waits[calls - 1]);
+    cluster
+}
+
+#[tokio::main]
+async fn main() {
+    let arguments: Vec<_> = std::env::args().skip(1).filter(|of| of != "--bench").collect();
+    if let [mode, name, url, seeds @ ..] = &arguments[..]
+        && mode == "node"
+    {
+        let builder = builder(name, url).may_create_cluster(seeds.is_empty()).seeds(seeds);
+        let node = builder.start().await.unwrap();
+        node.wait_converged().await.unwrap();
+        println!("{}", node.local_addr());
+        spawn_blocking(|| std::io::stdin().lines().count()).await.unwrap();
+        return node.leave().await.unwrap();
+    }
+    for part in ["speed", "timers", "scale"] {
+        if (arguments.is_empty() || arguments.contains(&part.into()))
+            && let Some(server) = TestServer::start(&["max_connections=300", "shared_buffers=1GB"])
+        {
+            match part {
+                "speed" => speed(&server).await,
+                "timers" => timers(&server).await,
+                _ => scale(&server).await,
+            }
+        }
+    }
+}
