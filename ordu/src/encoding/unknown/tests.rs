@@ -80,6 +80,23 @@ fn elements_with_a_key_keep_their_fields_when_all_change_and_move() {
     assert_eq!(written, Ok((json!([line(9, 4), line(8, 3), line(7, 2)]), true)));
 }
 
+/// The guide recommends this in `deploys.md`.
+#[test]
+fn flattened_map_carries_unknown_fields_to_another_collection() {
+    #[derive(Serialize, Deserialize)]
+    struct Carrier {
+        name: u64,
+        #[serde(flatten)]
+        rest: serde_json::Map<String, Value>,
+    }
+    fn moved<T: Data>(item: &Value) -> (Value, bool) {
+        rewritten::<[Vec<T>; 2]>(json!([[item], []]), |[from, to]| to.append(from)).unwrap()
+    }
+    let item = json!({"name": 1, "gift": {"to": ["b", null], "price": -1.5}});
+    assert_eq!(moved::<Item>(&item), (json!([[], [{"name": 1}]]), true));
+    assert_eq!(moved::<Carrier>(&item), (json!([[], [item]]), false));
+}
+
 #[test]
 fn search_decodes_a_state_a_limited_number_of_times() {
     let stored = encode(&BTreeMap::from_iter((0..1_000).map(|key| (key.to_string(), 0)))).unwrap();
