@@ -3,8 +3,10 @@
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::{Command, Output};
+use std::time::Duration;
 use std::{env, fs};
 
+use ordu::Context;
 use ordu::config::FlightRecorder;
 use ordu_console::Console;
 use serde_json::Value;
@@ -125,4 +127,31 @@ async fn exit_status_tells_what_went_wrong() {
     assert!(explanation.contains("on demand") && !explanation.contains('\x1b'), "{explanation}");
     assert_eq!(cli.text("release fragile").await, "released fragile\n");
     assert_eq!(cli.json("explain fragile").await["explanation"]["quarantined"], false);
+}
+
+/// Loses its state in a move, after the first request of a drain has returned.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Brittle(u64);
+
+#[ordu::process(kind = "brittle")]
+impl Brittle {
+    async fn fail(&self, context: &mut Context<Self>) {
+        while context.node().admin().cordons().await.is_empty() {
+            context.sleep(Duration::from_millis(20)).await;
+        }
+        context.sleep(Duration::from_secs(3)).await;
+        panic!("on demand");
+    }
+}
+
+#[tokio::test]
+async fn drain_fails_if_a_state_is_lost() {
+    let a = started(builder("a").kind::<Brittle>(())).await;
+    let child = start(a.supervisor("default").start::<Brittle>(())).await;
+    child.fail().deliver().await.unwrap();
+    let b = started(builder("b").kind::<Brittle>(()).seeds([a.local_addr()])).await;
+    converge(&b).await;
+    let cli = Cli { url: serve(Console::new(b).token(TOKEN)).await.url, token: TOKEN };
+    let (status, _, errors) = cli.run("drain a").await;
+    assert!(status == 1 && errors.contains("lost their state"), "{status} {errors}");
 }
