@@ -2,11 +2,16 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
 use std::task::Poll;
 
-use ordu_core::{Command, ExitReason, LeaveError, Reply, RequestError};
+use futures_util::future::join_all;
+use ordu_core::{
+    CallError, CallFailure, Command, ExitReason, LeaveError, Reply, RequestError, Time,
+};
 use tokio::select;
 
+use crate::links::Link;
 use crate::node::Node;
 use crate::operation::{MEMBER_TIMEOUT, Operation};
 
@@ -24,7 +29,9 @@ impl Node {
     ///
     /// The node serves calls and sends until its children have moved. It then refuses new ones to
     /// other nodes with [`RequestError::NotReady`], and waits for the open ones. This wait takes at
-    /// most half of the remaining timeout.
+    /// most half of the remaining timeout. Until three quarters have passed, it then waits until
+    /// each peer has received its messages, and has no open call to it. [`LeaveError::TimedOut`]
+    /// lists the peers that have not confirmed this as `unaware`.
     ///
     /// The operation completes when the node has stopped. Leaving has no effect if the node had
     /// already stopped, but reports the states that an earlier leave or an eviction has lost.
@@ -35,7 +42,7 @@ impl Node {
             let reply = node.execute(Command::Leave, None, timeout).await;
             let is_aborted = node.stopped().await.is_none();
             match reply {
-                Ok(Reply::Leave(result)) => result,
+                Ok(Reply::Leave(result)) => result.and(node.shared.lifecycle.check_leave()),
                 Err(RequestError::Interrupted) if is_aborted => {
                     Err(LeaveError::Stopped { reason: None })
                 }
@@ -43,6 +50,43 @@ impl Node {
                 Ok(_) | Err(_) => node.shared.lifecycle.check_leave(),
             }
         })
+    }
+
+    /// Waits for the calls of this node until `until`, and for its peers half as long again.
+    pub(crate) async fn end_calls(&self, until: Time) {
+        let shared = &self.shared;
+        let deadline = until + until.since(shared.runtime.now()) / 2;
+        self.until(until, shared.open_calls.ended()).await;
+        let farewells = shared.links.all().into_iter().map(|link| async move {
+            (!self.close_link(&link, deadline).await).then(|| link.node.clone())
+        });
+        let unaware = Vec::from_iter(join_all(farewells).await.into_iter().flatten());
+        if !unaware.is_empty() {
+            let loss = LeaveError::TimedOut { remaining: 0, unaware, unshared: Vec::new() };
+            // A stopped node has already reported its result.
+            let node = self.clone();
+            self.inspect(move |_| node.shared.lifecycle.set_leave_loss(loss)).await;
+        }
+    }
+
+    /// Sends a farewell, and waits for the answer. Returns `false` if the leave cuts off calls or
+    /// drops messages.
+    async fn close_link(&self, link: &Arc<Link>, deadline: Time) -> bool {
+        let timeout = deadline.since(self.shared.runtime.now());
+        let (dropped, _) = link.dropped_and_unsent();
+        let is_late = loop {
+            let mut open = match self.with_room(deadline, timeout, || link.farewell(timeout)).await
+            {
+                Ok(open) => open,
+                Err(error) => break matches!(error, CallError::TimedOut { .. }),
+            };
+            match self.until(deadline, &mut open.result).await {
+                // The next session needs a farewell too.
+                Some(Ok(Err(CallFailure::Ended))) => (),
+                answer => break answer.is_none(),
+            }
+        };
+        !(is_late && link.is_connected()) && link.dropped_and_unsent() == (dropped, 0)
     }
 
     /// Returns a future that waits for SIGTERM or SIGINT, and then [leaves](Node::leave). On

@@ -1,7 +1,7 @@
 //! The lifecycle phase of a node, and notifications when it changes.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock};
 
 use ordu_core::{BootstrapProgress, ExitReason, LeaveError};
 use tokio::sync::Notify;
@@ -33,7 +33,7 @@ pub(crate) struct Lifecycle {
     is_ready: AtomicBool,
     changed: Notify,
     progress: Mutex<Option<BootstrapProgress>>,
-    leave_loss: OnceLock<LeaveError>,
+    leave_loss: Mutex<Option<LeaveError>>,
 }
 
 impl Lifecycle {
@@ -66,13 +66,13 @@ impl Lifecycle {
         *lock(&self.progress) = progress;
     }
 
-    /// Fails if the node has stopped after a leave that lost states.
+    /// Fails if the node has stopped after a leave that lost states or messages.
     pub(crate) fn check_leave(&self) -> Result<(), LeaveError> {
-        self.leave_loss.get().cloned().map_or(Ok(()), Err)
+        lock(&self.leave_loss).clone().map_or(Ok(()), Err)
     }
 
     pub(crate) fn set_leave_loss(&self, loss: LeaveError) {
-        self.leave_loss.get_or_init(|| loss);
+        *lock(&self.leave_loss) = Some(loss);
     }
 
     /// Waits until `is_it` returns true for the phase, and returns the phase.

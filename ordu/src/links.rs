@@ -1,10 +1,12 @@
 //! The messages between this node and its peers.
 
 pub(crate) mod credit;
+mod farewell;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::mem;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use ordu_core::CallFailure;
@@ -24,6 +26,9 @@ use crate::links::credit::{Credit, Credits};
 use crate::locks::{lock, read, write};
 use crate::message::Answer;
 
+/// No further answer waits behind a bundle once the waiting frames have this size.
+const HELD_BYTES_MAX: usize = 1 << 20;
+
 /// The links to all members, and to all nodes with a session.
 pub(crate) struct Links {
     transport: Arc<dyn Transport>,
@@ -32,6 +37,8 @@ pub(crate) struct Links {
     links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
     /// Changes whenever publications of a peer may have been lost.
     interruptions: watch::Sender<()>,
+    /// The number of one-way messages that were still in a bundle when their session ended.
+    pub(crate) dropped: AtomicU64,
 }
 
 impl Links {
@@ -46,6 +53,7 @@ impl Links {
             are_shared,
             links: RwLock::default(),
             interruptions: watch::Sender::new(()),
+            dropped: AtomicU64::new(0),
         }
     }
 
@@ -61,10 +69,15 @@ impl Links {
         read(&self.links).get(node).cloned()
     }
 
-    /// Sends the bundles of all links.
-    pub(crate) fn flush(&self) -> Sent<()> {
-        let full = read(&self.links).values().filter(|link| link.flush() == Ok(None)).count();
-        Ok((full == 0).then_some(()))
+    pub(crate) fn all(&self) -> Vec<Arc<Link>> {
+        read(&self.links).values().cloned().collect()
+    }
+
+    fn record_dropped(&self, peer: &NodeId, count: u64) {
+        if 0 < count {
+            self.dropped.fetch_add(count, Ordering::Relaxed);
+            tracing::warn!(%peer, count, "dropped unsent messages, because the session has ended");
+        }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -108,7 +121,7 @@ impl Links {
 
     pub(crate) fn handle_disconnected(&self, peer: &NodeId) {
         if let Some(link) = self.get(peer) {
-            link.handle_disconnected();
+            self.record_dropped(peer, link.handle_disconnected());
             let mut state = lock(&link.state);
             // The session with a leaving member ends after its last frame.
             state.was_cut = state.member.is_some();
@@ -172,14 +185,14 @@ impl Links {
         for link in links.into_values() {
             // Without a member, no later monitor can wait for this link.
             let state = mem::take(&mut *lock(&link.state));
-            drop(state);
+            self.record_dropped(&link.node, state.unsent);
         }
     }
 }
 
 /// The messages between this node and one peer.
 pub(crate) struct Link {
-    node: NodeId,
+    pub(crate) node: NodeId,
     transport: Arc<dyn Transport>,
     /// Frames are sent while the state is locked, because they must keep their order.
     state: Mutex<LinkState>,
@@ -193,6 +206,20 @@ struct LinkState {
     peer: Peer<Waiter>,
     /// The one-way messages that are not in the queue of the session yet.
     bundle: Bundle,
+    /// The frame of a bundle that found the queue full, and the answers behind it. The task that
+    /// flushes the bundle sends them all, and no other bundle begins before that.
+    held: VecDeque<Blob>,
+    held_bytes: usize,
+    /// The number of one-way messages in `bundle` or `held`.
+    unsent: u64,
+    /// The sum of `unsent` at the ends of all sessions.
+    dropped: u64,
+    /// The number of [`Waiter::Call`]s in `peer`.
+    calls: usize,
+    /// Whether a [`farewell`] of either node has closed this session to new calls and sends.
+    is_closing: bool,
+    /// The farewell of the peer, until it is answered.
+    farewell: Option<RemoteCall>,
     /// The current incarnation of the peer, and whether it is up; `None` if the view does not
     /// contain the peer.
     member: Option<(Incarnation, bool)>,
@@ -206,6 +233,11 @@ struct LinkState {
 }
 
 impl LinkState {
+    fn hold(&mut self, frame: Blob) {
+        self.held_bytes += frame.len();
+        self.held.push_back(frame);
+    }
+
     /// Returns whether subscribers must learn that the member has changed to `view`.
     fn is_interrupted_by(&self, view: &MemberView) -> bool {
         let is_up = |known| known == view.incarnation && view.status != MemberStatus::Down;
@@ -221,6 +253,8 @@ impl LinkState {
 /// The task that waits for the result of a call or monitor.
 pub(crate) enum Waiter {
     Call(oneshot::Sender<Answer>),
+    /// Does not count as a call, so that two leaving nodes do not wait for each other.
+    Farewell(oneshot::Sender<Answer>),
     Monitor(oneshot::Sender<EndReason>),
 }
 
@@ -229,7 +263,9 @@ impl Waiter {
     pub(crate) fn end(self) {
         // The send fails if the task no longer waits.
         match self {
-            Self::Call(caller) => drop(caller.send(Err(CallFailure::Ended))),
+            Self::Call(caller) | Self::Farewell(caller) => {
+                drop(caller.send(Err(CallFailure::Ended)))
+            }
             Self::Monitor(owner) => drop(owner.send(EndReason::NodeDown)),
         }
     }
@@ -268,6 +304,7 @@ impl Link {
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
         let Some(()) = self.send_bundle(&mut state)? else { return Ok(None) };
         let (key, frame) = state.peer.call(process, info, when, message, Waiter::Call(caller));
+        state.calls += 1;
         let sent = self.send(frame);
         drop(state);
         let open = Open { link: Arc::clone(self), key, result };
@@ -278,10 +315,12 @@ impl Link {
         self.credits.of(process)
     }
 
-    /// Fails unless the view shows the incarnation of `process` as up.
+    /// Fails unless the view shows the incarnation of `process` as up, and the session is not
+    /// closing.
     pub(crate) fn check_up(&self, process: &ProcessId) -> Result<(), CallError> {
-        let is_up = lock(&self.state).member == Some((process.member_id.incarnation(), true));
-        if is_up { Ok(()) } else { Err(self.unreachable()) }
+        let state = lock(&self.state);
+        let is_up = state.member == Some((process.member_id.incarnation(), true));
+        if is_up && !state.is_closing { Ok(()) } else { Err(self.unreachable()) }
     }
 
     /// Sends a message that needs no reply. Returns whether it begins a bundle, which the caller
@@ -289,7 +328,8 @@ impl Link {
     pub(crate) fn cast(&self, process: &ProcessId, message: &[u8]) -> Sent<bool> {
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
         let is_first = state.bundle.is_empty();
-        if state.bundle.push(process, message) {
+        if state.held.is_empty() && state.bundle.push(process, message) {
+            state.unsent += 1;
             return Ok(Some(is_first));
         }
         let Some(()) = self.send_bundle(&mut state)? else { return Ok(None) };
@@ -300,10 +340,25 @@ impl Link {
         self.send_bundle(&mut lock(&self.state))
     }
 
-    /// Later messages and replies must not overtake the bundle, so their senders call this first.
+    /// Later frames must not overtake the bundle, so their senders call this first.
     fn send_bundle(&self, state: &mut LinkState) -> Sent<()> {
-        let Some(frame) = state.peer.send_bundle(&state.bundle) else { return Ok(Some(())) };
-        Ok(self.send(frame)?.map(|()| state.bundle = Bundle::default()))
+        if let Some(frame) = state.peer.send_bundle(&mem::take(&mut state.bundle)) {
+            state.hold(frame);
+        }
+        while let Some(frame) = state.held.front() {
+            let Some(()) = self.send(frame.clone())? else { return Ok(None) };
+            (state.held_bytes, state.unsent) = (state.held_bytes - frame.len(), 0);
+            state.held.pop_front();
+        }
+        Ok(Some(()))
+    }
+
+    /// Sends a frame, or holds it behind a waiting bundle.
+    fn send_or_hold(&self, state: &mut LinkState, frame: Blob) -> Sent<()> {
+        if state.held.is_empty() {
+            return self.send(frame);
+        }
+        Ok((state.held_bytes < HELD_BYTES_MAX).then(|| state.hold(frame)))
     }
 
     /// Sends a message to the members of a group that run on the incarnation `to` of the peer.
@@ -323,7 +378,8 @@ impl Link {
     pub(crate) fn report_gap(&self, to: MemberKey, group: &(Scope, Name)) -> Sent<()> {
         let mut state = lock(&self.state);
         let sent = if state.peer.is_connected() {
-            self.send(state.peer.publish(to, group, &[]))
+            let frame = state.peer.publish(to, group, &[]);
+            self.send_or_hold(&mut state, frame)
         } else if matches!(state.member, Some((_, true))) {
             Ok(None)
         } else {
@@ -343,7 +399,11 @@ impl Link {
         }
         let (key, frame) = state.peer.monitor(process, Waiter::Monitor(owner));
         // The next session sends the monitor again.
-        let sent = if state.peer.is_connected() { self.send(frame) } else { Ok(Some(())) };
+        let sent = if state.peer.is_connected() {
+            self.send_or_hold(&mut state, frame)
+        } else {
+            Ok(Some(()))
+        };
         drop(state);
         let open = Open { link: Arc::clone(self), key, result };
         // If the session has just ended, the next one sends the monitor.
@@ -353,17 +413,26 @@ impl Link {
     fn cancel(&self, key: CallKey) {
         let mut state = lock(&self.state);
         let Some((tag, frame)) = state.peer.cancel(key) else { return };
-        self.send_all(frame);
+        self.send_all(&mut state, frame);
+        self.record_end(&mut state, &tag);
         drop(state);
         drop(tag);
     }
 
     /// Answers a call of the peer.
     pub(crate) fn reply(&self, call: RemoteCall, result: Result<&[u8], CallFailure>) {
-        let mut state = lock(&self.state);
-        drop(self.send_bundle(&mut state));
+        self.send_reply(&mut lock(&self.state), call, result);
+    }
+
+    fn send_reply(
+        &self,
+        state: &mut LinkState,
+        call: RemoteCall,
+        result: Result<&[u8], CallFailure>,
+    ) {
+        drop(self.send_bundle(state));
         let frame = state.peer.reply(call, result);
-        self.send_all(frame);
+        self.send_all(state, frame);
     }
 
     /// Reports the end of a process that the peer monitors.
@@ -374,7 +443,7 @@ impl Link {
         let mut state = lock(&self.state);
         drop(self.send_bundle(&mut state));
         let frame = state.peer.ended(monitor, reason);
-        if let Some(Ok(None)) = frame.map(|frame| self.send(frame)) {
+        if let Some(Ok(None)) = frame.map(|frame| self.send_or_hold(&mut state, frame)) {
             self.transport.disconnect(&self.node);
         }
     }
@@ -387,18 +456,23 @@ impl Link {
     fn handle_connected(&self) {
         let mut state = lock(&self.state);
         let monitors = state.peer.handle_connected();
-        self.send_all(monitors);
+        self.send_all(&mut state, monitors);
     }
 
-    fn handle_disconnected(&self) {
+    /// Returns the number of one-way messages that were not sent.
+    fn handle_disconnected(&self) -> u64 {
         let mut state = lock(&self.state);
         let calls = state.peer.handle_disconnected();
-        state.bundle = Bundle::default();
+        let unsent = mem::take(&mut state.unsent);
+        state.dropped += unsent;
+        (state.bundle, state.held, state.held_bytes) = Default::default();
+        (state.calls, state.is_closing, state.farewell) = (0, false, None);
         if let Some(address) = &state.address {
             self.transport.dial(address);
         }
         drop(state);
         calls.into_iter().for_each(Waiter::end);
+        unsent
     }
 
     /// Dials the peer at `address` from now on. Returns the earlier address if it has changed, and
@@ -429,6 +503,7 @@ impl Link {
         let up = member.filter(|(_, is_up)| *is_up);
         let up = up.map(|(incarnation, _)| MemberId::new(self.node.clone(), incarnation).key());
         let lost = state.peer.handle_member(up);
+        lost.iter().for_each(|(tag, _)| self.record_end(&mut state, tag));
         drop(state);
         lost.into_iter().for_each(|(tag, _)| tag.end());
     }
@@ -448,8 +523,16 @@ impl Link {
         let mut state = lock(&self.state);
         let arrival = state.peer.handle_frame(me, frame)?;
         if let Arrival::Refuse(frame) = arrival {
-            self.send_all([frame]);
+            self.send_all(&mut state, [frame]);
             return Ok(Arrival::Nothing);
+        }
+        if let Arrival::Message { number: farewell::NUMBER, call: Some((call, ..)), .. } = arrival {
+            (state.is_closing, state.farewell) = (true, Some(call));
+            self.answer_farewell(&mut state);
+            return Ok(Arrival::Nothing);
+        }
+        if let Arrival::Reply { tag, .. } = &arrival {
+            self.record_end(&mut state, tag);
         }
         Ok(arrival)
     }
@@ -474,6 +557,7 @@ impl Link {
             Some((current, _)) if incarnation < current => {
                 Err(CallFailure::NoProcess.at(process.clone()))
             }
+            Some(_) | None if state.is_closing => Err(self.unreachable()),
             Some(_) | None => Ok(Some(state)),
         }
     }
@@ -482,7 +566,8 @@ impl Link {
         CallError::Unreachable { node: self.node.clone() }
     }
 
-    /// Sends a frame. The caller must have locked the state since the frame was created.
+    /// Sends a frame. The caller must have locked the state since the frame was created, and
+    /// no older frame may be held.
     fn send(&self, frame: Blob) -> Sent<()> {
         let bytes = frame.len();
         match self.transport.send(&self.node, Lane::Bulk, frame) {
@@ -499,9 +584,9 @@ impl Link {
     }
 
     /// Sends frames for which no caller waits.
-    fn send_all(&self, frames: impl IntoIterator<Item = Blob>) {
+    fn send_all(&self, state: &mut LinkState, frames: impl IntoIterator<Item = Blob>) {
         for frame in frames {
-            if let Ok(None) = self.send(frame) {
+            if let Ok(None) = self.send_or_hold(state, frame) {
                 tracing::debug!(peer = %self.node, "dropped an answer, because the queue is full");
             }
         }

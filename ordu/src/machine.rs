@@ -129,8 +129,7 @@ impl Machine {
         if node.shared.open_calls.close() {
             let node = node.clone();
             self.node.shared.runtime.spawn(Box::pin(async move {
-                node.until(until, node.shared.open_calls.ended()).await;
-                drop(node.with_room(until, Duration::ZERO, || node.shared.links.flush()).await);
+                node.end_calls(until).await;
                 node.shared.engine.send(Mail::Input(Input::HoldLeave(false))).await;
             }));
         }

@@ -146,8 +146,12 @@ impl Node {
     /// process is of another kind or cannot decode the message, or if the process ends before it
     /// has read the message. Unread messages of a moving child are not dropped, but move with its
     /// state. [`Event::MessageDropped`] contains the reason.
+    ///
+    /// The count also includes one-way messages to a peer that had not reached the transport when
+    /// their session ended. They cause a warning in the log, and no event.
     pub fn dropped_messages(&self) -> u64 {
-        self.shared.dropped.load(Ordering::Relaxed)
+        let unsent = self.shared.links.dropped.load(Ordering::Relaxed);
+        self.shared.dropped.load(Ordering::Relaxed) + unsent
     }
 
     /// Waits until the node has stopped, and returns the reason; `None` if it was aborted.

@@ -77,7 +77,7 @@ impl Node {
                 }
             }
             // The sends fail if the task no longer waits.
-            Arrival::Reply { tag: Waiter::Call(caller), result } => {
+            Arrival::Reply { tag: Waiter::Call(caller) | Waiter::Farewell(caller), result } => {
                 drop(caller.send(result));
             }
             Arrival::Ended { tag: Waiter::Monitor(owner), reason } => drop(owner.send(reason)),

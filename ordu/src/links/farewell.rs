@@ -1,0 +1,62 @@
+//! The last call of a leaving node to each peer.
+//!
+//! The announcement of a departure can overtake messages, and ends their session. So the node first
+//! sends a farewell. The peer then begins no more calls or sends to the node, and answers once its
+//! open calls have ended. Frames keep their order, so the answer proves that none is in flight.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu_core::messages::{AnswerWhen, CallInfo};
+use ordu_core::{MemberId, ProcessId};
+use tokio::sync::oneshot;
+
+use crate::links::{Link, LinkState, Open, Sent, Waiter};
+use crate::locks::lock;
+use crate::message::Answer;
+
+/// A farewell calls this process, which never exists. A peer that knows no farewells refuses it.
+pub(super) const NUMBER: u64 = u64::MAX;
+
+impl Link {
+    /// Sends a farewell. Fails unless the peer is up.
+    pub(crate) fn farewell(self: &Arc<Self>, remaining: Duration) -> Sent<Open<Answer>> {
+        let Some(mut state) = self.connected()? else { return Ok(None) };
+        state.is_closing = true;
+        let flushed = self.send_bundle(&mut state)?;
+        let Some((incarnation, true)) = state.member else { return Err(self.unreachable()) };
+        let Some(()) = flushed else { return Ok(None) };
+        let member_id = MemberId::new(self.node.clone(), incarnation);
+        let to = ProcessId { member_id, number: NUMBER };
+        let info = CallInfo { remaining, ..CallInfo::default() };
+        let (caller, result) = oneshot::channel();
+        let tag = Waiter::Farewell(caller);
+        let (key, frame) = state.peer.call(&to, &info, AnswerWhen::Handled, &[], tag);
+        let sent = self.send(frame);
+        drop(state);
+        let open = Open { link: Arc::clone(self), key, result };
+        Ok(sent?.map(|()| open))
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        lock(&self.state).peer.is_connected()
+    }
+
+    /// Returns how many one-way messages this link has dropped, and how many still wait.
+    pub(crate) fn dropped_and_unsent(&self) -> (u64, u64) {
+        let state = lock(&self.state);
+        (state.dropped, state.unsent)
+    }
+
+    /// Records that `waiter` no longer waits for the peer.
+    pub(super) fn record_end(&self, state: &mut LinkState, waiter: &Waiter) {
+        state.calls -= usize::from(matches!(waiter, Waiter::Call(_)));
+        self.answer_farewell(state);
+    }
+
+    pub(super) fn answer_farewell(&self, state: &mut LinkState) {
+        if let Some(call) = state.farewell.take_if(|_| state.calls == 0) {
+            self.send_reply(state, call, Ok(&[]));
+        }
+    }
+}
