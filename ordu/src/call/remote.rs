@@ -23,6 +23,9 @@ const BATCH_PERIOD: Duration = Duration::from_secs(1);
 /// When a question for room is repeated, because it or its answer may be lost.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The pause before a failed question for room is repeated.
+const ROOM_PAUSE: Duration = Duration::from_millis(50);
+
 pub(super) struct Remote {
     process: ProcessId,
     link: Arc<Link>,
@@ -125,7 +128,7 @@ impl Remote {
         }
     }
 
-    /// Returns the credits of a batch once the mailbox has room, or the session has ended.
+    /// Returns the credits of a batch once the mailbox has room, or its node is no longer up.
     async fn end_batch(self: Arc<Self>, node: Node) {
         let (credit, runtime) = (self.credit(), &node.shared.runtime);
         let (filled, stopped) = (pin!(credit.batch_filled()), pin!(node.stopped()));
@@ -134,8 +137,11 @@ impl Remote {
         loop {
             let terms = Terms::new(runtime.now(), ROOM_TIMEOUT);
             match self.call(&node, ASK_ROOM, AnswerWhen::Handled, &terms).await {
-                Err(CallError::TimedOut { .. }) if node.is_ready() => (),
                 Err(CallError::Failed { failure: CallFailure::NoProcess, .. }) => break,
+                // The messages stay in the mailbox when their session ends.
+                Err(_) if self.link.check_up(&self.process).is_ok() => {
+                    runtime.sleep_until(runtime.now() + ROOM_PAUSE).await;
+                }
                 Ok(_) | Err(_) => return credit.refund(count),
             }
         }
