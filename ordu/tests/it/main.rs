@@ -35,6 +35,7 @@ mod refusals;
 mod rotation;
 #[cfg(unix)]
 mod signals;
+mod slow_links;
 mod stats;
 mod subscriptions;
 mod threads;

@@ -30,12 +30,23 @@ impl Network {
 
     /// Returns a node with a wall clock that is `ahead_ms` ahead.
     pub(crate) fn node_at(&self, name: &str, at: &str, ahead_ms: Arc<AtomicU64>) -> NodeBuilder {
+        let (builder, transport) = self.bind(name, at, ahead_ms);
+        builder.transport(Arc::new(transport))
+    }
+
+    /// Like [`Network::node_at`], but the caller sets the transport.
+    pub(crate) fn bind(
+        &self,
+        name: &str,
+        at: &str,
+        ahead_ms: Arc<AtomicU64>,
+    ) -> (NodeBuilder, Mem) {
         let random = self.nodes.fetch_add(1, Ordering::Relaxed) + 1;
         let runtime = Arc::new(Machine { origin: self.origin, random, ahead_ms });
         let (node, address) = (NodeId::new(name).unwrap(), Address::new(at).unwrap());
         let config = Config { cluster: "ordu".into(), node, address };
         let transport = Mem::bind(&self.hub, runtime.clone(), config).unwrap();
-        Node::builder(name).runtime(runtime).transport(Arc::new(transport))
+        (Node::builder(name).runtime(runtime), transport)
     }
 
     /// Starts the nodes `a` and `b`, which can run a [`Puppet`].
