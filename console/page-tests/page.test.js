@@ -175,6 +175,24 @@ describe("live", () => {
   });
 });
 
+test("the page counts entities, and finds one by its key", async (t) => {
+  t.after(stopAll);
+  await page.goto(await addressOf(start("examples/entities", [])));
+  await sees("#panel", /64 shards\s+\d awake\s+1 with overdue timers[^]* ms, [\d.]+ record/);
+  for (const [key, shown] of [
+    ["hall", /awake[^]*"blinks": [1-9]/],
+    ["broken", /blink\s*late by/],
+    ["a&b", /a&b.* has no stored state/],
+  ]) {
+    await page.getByLabel("Key").fill(key);
+    await press("Enter");
+    await focuses("#panel-title", `lamp ${key}`);
+    await sees("#panel", shown);
+    await press("Escape");
+    await focuses("#panel-title", "Cluster");
+  }
+});
+
 describe("recorded", () => {
   before(async () => {
     const files = (await readdir(dumps)).map((name) => join(dumps, name));

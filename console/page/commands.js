@@ -33,20 +33,22 @@ function coalesce(task, pauseMs) {
 let detailRequests = 0;
 
 async function loadDetail() {
-  const id = state.selected?.child;
-  if (!id) return;
+  const { selected } = state;
+  if (!selected || selected.member) return;
+  const { child: id, entity } = selected;
   const request = ++detailRequests;
-  const detail = state.cluster.children.has(id)
-    ? await get("child", { id }).catch((error) => ({ error: error.message }))
-    : { error: "This child does not exist at this moment" };
-  if (request === detailRequests && id === state.selected?.child) changed({ detail });
+  const read = (path, query) => get(path, query).catch((error) => ({ error: error.message }));
+  let detail = { error: "This child does not exist at this moment" };
+  if (entity) detail = await read("entity", entity);
+  else if (state.cluster.children.has(id)) detail = await read("child", { id });
+  if (request === detailRequests && selected === state.selected) changed({ detail });
 }
 
 export const refreshDetail = coalesce(loadDetail, DETAIL_PAUSE_MS);
 
 let opener = null;
 
-/** Shows a child or a member, and moves the focus there. `null` returns the focus. */
+/** Shows a child, an entity or a member, and moves the focus there. `null` returns the focus. */
 export function select(selected) {
   if (!document.activeElement.closest("#panel")) opener = document.activeElement;
   changed({ selected, detail: null });

@@ -32,7 +32,7 @@ export function childName(child) {
 }
 
 const TONES = new Map([
-  ...["alive", "running", "open"].map((word) => [word, "good"]),
+  ...["alive", "awake", "running", "open"].map((word) => [word, "good"]),
   ...["suspect", "frozen", "stranded", "warning", "stale"].map((word) => [word, "warning"]),
   ...["down", "killed", "quarantined", "error", "broken", "refused", "cut"].map((word) => [
     word,

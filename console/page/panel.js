@@ -1,4 +1,4 @@
-// The panel beside the ring: the cluster, the results of a search, a member, or a child.
+// The panel beside the ring: the cluster, the results of a search, a member, a child, or an entity.
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { eventRow } from "./bars.js";
@@ -13,6 +13,7 @@ const STATE_CHARACTERS_MAX = 50_000;
 export function panel() {
   const { selected, query } = state;
   if (selected?.child) return child(selected.child);
+  if (selected?.entity) return entity(selected.entity);
   if (selected) return member(selected.member);
   return query.trim() ? results(query.trim()) : overview();
 }
@@ -51,11 +52,14 @@ function action(body, verb, subject, text) {
   return html`<button @click=${() => act(body, question)}>${verb}</button>`;
 }
 
+function figure(value, text) {
+  return html`<p><b>${value}</b> ${text}</p>`;
+}
+
 function overview() {
   const { members, links, children, supervisors } = state.cluster;
   const up = members.filter(({ status }) => status !== "down").length;
   const broken = links.filter(isBroken);
-  const figure = (value, text) => html`<p><b>${value}</b> ${text}</p>`;
   return html`${title("Cluster")}
     <div class="figures">
       ${figure(`${up} of ${members.length}`, "members up")}
@@ -63,6 +67,7 @@ function overview() {
       ${figure(number(broken.length), broken.length === 1 ? "broken link" : "broken links")}
     </div>
     ${supervisors.map(supervisor)}
+    ${entities(state.cluster.entities)}
     ${table(
       "Broken links",
       ["From", "To", "State"],
@@ -72,6 +77,57 @@ function overview() {
         linkState(link.from, link.to),
       ]),
     )}`;
+}
+
+function entities({ kinds, shards, awake, overdue_timers, commit_ms, batch_size }) {
+  if (kinds.length === 0) return nothing;
+  const submit = (event) => {
+    event.preventDefault();
+    select({ entity: Object.fromEntries(new FormData(event.target)) });
+  };
+  return html`<h3>Entities on ${state.cluster.observer}</h3>
+    <div class="figures">
+      ${figure(number(shards), shards === 1 ? "shard" : "shards")}
+      ${figure(number(awake), "awake")}
+      ${figure(number(overdue_timers), "with overdue timers")}
+    </div>
+    <p class="quiet">${commit_ms === null
+      ? "No commits in the last minute."
+      : `Mean commit in the last minute: ${number(commit_ms)} ms, ${count(batch_size, "record")}.`}
+    </p>
+    <form class="finder" aria-label="Find an entity on any node" @submit=${submit}>
+      <select name="kind" aria-label="Kind">${kinds.map((kind) => html`<option>${kind}</option>`)}
+      </select>
+      <input name="key" aria-label="Key" placeholder="Key, on any node" autocomplete="off" required>
+      <button>Find</button>
+    </form>`;
+}
+
+function entity({ kind, key }) {
+  const { detail } = state;
+  const heading = title(`${kind} ${key}`, () => select(null));
+  if (!detail?.node) return html`${heading}${noDetail()}`;
+  const timer = ({ name, due_in_ms }) => [
+    name,
+    due_in_ms < 0
+      ? badge("warning", `late by ${seconds(-due_in_ms)}`)
+      : `in ${number(Math.round(due_in_ms / 1000))} s`,
+  ];
+  return html`${heading}
+    <p class="badges">${badge(detail.awake ? "awake" : "asleep")}</p>
+    ${facts({
+      Node: memberLink(detail.node),
+      Shard: detail.shard,
+      Record: count(detail.bytes, "byte"),
+    })}
+    ${table("Timers", ["Name", "Due"], detail.timers.map(timer))}
+    <h3>State</h3>
+    ${processState(detail)}`;
+}
+
+function noDetail() {
+  const error = state.detail?.error;
+  return html`<p class="quiet">${error ? sentence(error) : "Loading…"}</p>`;
 }
 
 function supervisor({ name, mode, has_quorum, up, of, moves_paused, children }) {
@@ -228,8 +284,7 @@ function child(id) {
   const { detail, cluster } = state;
   const row = cluster.children.get(id) ?? detail?.child;
   const name = row ? childName(row) : id.slice(0, 8);
-  let body = html`<p class="quiet">${detail?.error ? sentence(detail.error) : "Loading…"}</p>`;
-  if (detail?.child) body = childDetail(detail, name);
+  const body = detail?.child ? childDetail(detail, name) : noDetail();
   return html`${title(name, () => select(null))}${body}`;
 }
 

@@ -9,9 +9,9 @@ export const state = {
   childrenVersion: 0,
   /** Why the stream is closed; `null` while it is open. */
   lost: null,
-  /** `{child}`, `{member}` or `null`. */
+  /** `{child}`, `{entity: {kind, key}}`, `{member}` or `null`. */
   selected: null,
-  /** The details of the selected child, or `{error}`. */
+  /** The details of the selected child or entity, or `{error}`. */
   detail: null,
   query: "",
   /** The registered names that begin with the query. */

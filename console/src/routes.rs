@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{any, get, post};
+use ordu_core::Name;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -55,6 +56,7 @@ pub(crate) fn router(source: Arc<dyn Source>, access: Access) -> Router {
         .route("/api/stream", get(stream).with_state(feed))
         .route("/api/health", get(health))
         .route("/api/child", get(child))
+        .route("/api/entity", get(entity))
         .route("/api/names", get(names))
         .route("/api/plan", get(plan))
         .route("/api/action", post(action))
@@ -132,6 +134,13 @@ async fn health(State(source): Shared) -> Answer {
 async fn child(State(source): Shared, uri: Uri) -> Answer {
     let [id] = parameters(&uri, ["id"])?;
     Ok(json(&source.child(child_id(&id.unwrap_or_default())?).await?))
+}
+
+async fn entity(State(source): Shared, uri: Uri) -> Answer {
+    let [Some(kind), Some(key)] = parameters(&uri, ["kind", "key"])? else {
+        return Err(bad_request("give the kind and the key of an entity"));
+    };
+    Ok(json(&source.entity(&kind, Name::new(key).map_err(bad_request)?).await?))
 }
 
 async fn names(State(source): Shared, uri: Uri) -> Answer {

@@ -1,5 +1,6 @@
 //! The source that shows a running node.
 
+mod entities;
 mod recording;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,16 +10,17 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ordu::admin::DrainError;
 use ordu::inspect::Events;
-use ordu::{ChildId, ExitReason, Node, NodeId, RequestError, Supervisor};
+use ordu::{ChildId, ExitReason, Name, Node, NodeId, RequestError, Supervisor};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::convert::text::millis;
 use crate::convert::{self, child_id, is_leaving, node_id};
+use crate::live::entities::Readings;
 use crate::live::recording::{Recording, read, scope_names};
 use crate::model::{
-    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Mailbox, NameQuery, Names, Outcome,
-    Plan, Problem, Severity, Snapshot,
+    Action, ApiError, Child, ChildDetail, Entity, ErrorCode, Health, Mailbox, NameQuery, Names,
+    Outcome, Plan, Problem, Severity, Snapshot,
 };
 use crate::prometheus;
 use crate::source::Source;
@@ -47,6 +49,7 @@ pub(crate) struct Live {
     changes: AtomicU64,
     began: Instant,
     health: Mutex<Option<HealthCheck>>,
+    entities: Mutex<Readings>,
 }
 
 /// The last health report of a snapshot, with the circumstances in which it was taken.
@@ -60,8 +63,8 @@ struct HealthCheck {
 impl Live {
     pub(crate) fn start(node: Node) -> Arc<Self> {
         let (events, began) = (node.events(), Instant::now());
-        let (recording, changes, health) = Default::default();
-        let live = Arc::new(Self { node, recording, changes, began, health });
+        let (recording, changes, health, entities) = Default::default();
+        let live = Arc::new(Self { node, recording, changes, began, health, entities });
         tokio::spawn(record(Arc::downgrade(&live), events));
         live
     }
@@ -109,9 +112,7 @@ impl Live {
         let inspection = inspection.map_err(|error| error.to_string())?;
         let oldest_ms = (0 < inspection.mailbox_len).then(|| millis(inspection.mailbox_age));
         detail.mailbox = Some(Mailbox { length: inspection.mailbox_len, oldest_ms });
-        // Text that is not JSON becomes a string.
-        let parse = |text: String| serde_json::from_str(&text).unwrap_or_else(|_| text.into());
-        detail.state = inspection.state.map(parse);
+        detail.state = inspection.state.map(state_json);
         inspection.no_state.map_or(Ok(()), |reason| Err(reason.to_string()))
     }
 
@@ -206,6 +207,7 @@ impl Source for Live {
             observer: self.node.id().to_string(),
             can: can.map(String::from).collect(),
             health: self.recent_health(&snapshot).await?,
+            entities: self.entities.lock().await.summary(&self.node),
             ..snapshot
         })
     }
@@ -216,6 +218,10 @@ impl Source for Live {
         let mut recording = self.recording.lock().await;
         recording.refresh(&self.node).await?;
         Ok(ChildDetail { history: recording.timeline.history(child), ..detail })
+    }
+
+    async fn entity(&self, kind: &str, key: Name) -> Result<Entity, ApiError> {
+        entities::inspect(&self.node, kind, key).await
     }
 
     async fn names(&self, query: NameQuery) -> Result<Names, ApiError> {
@@ -303,6 +309,11 @@ impl Source for Live {
     }
 }
 
+/// Text that is not JSON becomes a string.
+fn state_json(text: String) -> serde_json::Value {
+    serde_json::from_str(&text).unwrap_or_else(|_| text.into())
+}
+
 /// Fails if `check` does not end in time. Probes are open to all clients, so a check must be cheap.
 async fn probe(check: impl Future<Output = Result<(), ApiError>>) -> Result<(), ApiError> {
     let unresponsive =
@@ -318,6 +329,7 @@ async fn record(live: Weak<Live>, mut events: Events) -> Option<()> {
             biased;
             () = &mut pause => {
                 let (live, began) = (live.upgrade()?, Instant::now());
+                live.entities.lock().await.record(&live.node);
                 // After an error, the next attempt finds the same changes.
                 let _ = live.recording.lock().await.refresh(&live.node).await;
                 // In a large cluster, the comparisons take at most 2 % of the time.

@@ -117,6 +117,6 @@ pub(super) fn scope_names(node: &Node) -> ScopeNames {
     )
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, millis)
 }

@@ -4,11 +4,13 @@
 //! milliseconds. A field with the value `None` is `null` in JSON, except in an [`Update`].
 
 mod detail;
+mod entities;
 mod requests;
 mod snapshot;
 mod update;
 
 pub use self::detail::{Candidate, ChildDetail, Claim, Explanation, GivenUp, Mailbox, PastMove};
+pub use self::entities::{Entities, Entity, Timer};
 pub use self::requests::{
     Action, ApiError, Control, ErrorCode, File, NameEntry, NameQuery, Names, Outcome, Plan,
     PlannedMove,

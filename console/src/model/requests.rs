@@ -249,7 +249,7 @@ pub enum ErrorCode {
     Unauthorized,
     /// The request names an unknown host, or comes from another site.
     Forbidden,
-    /// The route, child, member, supervisor or registry does not exist.
+    /// The route, child, entity, member, supervisor or registry does not exist.
     NotFound,
     /// The route does not accept the method.
     MethodNotAllowed,

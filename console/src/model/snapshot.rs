@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::entities::Entities;
+
 /// A cluster at one moment, as one node sees it.
 ///
 /// Clones share the children and the events. A source that reuses these lists while they are
@@ -35,6 +37,9 @@ pub struct Snapshot {
     pub registries: Vec<String>,
     /// The children of all supervisors, sorted by id.
     pub children: Arc<Vec<Child>>,
+    /// The entities on the observer.
+    #[serde(default)]
+    pub entities: Entities,
     /// The latest events, sorted by id.
     pub events: Arc<Vec<Event>>,
     /// The state of time and faults; `None` for a live source.

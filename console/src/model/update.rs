@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::entities::Entities;
 use crate::model::snapshot::{Child, Controls, Event, Health, Link, Member, Snapshot, Supervisor};
 
 /// What has changed between two snapshots. JSON omits the unchanged fields.
@@ -40,6 +41,9 @@ pub struct Update {
     /// The children that differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub children: Option<Changes<Child, String>>,
+    /// All numbers of the entities.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entities: Option<Entities>,
     /// The entries of the timeline that differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub events: Option<Changes<Event, u64>>,
@@ -74,6 +78,7 @@ impl Update {
             supervisors: changed(&old.supervisors, &new.supervisors),
             registries: changed(&old.registries, &new.registries),
             children: Changes::between(&old.children, &new.children, |child| &child.id),
+            entities: changed(&old.entities, &new.entities),
             events: Changes::between(&old.events, &new.events, |event| &event.id),
             controls: changed(&old.controls, &new.controls).flatten(),
         }
@@ -94,6 +99,7 @@ impl Update {
         replace(&mut snapshot.links, self.links);
         replace(&mut snapshot.supervisors, self.supervisors);
         replace(&mut snapshot.registries, self.registries);
+        replace(&mut snapshot.entities, self.entities);
         replace(&mut snapshot.controls, self.controls.map(Some));
         if let Some(changes) = self.children {
             changes.apply(&mut snapshot.children, |child| &child.id);

@@ -9,13 +9,14 @@ use crate::cluster::{builder, serve, started};
 use crate::http::{Http, JSON};
 
 const TOKEN: &str = "correct-horse-battery";
-const GUARDED: [&str; 11] = [
+const GUARDED: [&str; 12] = [
     "metrics",
     "api/snapshot",
     "api/overview",
     "api/stream",
     "api/health",
     "api/child",
+    "api/entity",
     "api/names",
     "api/plan",
     "api/action",

@@ -6,12 +6,13 @@ use std::process::{Command, Output};
 use std::{env, fs};
 
 use ordu::config::FlightRecorder;
+use ordu::store::MemoryStore;
 use ordu_console::Console;
 use serde_json::Value;
 
 use crate::cluster::{
-    Counter, builder, converge, pair, quarantine, register_children, serve, start, started,
-    wait_until,
+    Counter, PATIENCE, Room, builder, converge, pair, quarantine, register_children, serve, start,
+    started, wait_until,
 };
 
 const TOKEN: &str = "correct-horse-battery";
@@ -109,6 +110,8 @@ async fn exit_status_tells_what_went_wrong() {
         (&format!("members --url {url}other"), 3, "status 404"),
         (&format!("members --url http://{}", node.local_addr()), 3, "sends no HTTP"),
         ("explain other", 4, "no child"),
+        ("entity counter 7", 4, "no member runs entities"),
+        ("entity room ", 2, "the kind and the key"),
         ("children --node z", 4, "not a member"),
         ("names --registry other", 4, "not declared"),
     ] {
@@ -125,4 +128,24 @@ async fn exit_status_tells_what_went_wrong() {
     assert!(explanation.contains("on demand") && !explanation.contains('\x1b'), "{explanation}");
     assert_eq!(cli.text("release fragile").await, "released fragile\n");
     assert_eq!(cli.json("explain fragile").await["explanation"]["quarantined"], false);
+}
+
+#[tokio::test]
+async fn any_node_shows_an_entity() {
+    let a = started(builder("a").store(MemoryStore::new()).shards(1).entity::<Room>(())).await;
+    let b = started(builder("b").seeds([a.local_addr()])).await;
+    let cli = Cli { url: serve(Console::new(b.clone())).await.url, token: "" };
+    for (key, guest) in [("1&2", "Ada"), ("private", "")] {
+        b.entity::<Room>(key).book(guest.into()).timeout(PATIENCE).await.unwrap();
+    }
+    let text = cli.text("entity room 1&2").await;
+    assert!(text.contains("shard 0 on a") && text.contains("\nTimer leave: due in 8"), "{text}");
+    assert_eq!(cli.json("entity room 1&2").await["state"]["guest"], "Ada");
+    assert!(cli.text("entity room private").await.contains("No state: the process does not show"));
+    assert_eq!(cli.run("entity room 3").await.0, 4);
+    let cli = Cli { url: serve(Console::new(a)).await.url, token: "" };
+    wait_until("the numbers", async || {
+        cli.text("top").await.contains("TIMERS\na            1       2  ")
+    })
+    .await;
 }

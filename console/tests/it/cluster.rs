@@ -34,6 +34,25 @@ impl Counter {
     }
 }
 
+/// An entity that shows its state only while it has a guest.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Room {
+    guest: String,
+}
+
+#[ordu::process(kind = "room")]
+impl Room {
+    pub(crate) fn book(&mut self, guest: String, cx: &mut Context<Self>) {
+        self.guest = guest;
+        cx.set_timer("leave", Duration::from_secs(86_400), cx.handle().book(String::new()));
+    }
+
+    #[ordu(inspect)]
+    fn show(&self) -> Option<String> {
+        serde_json::to_string(self).ok().filter(|_| !self.guest.is_empty())
+    }
+}
+
 /// Whether a [`Blocker`] may finish its message.
 pub(crate) static IS_UNBLOCKED: AtomicBool = AtomicBool::new(false);
 

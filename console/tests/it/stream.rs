@@ -10,7 +10,9 @@ use axum::body::{Body, BodyDataStream};
 use axum::extract::Request;
 use axum::response::Response;
 use futures_util::StreamExt;
+use futures_util::future::try_join_all;
 use ordu::inspect::{ChildView, Incarnation, MemberId, MemberStatus, MemberView};
+use ordu::store::MemoryStore;
 use ordu::{ChildId, NodeId, ProcessId};
 use ordu_console::model::{ApiError, ChildDetail, NameQuery, Names, Plan, Snapshot, Update};
 use ordu_console::{Console, Source, Timeline};
@@ -19,7 +21,7 @@ use tokio::io::AsyncBufReadExt;
 use tokio::time::{sleep, timeout};
 use tower_service::Service;
 
-use crate::cluster::{Counter, PATIENCE, builder, pair, start};
+use crate::cluster::{Counter, PATIENCE, Room, builder, pair, start, started};
 
 #[tokio::test]
 async fn updates_lead_to_the_same_cluster_as_a_snapshot() {
@@ -167,4 +169,20 @@ fn timeline_of_outputs_is_grouped_and_bounded() {
     }
     assert_eq!(timeline.events().len(), 500);
     assert_eq!((timeline.history(id(0)).len(), timeline.history(id(1)).len()), (100, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn means_of_commits_cover_the_last_minute() {
+    let node =
+        started(ordu::test::node().store(MemoryStore::new()).shards(1).entity::<Room>(())).await;
+    let mut router = Console::new(node.clone()).without_token().router().unwrap();
+    for rooms in [4, 2] {
+        sleep(Duration::from_secs(62)).await;
+        let mut stream = open(&mut router).await.into_body().into_data_stream();
+        assert!(next_event(&mut stream).await.contains(r#""commit_ms":null,"batch_size":null"#));
+        let book = |key: u8| node.entity::<Room>(key.to_string()).book("Ada".into()).into_future();
+        try_join_all((0..rooms).map(book)).await.unwrap();
+        let update = next_event(&mut stream).await;
+        assert!(update.contains(&format!(r#""commit_ms":0.0,"batch_size":{rooms}.0"#)), "{update}");
+    }
 }

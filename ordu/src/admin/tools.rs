@@ -13,6 +13,7 @@ use crate::call::route::Route;
 use crate::call::terms::Terms;
 use crate::encoding::Data;
 use crate::entity::EntityView;
+use crate::entity_gauges::EntityStats;
 #[cfg(feature = "flight")]
 use crate::flight::{DumpFlightError, DumpSender};
 use crate::locks::lock;
@@ -73,6 +74,11 @@ impl Admin {
         key: impl TryInto<Name, Error: Into<NameError>>,
     ) -> Operation<Result<Option<EntityView>, CallError>> {
         entity::operation(&self.node, To::entity(kind, Name::new(key)), Action::Inspect)
+    }
+
+    /// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.
+    pub fn entity_stats(&self) -> EntityStats {
+        self.node.shared.entities.stats()
     }
 
     /// Returns the last 256 conflicts that processes of this node won or lost, oldest first. Each

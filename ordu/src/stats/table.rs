@@ -106,6 +106,14 @@ const fn many(
     Definition { name, labels, help, read: Reader::Many(read) }
 }
 
+const fn histogram(
+    name: &'static str,
+    help: &'static str,
+    read: fn(&Stats) -> &Histogram,
+) -> Definition {
+    Definition { name, labels: &[], help, read: Reader::Histogram(read) }
+}
+
 impl Definition {
     fn metric(&self, stats: &Stats) -> Metric {
         let Self { name, labels, help, .. } = *self;
@@ -184,17 +192,35 @@ const TABLE: &[Definition] = &[
     one("ordu_expired_leases_total", "Leases of the node that have expired.", |of| {
         of.totals.expired_leases as f64
     }),
+    one("ordu_shards", "Shards on the node.", |of| of.entities.shards as f64),
+    one("ordu_shard_fences_total", "Shards that another node took while they ran here.", |of| {
+        of.entities.fences as f64
+    }),
+    one("ordu_entities_awake", "Entities in the memory of the node.", |of| {
+        of.entities.awake as f64
+    }),
+    one("ordu_entities_awake_bytes", "Estimated memory of the idle ones among them.", |of| {
+        of.entities.awake_bytes as f64
+    }),
+    one("ordu_entities_overdue", "Entities with a timer that fails, or is over 10 s late.", |of| {
+        of.entities.overdue_timers as f64
+    }),
+    histogram(
+        "ordu_commit_duration_seconds",
+        "Latency of each batch of writes to the store.",
+        |of| &of.entities.commit_latency,
+    ),
+    one("ordu_committed_records_total", "Records in these batches.", |of| {
+        of.entities.committed_records as f64
+    }),
     one("ordu_calls_total", "Completed calls that the node has made.", |of| of.calls as f64),
     many("ordu_call_errors_total", &["reason"], "Calls of the node that failed.", |of| {
         let count = |reason| of.totals.call_errors.get(reason).copied().unwrap_or(0);
         labelled(CALL_ERRORS.map(|reason| (reason, count(reason) as f64)))
     }),
-    Definition {
-        name: "ordu_call_duration_seconds",
-        labels: &[],
-        help: "Latency of one in 16 calls of the node.",
-        read: Reader::Histogram(|of| &of.call_latency),
-    },
+    histogram("ordu_call_duration_seconds", "Latency of one in 16 calls of the node.", |of| {
+        &of.call_latency
+    }),
     one("ordu_dropped_messages_total", "Messages dropped without an error for the sender.", |of| {
         of.dropped_messages as f64
     }),

@@ -12,6 +12,7 @@ use ordu::{Blob, CallError, Context, Later, Node, NodeBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::started;
+use crate::stats::check;
 use crate::virtual_cluster::{Network, pass};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -151,6 +152,37 @@ async fn idle_entity_sleeps_and_a_read_wakes_it_without_a_write() {
     assert_eq!(node.entity::<Tally>("new").sum().await, Ok(0));
     assert_eq!((world.outside().wakes, node.stats().entities.committed_records), (3, 1));
     assert_eq!(node.leave().await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn inspection_leaves_nothing_in_memory() {
+    let world = World::new();
+    let (node, _) = world.tally().await;
+    pass(63).await;
+    assert!(!node.admin().inspect_entity("tally", "7").await.unwrap().unwrap().is_awake);
+    assert_eq!(node.admin().inspect_entity("tally", "new").await, Ok(None));
+    pass(2).await;
+    assert_eq!((world.outside().wakes, node.stats().entities.awake), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn metrics_count_entities_and_their_errors() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    let arm = |key| node.entity::<Tally>(key).arm("once".into(), 9).into_future();
+    try_join_all(["x", "y"].map(arm)).await.unwrap();
+    pass(2).await;
+    check(&node, &[("shards", 1), ("entities_awake", 3), ("entities_overdue", 0)]).await;
+    check(&node, &[("commit_duration_seconds_count", 2), ("committed_records_total", 3)]).await;
+    world.outside().is_broken = true;
+    tally.alarm().await.unwrap_err();
+    world.store.open(&Shard::new("tally", 0, 1)).await.unwrap();
+    pass(10).await;
+    check(&node, &[("entities_overdue", 2), ("shard_fences_total", 1)]).await;
+    world.set_fault(Fault::Refuse);
+    tally.add(1).await.unwrap_err();
+    check(&node, &[("call_errors_total discarded", 1), ("call_errors_total store_unavailable", 1)])
+        .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,7 +31,7 @@ async fn value(node: &Node, series: &str) -> f64 {
     found.unwrap_or_else(|| panic!("{series} does not exist")).value
 }
 
-async fn check(node: &Node, expected: &[(&str, u32)]) {
+pub(crate) async fn check(node: &Node, expected: &[(&str, u32)]) {
     for (series, expected) in expected {
         assert_eq!(value(node, series).await, f64::from(*expected), "{series}");
     }

@@ -14,7 +14,7 @@ Exit status:
      or children would stay on the member of `plan --without`
   2  The command line is invalid
   3  The console cannot be reached, or does not accept the token
-  4  The child, member, supervisor or registry does not exist";
+  4  The child, entity, member, supervisor or registry does not exist";
 
 pub(crate) fn command() -> Command {
     let url = option("url", "URL", "The address of a console, with its path prefix");
@@ -35,7 +35,7 @@ pub(crate) fn command() -> Command {
         )
 }
 
-fn queries() -> [Command; 7] {
+fn queries() -> [Command; 8] {
     let prefix = || Arg::new("prefix").help("Only names that begin with this text");
     let states = PossibleValuesParser::new(["running", "waiting", "stranded", "quarantined"]);
     let count = option("count", "N", "Exit after N screens; default: 1, or no limit on a terminal");
@@ -54,6 +54,12 @@ fn queries() -> [Command; 7] {
         Command::new("explain")
             .about("Explain where a child runs, or why it does not")
             .arg(child()),
+        Command::new("entity").about("Show the node, the timers and the state of an entity").args(
+            [
+                Arg::new("kind").required(true).help("The kind of the entity"),
+                Arg::new("key").required(true).help("Its key"),
+            ],
+        ),
         Command::new("plan").about("List the moves of a rebalance, without moving").args([
             option("supervisor", "NAME", "Only moves of this supervisor"),
             option(
@@ -63,7 +69,7 @@ fn queries() -> [Command; 7] {
             ),
         ]),
         Command::new("top")
-            .about("Show the members, problems and latest events every second")
+            .about("Show the members, entities, problems and latest events every second")
             .arg(count.value_parser(value_parser!(u64).range(1..))),
     ]
 }

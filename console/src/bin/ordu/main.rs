@@ -64,6 +64,11 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
             let detail: ChildDetail = run.client.get("child", &[("id", Some(&run.child()?))])?;
             run.print(&detail, || text::detail(&detail))
         }
+        "entity" => {
+            let parameters = ["kind", "key"].map(|name| (name, run.option(name)));
+            let entity = run.client.get("entity", &parameters)?;
+            run.print(&entity, || text::entity(&entity))
+        }
         "plan" => run.plan(),
         "top" => run.top(),
         "drain" => run.drain(),

@@ -1,7 +1,8 @@
 //! The output for people.
 
 use ordu_console::model::{
-    Child, ChildDetail, Event, Health, Member, NameEntry, Plan, Severity, Snapshot,
+    Child, ChildDetail, Entities, Entity, Event, Health, Member, NameEntry, Plan, Severity,
+    Snapshot,
 };
 
 /// The maximum number of events in `top`.
@@ -88,12 +89,45 @@ pub(crate) fn detail(detail: &ChildDetail) -> String {
     if let Some(mailbox) = &detail.mailbox {
         text += &format!("Messages in the mailbox: {}\n", mailbox.length);
     }
-    match (&detail.state, &detail.state_note) {
-        (Some(state), _) => text += &line(&format!("State: {state}")),
-        (None, Some(note)) => text += &line(&format!("No state: {note}")),
-        (None, None) => (),
+    text + &state(&detail.state, &detail.state_note) + &events(&detail.history)
+}
+
+pub(crate) fn entity(entity: &Entity) -> String {
+    let Entity { node, shard, awake, bytes, .. } = entity;
+    let mode = if *awake { "Awake" } else { "Asleep" };
+    let mut text =
+        line(&format!("{mode} in shard {shard} on {node}, with a record of {bytes} bytes"));
+    for timer in &entity.timers {
+        let when = if timer.due_in_ms < 0 { "late by" } else { "due in" };
+        text +=
+            &line(&format!("Timer {}: {when} {} s", timer.name, (timer.due_in_ms / 1_000).abs()));
     }
-    text + &events(&detail.history)
+    text + &state(&entity.state, &entity.state_note)
+}
+
+fn state(state: &Option<serde_json::Value>, note: &Option<String>) -> String {
+    match (state, note) {
+        (Some(state), _) => line(&format!("State: {state}")),
+        (None, Some(note)) => line(&format!("No state: {note}")),
+        (None, None) => String::new(),
+    }
+}
+
+fn entities(observer: &str, of: &Entities) -> String {
+    let row = [
+        observer.to_owned(),
+        of.shards.to_string(),
+        of.awake.to_string(),
+        of.commit_ms.map(|mean| format!("{mean} ms")).unwrap_or_default(),
+        of.batch_size.map(|mean| mean.to_string()).unwrap_or_default(),
+        of.overdue_timers.to_string(),
+    ];
+    let headings = ["ENTITIES ON", "SHARDS", "AWAKE", "COMMIT", "BATCH", "OVERDUE TIMERS"];
+    if of.kinds.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}", table(headings, [row].into_iter()))
+    }
 }
 
 /// Returns one screen. If the terminal has a `size`, omits the oldest events and then the last
@@ -111,11 +145,12 @@ pub(crate) fn top(snapshot: &Snapshot, size: Option<(usize, usize)>) -> String {
         [of.name.clone(), of.mode.clone(), of.children.to_string(), quorum, moves.to_owned()]
     });
     let head = format!(
-        "{}{}\n{}\n{}",
+        "{}{}\n{}\n{}{}",
         line(&title),
         health(&snapshot.health),
         members(&snapshot.members),
         table(["SUPERVISOR", "MODE", "CHILDREN", "QUORUM", "MOVES"], supervisors),
+        entities(observer, &snapshot.entities),
     );
     let size = size.unwrap_or((usize::MAX, usize::MAX));
     let screen = |count| head.clone() + &events(&snapshot.events[latest.saturating_sub(count)..]);
