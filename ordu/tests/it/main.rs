@@ -36,6 +36,7 @@ mod refusals;
 mod rotation;
 #[cfg(unix)]
 mod signals;
+mod slow_links;
 mod stats;
 mod subscriptions;
 mod threads;
