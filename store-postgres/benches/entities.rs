@@ -78,7 +78,8 @@ impl Cluster {
         self.node.wait_converged().await.unwrap();
         loop {
             let shards = self.node.supervisor("shards").children().into_iter();
-            let mut owners = Vec::from_iter(shards.filter_map(|shard| Some(shard.process?.node)));
+            let mut owners =
+                Vec::from_iter(shards.filter_map(|shard| Some(shard.process?.node().clone())));
             owners.sort();
             if owners.len() == 64 && owners.chunk_by(|a, b| a == b).all(|own| own.len() <= 22) {
                 break;
