@@ -393,6 +393,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
 
     /// Runs no hook but `inspect`, and writes nothing.
     fn inspect(&mut self) -> Result<Option<EntityView>, CallError> {
+        self.entity.is_sleepy |= self.entity.value.is_none();
         let decoded = self.decode()?;
         let value = self.entity.value.as_ref().or(decoded.as_ref()).filter(|_| self.entity.exists);
         Ok(value.map(|value| shown_state(|| value.inspect())).map(|state| EntityView {
