@@ -1,0 +1,52 @@
+//! One process of the shop: a node of the cluster, and an HTTP server.
+
+mod cart;
+mod routes;
+
+use std::env;
+use std::error::Error;
+use std::net::SocketAddr;
+use std::process::ExitCode;
+
+use ordu::Node;
+use ordu_console::Console;
+use ordu_store_postgres::Postgres;
+use tokio::net::TcpListener;
+
+use crate::cart::Cart;
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let Err(error) = serve().await else { return ExitCode::SUCCESS };
+    eprintln!("{error}");
+    ExitCode::FAILURE
+}
+
+async fn serve() -> Result<(), Box<dyn Error>> {
+    let url =
+        env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL to postgres://USER@HOST/DB")?;
+    let setting = |name, default: &str| env::var(name).unwrap_or_else(|_| default.into());
+    let listener = TcpListener::bind(setting("SHOP_HTTP", "127.0.0.1:8080")).await?;
+    let node = Node::builder(setting("SHOP_NODE", "a"))
+        .cluster("shop")
+        .listen(setting("SHOP_LISTEN", "127.0.0.1:4000").parse::<SocketAddr>()?)
+        .seeds(setting("SHOP_SEEDS", "").split_terminator(','))
+        .store(Postgres::new(url))
+        .entity::<Cart>(())
+        .start()
+        .await?;
+    let leave = node.leave_on_signal()?;
+
+    let (address, mut app) = (listener.local_addr()?, routes::router(node.clone()));
+    eprintln!("try http://{address}/carts/7");
+    // The console can operate the cluster. Beyond loopback, give it a token.
+    if address.ip().is_loopback() {
+        app = app.nest_service("/ordu", Console::new(node.clone()).without_token().router()?);
+    }
+    let server = axum::serve(listener, app).with_graceful_shutdown(async move {
+        node.wait_stopped().await;
+    });
+    let (left, served) = tokio::join!(leave, server);
+    left?;
+    Ok(served?)
+}
