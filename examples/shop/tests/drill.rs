@@ -107,9 +107,10 @@ impl Shop {
                 nodes.find_map(|node| Some((node, self.in_service[node].try_read().ok()?)))?;
             let request =
                 minreq::post(url(node, &format!("carts/{}/items/{article}", article % CARTS)));
-            Some(
-                request.with_headers(key.clone()).with_timeout(PATIENCE_S).send().ok()?.status_code,
-            )
+            let response =
+                request.with_headers(key.clone()).with_timeout(PATIENCE_S).send().ok()?;
+            // minreq reports a closed connection as a 503 without headers.
+            (!response.headers.is_empty()).then_some(response.status_code)
         };
         let (began, first) = (Instant::now(), send());
         let duration = began.elapsed();
