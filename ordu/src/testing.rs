@@ -216,6 +216,9 @@ fn test_node_on(
     let config = Config::new(NodeId::new("a").unwrap(), Address::new("test:1").unwrap());
     let node = Node {
         shared: Arc::new(Shared {
+            call_ids: <_>::default(),
+            entities: <_>::default(),
+            shards: 1.into(),
             symptoms: Symptoms::new(&config),
             tcp: std::sync::Weak::new(),
             id: config.id,
