@@ -45,6 +45,7 @@ fn every_mutant_names_an_existing_detector() {
             }
             Detector::CoreTests(name) => check_module(mutant, "core/src", name),
             Detector::OrduTests(name) => check_module(mutant, "ordu/src", name),
+            Detector::ClusterTests(name) => check_module(mutant, "sim/tests/shell", name),
             Detector::ScenarioTests(name) => {
                 let scenarios = root().join("sim/tests/scenarios").join(name).with_extension("rs");
                 assert!(scenarios.is_file(), "{}: missing {}", mutant.name, scenarios.display());

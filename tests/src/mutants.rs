@@ -24,6 +24,7 @@
 //! * `SCENARIO: bootstrap` names a test scenario of the simulator: random schedules do not reach
 //!   the bug.
 //! * `SHELL: engine` names a test of `ordu`: the bug is outside of the core.
+//! * `CLUSTER: entities` names a test in `sim/tests/shell`: the bug needs several real nodes.
 //!
 //! A mutant may have several blocks and change several files. The original lines of a block must
 //! occur exactly once in their file, and only the bodies of functions may change. A mutant survives
@@ -75,6 +76,8 @@ pub enum Detector {
     ScenarioTests(String),
     /// The tests of `ordu` with this in their names.
     OrduTests(String),
+    /// The simulations of real nodes with this in their names.
+    ClusterTests(String),
 }
 
 /// A replacement of one text in a file.
@@ -139,6 +142,7 @@ impl Mutant {
                 ("TEST", name) => tests = Some(Detector::CoreTests(name.to_owned())),
                 ("SCENARIO", name) => tests = Some(Detector::ScenarioTests(name.to_owned())),
                 ("SHELL", name) => tests = Some(Detector::OrduTests(name.to_owned())),
+                ("CLUSTER", name) => tests = Some(Detector::ClusterTests(name.to_owned())),
                 ("HIDES", hidden) => hides = Some(hidden.to_owned()),
                 ("FILE", path) => file = Some(PathBuf::from(path)),
                 (word, _) => return Err(format!("unknown keyword {word:?} in line {number}")),

@@ -7,6 +7,7 @@ mod clusters;
 mod counter;
 mod deploys;
 mod discovery;
+mod entities;
 mod errors;
 #[allow(dead_code, reason = "a real process needs no encoding of its own")]
 #[path = "../kit/cart.rs"]

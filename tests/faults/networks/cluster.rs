@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::fmt::Debug;
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, sleep};
@@ -48,14 +48,7 @@ impl Cluster {
     }
 
     fn start_with(is_patient: bool) -> Option<Self> {
-        let Ok(prefix) = env::var("ORDU_NETWORKS") else {
-            let test = thread::current().name().unwrap_or_default().to_owned();
-            let line = format!("SKIPPED: {test} needs root; run tests/check-networks\n");
-            // The harness would hide the output of `eprintln`.
-            io::stderr().write_all(line.as_bytes()).unwrap();
-            return None;
-        };
-        let network = Network::new(&prefix);
+        let network = Network::new(&Network::prefix()?);
         let (nodes, writes, confirmed) = Default::default();
         let mut cluster = Self { nodes, network, writes, confirmed, next_item: 0, is_patient };
         cluster.start_node(0, &[]);

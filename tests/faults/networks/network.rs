@@ -1,10 +1,10 @@
 //! A network of namespaces: one for each host, and one for the bridge between them.
 
-use std::io::pipe;
+use std::io::{self, Write as _, pipe};
 use std::process::{self, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{env, iter};
+use std::{env, iter, thread};
 
 use serde_json::Value;
 
@@ -21,6 +21,18 @@ pub(super) struct Network {
 }
 
 impl Network {
+    /// Returns `None` unless `tests/check-networks` runs the test.
+    pub(super) fn prefix() -> Option<String> {
+        let Ok(prefix) = env::var("ORDU_NETWORKS") else {
+            let test = thread::current().name().unwrap_or_default().to_owned();
+            let line = format!("SKIPPED: {test} needs root; run tests/check-networks\n");
+            // The harness would hide the output of `eprintln`.
+            io::stderr().write_all(line.as_bytes()).unwrap();
+            return None;
+        };
+        Some(prefix)
+    }
+
     /// Creates namespaces with names that start with `prefix`.
     pub(super) fn new(prefix: &str) -> Self {
         static COUNT: AtomicUsize = AtomicUsize::new(0);

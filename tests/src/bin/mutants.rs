@@ -179,7 +179,7 @@ impl Workspace {
             .args(["test", "--no-run", "--locked", "--quiet"])
             .args(["--message-format", "json-render-diagnostics"])
             .args(["-p", "ordu-core", "-p", "ordu", "-p", "ordu-sim", "--no-default-features"])
-            .args(["--lib", "--test", "scenarios"])
+            .args(["--lib", "--test", "scenarios", "--test", "shell"])
             .output()
             .map_err(|error| format!("cannot run cargo: {error}"))?;
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -225,7 +225,10 @@ impl Workspace {
             Detector::Simulator { profile, seeds, .. } => {
                 self.search(options, (&switched_on, clean), profile, *seeds)?
             }
-            Detector::CoreTests(_) | Detector::ScenarioTests(_) | Detector::OrduTests(_) => {
+            Detector::CoreTests(_)
+            | Detector::ScenarioTests(_)
+            | Detector::OrduTests(_)
+            | Detector::ClusterTests(_) => {
                 let (suite, name) = suite(&mutant.detector).expect("the detector is a test suite");
                 match self.failing_test(&switched_on, suite, name)? {
                     Some(failure) => Ok(Detection { seeds: None, failure }),
@@ -374,7 +377,10 @@ impl Outcome {
             }
             (
                 Ok(detection),
-                Detector::CoreTests(_) | Detector::ScenarioTests(_) | Detector::OrduTests(_),
+                Detector::CoreTests(_)
+                | Detector::ScenarioTests(_)
+                | Detector::OrduTests(_)
+                | Detector::ClusterTests(_),
             ) => {
                 remarks.push(detection.failure.clone());
                 (String::new(), "a test")
@@ -385,7 +391,8 @@ impl Outcome {
                     Detector::Simulator { seeds, .. } => format!("> {seeds}"),
                     Detector::CoreTests(_)
                     | Detector::ScenarioTests(_)
-                    | Detector::OrduTests(_) => String::new(),
+                    | Detector::OrduTests(_)
+                    | Detector::ClusterTests(_) => String::new(),
                 };
                 (seeds, "nothing")
             }
@@ -407,6 +414,7 @@ fn suite(detector: &Detector) -> Option<(&'static str, &str)> {
         Detector::CoreTests(name) => Some(("ordu_core", name)),
         Detector::ScenarioTests(name) => Some(("scenarios", name)),
         Detector::OrduTests(name) => Some(("ordu", name)),
+        Detector::ClusterTests(name) => Some(("shell", name)),
     }
 }
 

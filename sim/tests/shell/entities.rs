@@ -1,0 +1,306 @@
+//! The promise of entities, under random faults of nodes, links, clocks and the store.
+
+mod history;
+mod load;
+
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use madsim::rand::{Rng, thread_rng};
+use madsim::time::{TimeHandle, sleep};
+use ordu::Node;
+use ordu::config::{BoxFuture, Role, Runtime};
+use ordu::store::{Fault, MemoryStore};
+use ordu_core::{Address, Time, WallTime};
+use ordu_sim::shell::{Lab, Log, MadsimRuntime, simulate};
+use ordu_sim::{Host, seeds};
+use ordu_transport_mem::{Config, Hub, Mem};
+
+use crate::entities::history::{Action, Entry, Event, History, Outcome, Request, Token};
+use crate::entities::load::{Load, RECOVERY};
+
+const HOSTS: usize = 4;
+const CLIENT: usize = 3;
+
+/// Longer than an entity remembers a caller, or the store a deleted entity.
+const JUMP_MS_MAX: u64 = 30 * 60_000;
+
+#[derive(Default)]
+struct Machine {
+    running: Option<(Node, Arc<Load>)>,
+    clock_ahead_ms: u64,
+    /// How many of four operations of the store have a fault.
+    store_faults: u64,
+}
+
+struct World {
+    hub: Hub,
+    store: MemoryStore,
+    /// An operation of the store outlives the machine that has sent it.
+    store_runtime: Arc<MadsimRuntime>,
+    store_delay_ms: u64,
+    shards: u32,
+    machines: [Mutex<Machine>; HOSTS],
+    entries: Mutex<Vec<Entry>>,
+    log: Log,
+}
+
+fn below(end: u64) -> u64 {
+    thread_rng().gen_range(0..end)
+}
+
+fn up_to(ms: u64) -> Duration {
+    Duration::from_micros(below(1_000 * ms))
+}
+
+fn host(index: usize) -> Host {
+    Host::new(index as u16 + 1)
+}
+
+impl World {
+    fn machine(&self, index: usize) -> MutexGuard<'_, Machine> {
+        self.machines[index].lock().expect("no holder panics")
+    }
+
+    fn store_fault(&self, index: usize) -> Fault {
+        let delay = up_to([10, 300, 4_000][below(3) as usize]);
+        let faults = [Fault::Refuse, Fault::LoseAnswer(delay), Fault::Delay(delay)];
+        let is_faulty = below(4) < self.machine(index).store_faults;
+        if is_faulty { faults[below(3) as usize] } else { Fault::Delay(up_to(self.store_delay_ms)) }
+    }
+
+    /// Starts the node again whenever it has stopped, or has failed to start.
+    async fn run_machine(self: Arc<Self>, index: usize) {
+        let runtime: Arc<dyn Runtime> =
+            Arc::new(Skewed(MadsimRuntime::current(), Arc::clone(&self), index));
+        let (id, address) = (host(index).id(), |index| Lab::address(host(index)).to_string());
+        loop {
+            self.hub.kill(&id);
+            sleep(up_to(300)).await;
+            let (world, clock) = (Arc::clone(&self), || TimeHandle::current().elapsed());
+            let sink = move |entry| world.entries.lock().expect("no holder panics").push(entry);
+            let load = Load::new(index, Arc::clone(&runtime), clock, sink);
+            let own = Address::new(address(index)).expect("the address is valid");
+            let config = Config { cluster: "ordu".into(), node: id.clone(), address: own };
+            let mem = Mem::bind(&self.hub, Arc::clone(&runtime), config).expect("it is free");
+            let builder = Node::builder(id.to_string())
+                .seeds((0..CLIENT).filter(|seed| *seed != index).map(address))
+                .transport(Arc::new(mem))
+                .runtime(Arc::clone(&runtime));
+            let world = Arc::clone(&self);
+            let next_fault = move || Some(world.store_fault(index));
+            let store = self.store.with_faults(Arc::clone(&self.store_runtime) as _, next_fault);
+            let builder = match index {
+                CLIENT => builder.role(Role::Client),
+                _ => load.add_entities(builder).store(store).shards(self.shards),
+            };
+            let Ok(node) = builder.start().await else { continue };
+            self.machine(index).running = Some((node.clone(), Arc::clone(&load)));
+            let stopped = async {
+                self.log.note(format!("host {index} stops: {:?}", node.wait_stopped().await));
+                self.machine(index).running = None;
+                load.stop();
+            };
+            tokio::join!(load.run(&node, Duration::from_secs(2)), stopped);
+        }
+    }
+
+    fn kill(&self, lab: &Lab, index: usize) {
+        lab.kill(host(index));
+        self.hub.kill(&host(index).id());
+        self.machine(index).running = None;
+    }
+
+    fn delay_links(&self) {
+        for link in 0..HOSTS * HOSTS {
+            self.hub.delay(&host(link / HOSTS).id(), &host(link % HOSTS).id(), up_to(20));
+        }
+    }
+
+    /// Injects one fault at `index`, and ends it after a while.
+    async fn disturb(&self, lab: &Lab, index: usize) {
+        let (id, duration) = (host(index).id(), up_to([500, 7_000, 7_000][below(3) as usize]));
+        let last = |what| {
+            self.log.note(format_args!("host {index}: {what} for {duration:?}"));
+            sleep(duration)
+        };
+        let hosts = if below(4) == 0 { 0..HOSTS } else { index..index + 1 };
+        let others = (0..HOSTS).filter(|other| *other != index).map(|other| host(other).id());
+        match below(10) {
+            0..2 => {
+                hosts.clone().for_each(|index| self.kill(lab, index));
+                last(format!("crash of {hosts:?}")).await;
+                hosts.clone().for_each(|index| self.kill(lab, index));
+                hosts.for_each(|index| lab.restart(host(index)));
+            }
+            2 => {
+                lab.pause(host(index));
+                last("freeze".into()).await;
+                lab.thaw(host(index));
+            }
+            3 => {
+                let Some((node, _)) = self.machine(index).running.clone() else { return };
+                self.log.note(format_args!("host {index}: leave"));
+                madsim::task::spawn(node.leave().into_future());
+            }
+            4..7 => {
+                let sort = below(4) as usize;
+                let inwards = |hub: &Hub, to: &_, from: &_| hub.cut_one_way(from, to);
+                let cut = [Hub::cut, Hub::sever, Hub::cut_one_way, inwards][sort];
+                let peers: Vec<_> = others.filter(|_| 0 < below(6)).collect();
+                peers.iter().for_each(|peer| cut(&self.hub, &id, peer));
+                last(format!("cut {sort} from {peers:?}")).await;
+                peers.iter().for_each(|peer| self.hub.heal_between(&id, peer));
+                self.delay_links();
+            }
+            7 => {
+                let ahead = below([5_000, JUMP_MS_MAX][below(2) as usize]);
+                self.machine(index).clock_ahead_ms = ahead;
+                self.log.note(format_args!("host {index}: the clock is {ahead} ms ahead"));
+            }
+            _ => {
+                hosts.clone().for_each(|index| self.machine(index).store_faults = 1 + below(4));
+                last(format!("faults of the store at {hosts:?}")).await;
+                hosts.for_each(|index| self.machine(index).store_faults = 0);
+            }
+        }
+    }
+
+    /// Waits until the nodes form one cluster, and checks each of them.
+    async fn check_recovery(&self) -> Result<(), String> {
+        // A timer that a fast clock has set is due by that clock.
+        (0..HOSTS).for_each(|index| self.machine(index).clock_ahead_ms = JUMP_MS_MAX);
+        let is_whole = |(node, _): &(Node, _)| {
+            let is_alive = |status| status == ordu::inspect::MemberStatus::Alive;
+            node.is_ready()
+                && node.members().iter().filter(|of| is_alive(of.status)).count() == HOSTS
+        };
+        for _ in 0..RECOVERY.as_secs() {
+            sleep(Duration::from_secs(1)).await;
+            let all: Vec<_> = (0..HOSTS).flat_map(|of| self.machine(of).running.clone()).collect();
+            all.iter().for_each(|(_, load)| load.stop());
+            if all.len() == HOSTS && all.iter().all(is_whole) {
+                for (node, load) in all {
+                    load.check_recovery(&node).await?;
+                }
+                return Ok(());
+            }
+        }
+        Err("the nodes do not form one cluster after the faults".into())
+    }
+}
+
+/// The runtime of a machine, with a wall clock that jumps.
+struct Skewed(MadsimRuntime, Arc<World>, usize);
+
+impl Runtime for Skewed {
+    fn spawn(&self, task: BoxFuture<()>) {
+        self.0.spawn(task);
+    }
+
+    fn now(&self) -> Time {
+        self.0.now()
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime::from_millis(self.0.wall().as_millis() + self.1.machine(self.2).clock_ahead_ms)
+    }
+
+    fn sleep_until(&self, at: Time) -> BoxFuture<()> {
+        self.0.sleep_until(at)
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) {
+        self.0.fill_random(bytes);
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
+    fn is_same_machine(&self) -> bool {
+        self.0.is_same_machine()
+    }
+}
+
+async fn run(log: Log) -> (History, Result<(), String>) {
+    let world = Arc::new(World {
+        hub: Hub::new(below(u64::MAX)),
+        store: MemoryStore::new(),
+        store_runtime: Arc::new(MadsimRuntime::current()),
+        store_delay_ms: [2, 20, 100][below(3) as usize],
+        shards: 1 + below(3) as u32,
+        machines: Default::default(),
+        entries: Mutex::default(),
+        log,
+    });
+    let mut lab = Lab::new();
+    world.delay_links();
+    for index in 0..HOSTS {
+        let world = Arc::clone(&world);
+        lab.boot(host(index), move || Arc::clone(&world).run_machine(index));
+    }
+    let faults = async || {
+        while TimeHandle::current().elapsed() < Duration::from_secs(12) {
+            sleep(up_to(3_000)).await;
+            world.disturb(&lab, below(HOSTS as u64) as usize).await;
+        }
+    };
+    tokio::join!(faults(), faults(), faults());
+    let recovery = world.check_recovery().await;
+    (0..HOSTS).for_each(|index| world.kill(&lab, index));
+    sleep(Duration::from_secs(10)).await;
+    (History::new(mem::take(&mut world.entries.lock().expect("no holder panics"))), recovery)
+}
+
+#[test]
+fn entities_keep_their_promise_under_random_faults() {
+    let (mut calls, mut answered) = (0, 0);
+    for seed in seeds(100) {
+        // Porcupine needs threads, which a simulation forbids.
+        let (sender, result) = std::sync::mpsc::channel();
+        simulate(seed, async move |log| drop(sender.send((run(log.clone()).await, log))));
+        let ((history, recovery), log) = result.recv().unwrap();
+        let violations = [history.violations(), Vec::from_iter(recovery.err())].concat();
+        if !violations.is_empty() {
+            history.calls().iter().for_each(|call| println!("{call:?}"));
+            println!("{}", log.written().join("\n"));
+            // This prints the command that replays the seed.
+            simulate(seed, async move |_| panic!("{violations:#?}"));
+        }
+        calls += history.calls().len();
+        answered += history.calls().iter().filter(|call| call.is_answered()).count();
+    }
+    println!("{answered} of {calls} calls were answered");
+}
+
+/// Each history has one call after another. The call `n` appends the token `n`.
+#[test]
+fn checker_rejects_each_broken_promise() {
+    use Action::{Append, Arm, Delete, Panic, Read};
+    use Token::{Armed, Fired, Plain};
+
+    let list = |tokens: &[Token]| Outcome::List(tokens.to_vec());
+    let (read, lost) = (|tokens| (Read, list(tokens)), |of| (of, Outcome::Unknown(String::new())));
+    let (append, delete) = (|| (Append, list(&[Plain(0)])), || (Delete, Outcome::Deleted(true)));
+    for (is_legal, calls) in [
+        (true, vec![lost(Append), read(&[]), read(&[Plain(0)]), lost(Delete), read(&[])]),
+        (true, vec![lost(Append), lost(Append), delete(), read(&[])]),
+        (false, vec![lost(Append), delete(), delete()]),
+        (false, vec![append(), read(&[])]),
+        (false, vec![append(), append()]),
+        (false, vec![append(), read(&[Plain(0), Plain(0)])]),
+        (false, vec![append(), delete(), read(&[Plain(0)])]),
+        (false, vec![(Append, Outcome::Refused(String::new())), read(&[Plain(0)])]),
+        (false, vec![lost(Panic), read(&[Plain(0)])]),
+        (false, vec![lost(Arm), read(&[Armed(0), Fired(0), Fired(0)])]),
+        (false, vec![lost(Arm), delete(), read(&[Fired(0)])]),
+    ] {
+        let events = (0..).zip(calls.clone()).flat_map(|(number, (action, outcome))| {
+            [Event::Begin(number, Request { key: 0, number, action }), Event::End(number, outcome)]
+        });
+        let entries = (0..).zip(events).map(|(at, event)| (Duration::from_secs(at), 0, event));
+        assert_eq!(History::new(entries.collect()).violations().is_empty(), is_legal, "{calls:?}");
+    }
+}

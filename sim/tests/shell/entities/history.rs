@@ -1,0 +1,261 @@
+//! What callers have observed of entities, and the judgement of it by Porcupine.
+//!
+//! Each write appends a unique token to a list, and each reply is the whole list, as in Elle
+//! (Kingsbury and Alvaro, 2020). So a later reply reveals the result of a write without an answer,
+//! and the search for an order stays short.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
+use serde::{Deserialize, Serialize};
+
+pub(super) const KEYS: u64 = 4;
+
+/// A search takes milliseconds. One without a result counts as a violation.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Each variant has the number of the request that has caused it.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) enum Token {
+    Plain(u64),
+    Armed(u64),
+    Fired(u64),
+    Sent(u64),
+}
+
+impl Token {
+    pub(super) fn is_pending_in(self, list: &[Self]) -> bool {
+        matches!(self, Self::Armed(number) if !list.contains(&Self::Fired(number)))
+    }
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Action {
+    Read,
+    Delete,
+    Append,
+    /// Several calls make this request.
+    AppendWithId,
+    /// Appends, and sets a timer that appends again.
+    Arm,
+    /// Appends, publishes the list, and sends it to an entity that also appends.
+    Tell,
+    /// Panics after the work of `Arm` and `Tell`.
+    Panic,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Request {
+    pub(super) key: u64,
+    pub(super) number: u64,
+    pub(super) action: Action,
+}
+
+impl Request {
+    pub(super) fn token(self) -> Token {
+        (if self.action == Action::Arm { Token::Armed } else { Token::Plain })(self.number)
+    }
+
+    pub(super) fn receiver(self) -> u64 {
+        self.number % KEYS
+    }
+
+    /// Returns the tokens that the request may append, each with its entity.
+    fn writes(self) -> Vec<(u64, Token)> {
+        let own = (self.key, self.token());
+        match self.action {
+            Action::Read | Action::Delete | Action::Panic => Vec::new(),
+            Action::Append | Action::AppendWithId => vec![own],
+            Action::Arm => vec![own, (self.key, Token::Fired(self.number))],
+            Action::Tell => vec![own, (self.receiver(), Token::Sent(self.number))],
+        }
+    }
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) enum Outcome {
+    List(Vec<Token>),
+    /// Whether the entity had a state.
+    Deleted(bool),
+    /// An error that is safe to retry.
+    Refused(String),
+    Unknown(String),
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Event {
+    /// The number pairs it with its `End`.
+    Begin(u64, Request),
+    End(u64, Outcome),
+    /// A send, a publication or a call of this entity has arrived with its list.
+    Output(u64, Vec<Token>),
+}
+
+/// An event with its time and its host.
+pub(super) type Entry = (Duration, usize, Event);
+
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    #[allow(dead_code, reason = "only the runs with real processes compare hosts")]
+    pub(super) host: usize,
+    pub(super) request: Request,
+    pub(super) began: Duration,
+    /// `None` if the caller has died.
+    pub(super) end: Option<(Duration, Outcome)>,
+}
+
+impl Call {
+    pub(super) fn is_answered(&self) -> bool {
+        matches!(self.end, Some((_, Outcome::List(_) | Outcome::Deleted(_))))
+    }
+}
+
+pub(super) struct History {
+    /// In the order of their beginnings.
+    calls: Vec<Call>,
+    /// The time, the entity and the list of each reply and output, in the order of time.
+    lists: Vec<(Duration, u64, Vec<Token>)>,
+}
+
+/// When each token was first observed, and the tokens before it.
+type Sightings<'a> = BTreeMap<Token, (Duration, &'a [Token])>;
+
+impl History {
+    pub(super) fn new(mut entries: Vec<Entry>) -> Self {
+        entries.sort_by_key(|(at, ..)| *at);
+        let (mut calls, mut lists, mut indices) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for (at, host, event) in entries {
+            match event {
+                Event::Begin(call, request) => {
+                    indices.insert(call, calls.len());
+                    calls.push(Call { host, request, began: at, end: None });
+                }
+                Event::End(call, outcome) => {
+                    let call = &mut calls[indices[&call]];
+                    if let Outcome::List(list) = &outcome {
+                        lists.push((at, call.request.key, list.clone()));
+                    }
+                    call.end = Some((at, outcome));
+                }
+                Event::Output(key, list) => lists.push((at, key, list)),
+            }
+        }
+        Self { calls, lists }
+    }
+
+    pub(super) fn calls(&self) -> &[Call] {
+        &self.calls
+    }
+
+    /// Returns the broken promises.
+    pub(super) fn violations(&self) -> Vec<String> {
+        let mut violations = Vec::new();
+        for key in 0..KEYS {
+            let (mut seen, mut fork) = (Sightings::new(), None);
+            for (at, _, list) in self.lists.iter().filter(|of| of.1 == key) {
+                for (index, token) in list.iter().enumerate() {
+                    // By induction, equal predecessors mean equal lists.
+                    let before = &list[..index];
+                    if seen.entry(*token).or_insert((*at, before)).1.last() != before.last() {
+                        fork.get_or_insert_with(|| format!("{token:?} is in two places at {at:?}"));
+                    }
+                }
+            }
+            let verdict = check_operations_timeout(&self.operations(key, seen), SEARCH_TIMEOUT);
+            let order = (verdict != CheckResult::Ok).then(|| format!("Porcupine says {verdict:?}"));
+            violations.extend(order.iter().chain(&fork).map(|of| format!("entity {key}: {of}")));
+        }
+        violations
+    }
+
+    fn operations(&self, key: u64, mut seen: Sightings<'_>) -> Vec<Operation<Lists>> {
+        let (mut steps, mut written, mut blind) = (Vec::new(), Vec::new(), [0; 2]);
+        let mut next_blind = |is_write: bool| {
+            blind[usize::from(is_write)] += 1;
+            (Duration::MAX, Step::Blind { is_write, rank: blind[usize::from(is_write)] })
+        };
+        for Call { request, began, end, .. } in &self.calls {
+            let step = match (request.action, end) {
+                (_, Some((_, Outcome::Refused(_)))) => continue,
+                _ if request.key != key => None,
+                (Action::Read, Some((at, Outcome::List(list)))) => {
+                    Some((*at, Step::Read(list.clone())))
+                }
+                (_, Some((at, Outcome::List(list)))) => {
+                    (list.last() != Some(&request.token())).then_some((*at, Step::Impossible))
+                }
+                (_, Some((at, Outcome::Deleted(existed)))) => Some((*at, Step::Delete(*existed))),
+                (action, _) => (action == Action::Delete).then(|| next_blind(false)),
+            };
+            steps.extend(step.map(|step| (*began, step)));
+            for (_, token) in request.writes().into_iter().filter(|of| of.0 == key) {
+                if let Some((at, before)) = seen.remove(&token) {
+                    steps.push((*began, (at, Step::Append(before.to_vec(), token))));
+                } else if !written.contains(&token) && !matches!(token, Token::Fired(_)) {
+                    steps.push((*began, next_blind(true)));
+                }
+                written.push(token);
+            }
+        }
+        // The remaining tokens are those of refused calls and of panics.
+        steps.extend(seen.into_values().map(|(at, _)| (at, (at, Step::Impossible))));
+        let nanos = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
+        let operation = |(began, (ended, step))| Operation {
+            client_id: None,
+            call_time: nanos(Duration::min(began, ended)),
+            return_time: nanos(ended),
+            op: if ended < began { Step::Impossible } else { step },
+            metadata: None,
+        };
+        steps.into_iter().map(operation).collect()
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Read(Vec<Token>),
+    /// It ends when its token is first observed.
+    Append(Vec<Token>, Token),
+    Delete(bool),
+    /// A write or a delete that was not observed. It never ends, so it can follow all other steps.
+    /// Those of one sort are alike, so it suffices to try them in the order of their beginnings.
+    Blind {
+        is_write: bool,
+        rank: u32,
+    },
+    Impossible,
+}
+
+/// The sequential specification of one entity.
+#[derive(Clone)]
+struct Lists;
+
+impl Model for Lists {
+    /// The list, unless it contains a blind write, and the numbers of blind deletes and writes.
+    type State = (Option<Vec<Token>>, [u32; 2]);
+    type Op = Step;
+    type Metadata = ();
+
+    fn init() -> Self::State {
+        (Some(Vec::new()), [0; 2])
+    }
+
+    fn step((list, blind): &Self::State, step: &Step) -> (bool, Self::State) {
+        let (mut blind, is) = (*blind, |other: &[Token]| list.as_deref() == Some(other));
+        let (is_legal, list) = match step {
+            Step::Read(read) => (is(read), list.clone()),
+            Step::Append(before, Token::Fired(of)) if !before.contains(&Token::Armed(*of)) => {
+                (false, None)
+            }
+            Step::Append(before, token) => (is(before), Some([before, &[*token][..]].concat())),
+            Step::Delete(existed) => (*existed != is(&[]), Some(Vec::new())),
+            Step::Blind { is_write, rank } => {
+                blind[usize::from(*is_write)] += 1;
+                (blind[usize::from(*is_write)] == *rank, (!is_write).then(Vec::new))
+            }
+            Step::Impossible => (false, None),
+        };
+        (is_legal, (list, blind))
+    }
+}

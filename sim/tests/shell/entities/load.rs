@@ -1,0 +1,235 @@
+//! Entities that list unique tokens, and callers that record what they observe.
+
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu::config::Runtime;
+use ordu::{CallError, Context, Later, Node, NodeBuilder};
+use serde::{Deserialize, Serialize};
+use tokio::sync::SetOnce;
+
+use super::history::{Action, Entry, Event, KEYS, Outcome, Request, Token};
+
+/// Calls within one such period share their id, on all nodes.
+const ID_PERIOD: Duration = Duration::from_millis(700);
+
+/// How long a cluster without faults may take to fire all timers, or to answer.
+pub(super) const RECOVERY: Duration = Duration::from_secs(40);
+
+#[derive(Default, Deserialize, Serialize)]
+struct List {
+    tokens: Vec<Token>,
+    sleeps: u32,
+}
+
+#[ordu::process(kind = "list", env = Arc<Load>)]
+impl List {
+    /// Some sleeps write, and so race with the next wake.
+    #[ordu(stop)]
+    fn sleep(&mut self) {
+        self.sleeps += u32::from(self.tokens.len() % 3 == 1);
+    }
+
+    fn read(&self) -> Outcome {
+        Outcome::List(self.tokens.clone())
+    }
+
+    fn read_later(&self) -> Later<Outcome> {
+        Later::new(std::future::ready(self.read()))
+    }
+
+    async fn show(&self, key: u64, cx: &Context<Self>) -> Outcome {
+        let call = list(cx.node(), KEYS).see(key, self.tokens.clone());
+        drop(call.timeout(Duration::from_millis(100)).await);
+        self.read()
+    }
+
+    fn see(&self, key: u64, tokens: Vec<Token>, cx: &Context<Self>) {
+        cx.env().record(Event::Output(key, tokens));
+    }
+
+    async fn append(&mut self, request: Request, cx: &mut Context<Self>) -> Outcome {
+        let Request { key, number, action } = request;
+        self.tokens.push(request.token());
+        if matches!(action, Action::Arm | Action::Panic) {
+            let ring = cx.handle().ring(number, cx.wall_time().as_millis() + 300);
+            cx.set_timer(&number.to_string(), Duration::from_millis(number % 1_500), ring);
+        }
+        if matches!(action, Action::Tell | Action::Panic) {
+            let message = list(cx.node(), request.receiver()).receive(request, self.tokens.clone());
+            message.send().await.expect("the gate holds the message");
+            drop(cx.node().groups("default").publish("lists", &(key, &self.tokens)).await);
+        }
+        if action == Action::Panic {
+            // This panic prints nothing.
+            resume_unwind(Box::new("on demand"));
+        }
+        if number.is_multiple_of(5) {
+            cx.stop();
+        }
+        self.read()
+    }
+
+    fn receive(&mut self, cause: Request, tokens: Vec<Token>, cx: &Context<Self>) {
+        self.see(cause.key, tokens, cx);
+        self.tokens.push(Token::Sent(cause.number));
+    }
+
+    fn ring(&mut self, number: u64, fails_until_ms: u64, cx: &Context<Self>) {
+        self.tokens.push(Token::Fired(number));
+        if cx.wall_time().as_millis() < fails_until_ms {
+            cx.fail("on demand");
+        }
+    }
+
+    fn clear(&mut self, cx: &mut Context<Self>) -> bool {
+        cx.delete();
+        !self.tokens.is_empty()
+    }
+}
+
+fn list(node: &Node, key: u64) -> ListHandle {
+    node.entity::<List>(key.to_string())
+}
+
+/// The callers of one incarnation of a node.
+pub(super) struct Load {
+    host: usize,
+    runtime: Arc<dyn Runtime>,
+    clock: fn() -> Duration,
+    sink: Box<dyn Fn(Entry) + Send + Sync>,
+    stopped: SetOnce<()>,
+}
+
+impl Load {
+    /// All hosts must read the same `clock`.
+    pub(super) fn new(
+        host: usize,
+        runtime: Arc<dyn Runtime>,
+        clock: fn() -> Duration,
+        sink: impl Fn(Entry) + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Arc::new(Self { host, runtime, clock, sink: Box::new(sink), stopped: SetOnce::new() })
+    }
+
+    pub(super) fn add_entities(self: &Arc<Self>, builder: NodeBuilder) -> NodeBuilder {
+        let idle = Duration::from_millis([0, 100, 5_000][self.below(3) as usize]);
+        builder.entity::<List>(Arc::clone(self)).sleep_after(idle)
+    }
+
+    /// Runs three callers until [`Load::stop`]. Each pauses for up to `pause` between its bursts.
+    pub(super) async fn run(&self, node: &Node, pause: Duration) {
+        let listen = async {
+            let subscribe = node.groups("default").subscribe("lists").timeout(RECOVERY);
+            let mut lists = subscribe.await.ok()?;
+            loop {
+                if let Ok((key, tokens)) = lists.next().await? {
+                    self.record(Event::Output(key, tokens));
+                }
+            }
+        };
+        let caller = async || {
+            while !self.stopped.initialized() {
+                if self.below(2) == 0 {
+                    self.sleep(pause * self.below(1_000) as u32 / 1_000).await;
+                }
+                let request = self.draw();
+                let call = || self.call(node, request, Duration::from_secs(5));
+                if call().await.is_err() && request.action == Action::AppendWithId {
+                    drop(call().await);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            Some(()) = listen => (),
+            _ = async { tokio::join!(caller(), caller(), caller()) } => (),
+        }
+    }
+
+    pub(super) fn stop(&self) {
+        self.stopped.set(()).ok();
+    }
+
+    /// Checks that each entity fires its timers, and then accepts a write. No call may fail.
+    pub(super) async fn check_recovery(&self, node: &Node) -> Result<(), String> {
+        let deadline = self.runtime.now() + RECOVERY;
+        for key in 0..KEYS {
+            let call = async |action| {
+                let request = Request { key, number: self.below(1 << 48), action };
+                let result = self.call(node, request, RECOVERY).await;
+                result.map_err(|error| format!("{request:?} fails after the faults: {error}"))
+            };
+            while let Outcome::List(tokens) = call(Action::Read).await?
+                && let Some(timer) = tokens.iter().find(|token| token.is_pending_in(&tokens))
+            {
+                if deadline < self.runtime.now() {
+                    return Err(format!("the timer of {timer:?} in entity {key} never fires"));
+                }
+                self.sleep(Duration::from_millis(500)).await;
+            }
+            call(Action::Append).await?;
+        }
+        Ok(())
+    }
+
+    fn draw(&self) -> Request {
+        let (key, number) = (self.below(KEYS), self.below(1 << 48));
+        let action = match self.below(16) {
+            0..2 => {
+                let number = ((self.clock)().as_millis() / ID_PERIOD.as_millis()) as u64;
+                return Request { key: number % KEYS, number, action: Action::AppendWithId };
+            }
+            // A delete can hide a loss, so only one entity has them.
+            2..5 if key == 0 => Action::Delete,
+            2..7 => Action::Append,
+            7..9 => Action::Tell,
+            9 => Action::Arm,
+            10 => Action::Panic,
+            _ => Action::Read,
+        };
+        Request { key, number, action }
+    }
+
+    async fn call(
+        &self,
+        node: &Node,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Outcome, CallError> {
+        let (list, call) = (list(node, request.key), self.below(u64::MAX));
+        self.record(Event::Begin(call, request));
+        let result = match (request.action, request.number % 8) {
+            (Action::Read, 0) => list.show(request.key).timeout(timeout).await,
+            (Action::Read, 1) => list.read_later().timeout(timeout).await,
+            (Action::Read, _) => list.read().timeout(timeout).await,
+            (Action::Delete, 0..4) => list.clear().timeout(timeout).await.map(Outcome::Deleted),
+            (Action::Delete, _) => list.delete().timeout(timeout).await.map(Outcome::Deleted),
+            (Action::AppendWithId, _) => {
+                list.append(request).id(request.number.to_string()).timeout(timeout).await
+            }
+            _ => list.append(request).timeout(timeout).await,
+        };
+        let outcome = result.clone().unwrap_or_else(|error| match error.is_safe_to_retry() {
+            true => Outcome::Refused(error.to_string()),
+            false => Outcome::Unknown(error.to_string()),
+        });
+        self.record(Event::End(call, outcome));
+        result
+    }
+
+    fn record(&self, event: Event) {
+        (self.sink)(((self.clock)(), self.host, event));
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.runtime.sleep_until(self.runtime.now() + duration).await;
+    }
+
+    fn below(&self, end: u64) -> u64 {
+        let mut bytes = [0; 8];
+        self.runtime.fill_random(&mut bytes);
+        u64::from_le_bytes(bytes) % end
+    }
+}

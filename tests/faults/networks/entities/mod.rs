@@ -1,0 +1,262 @@
+//! The promise of entities on PostgreSQL, with the callers and the checker of the simulation.
+
+#![allow(clippy::print_stdout, reason = "the test prints sums, and reads the output of its nodes")]
+
+#[path = "../../../../sim/tests/shell/entities/history.rs"]
+mod history;
+#[path = "../../../../sim/tests/shell/entities/load.rs"]
+mod load;
+mod node;
+mod proxy;
+
+use std::collections::BTreeMap;
+use std::io::{BufReader, Read as _, Write as _};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::{self, Stdio};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+use std::{env, fs, iter, thread};
+
+use ordu_core::Random;
+use ordu_store_postgres::TestServer;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::Killed;
+use crate::networks::entities::history::{Action, Call, History, KEYS, Outcome};
+use crate::networks::entities::load::RECOVERY;
+use crate::networks::entities::proxy::Proxy;
+use crate::networks::network::{HOSTS, Network};
+use crate::networks::node::now;
+use crate::networks::others;
+
+/// How many runs happen at a time, each with its own server.
+const LANES: usize = 4;
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Fault {
+    Kill(usize),
+    Freeze,
+    RollingRestart,
+    Split,
+    OneWayCut,
+    ServerRestart,
+    CutCommits,
+    /// One fault of the nodes, one of the links, and one of the database.
+    Mix,
+}
+
+const FAULTS: [Fault; 10] = [
+    Fault::Kill(1),
+    Fault::Kill(2),
+    Fault::Kill(HOSTS),
+    Fault::Freeze,
+    Fault::RollingRestart,
+    Fault::Split,
+    Fault::OneWayCut,
+    Fault::ServerRestart,
+    Fault::CutCommits,
+    Fault::Mix,
+];
+
+struct NodeProcess(Killed, mpsc::Receiver<()>);
+
+impl NodeProcess {
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0.0), signal).unwrap();
+    }
+
+    fn tell(&self, command: &str) {
+        writeln!(self.0.0.stdin.as_ref().unwrap(), "{command}").expect("the node runs");
+    }
+
+    fn wait(&self) {
+        self.1.recv_timeout(4 * RECOVERY).expect("the node succeeds; see its log");
+    }
+}
+
+struct Run<'a> {
+    nodes: Mutex<Vec<NodeProcess>>,
+    network: Network,
+    server: &'a TestServer,
+    proxy: Arc<Proxy>,
+    /// Has the history and the log of the nodes. It stays after a failure.
+    folder: PathBuf,
+    random: Mutex<Random>,
+}
+
+impl Run<'_> {
+    fn draw(&self, range: Range<usize>) -> usize {
+        range.start + self.random.lock().unwrap().below(range.len() as u64) as usize
+    }
+
+    fn pass(&self, ms: Range<usize>) {
+        thread::sleep(Duration::from_millis(self.draw(ms) as u64));
+    }
+
+    fn start_node(&self, host: usize) -> NodeProcess {
+        let url = self.server.url_at(&self.folder.to_str().unwrap().replace('/', "%2F"));
+        let arguments = (host, &self.network.ips, url, self.folder.join("history"));
+        let log = fs::File::options().create(true).append(true).open(self.folder.join("log"));
+        let mut command = self.network.on(host);
+        command.arg(env::current_exe().unwrap());
+        command.args(["--exact", "networks::entities::node::run_node", "--nocapture"]);
+        command.env(node::ARGUMENTS, serde_json::to_string(&arguments).unwrap());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log.unwrap());
+        let (mut process, (sender, marks)) = (Killed(command.spawn().unwrap()), mpsc::channel());
+        let output = BufReader::new(process.0.stdout.take().unwrap()).bytes().map_while(Result::ok);
+        thread::spawn(move || output.filter(|of| *of == b'@').try_for_each(|_| sender.send(())));
+        NodeProcess(process, marks)
+    }
+
+    /// Injects `fault` at `host`, and ends it.
+    fn inject(&self, fault: Fault, host: usize) {
+        let hosts = |count| (host..host + count).map(|host| host % HOSTS);
+        match fault {
+            Fault::Kill(count) => {
+                let mut nodes = self.nodes.lock().unwrap();
+                hosts(count).for_each(|host| nodes[host].signal(Signal::KILL));
+                hosts(count).for_each(|host| drop(nodes[host].0.0.wait()));
+                self.pass(0..4_000);
+                hosts(count).for_each(|host| nodes[host] = self.start_node(host));
+                hosts(count).for_each(|host| nodes[host].wait());
+            }
+            Fault::Freeze => {
+                let node = &self.nodes.lock().unwrap()[host];
+                node.signal(Signal::STOP);
+                self.pass(2_500..7_000);
+                node.signal(Signal::CONT);
+            }
+            Fault::RollingRestart => hosts(HOSTS).for_each(|host| {
+                let node = &mut self.nodes.lock().unwrap()[host];
+                node.tell("leave");
+                node.wait();
+                node.0.0.wait().unwrap();
+                *node = self.start_node(host);
+                node.wait();
+                self.pass(0..1_000);
+            }),
+            Fault::Split | Fault::OneWayCut => {
+                let [near, far] = others(host);
+                let links = [(host, near), (host, far), (near, host), (far, host)];
+                let one_way = [&links[..1], &links[..2], &links[2..]][self.draw(0..3)];
+                for (from, to) in if fault == Fault::Split { &links } else { one_way } {
+                    self.network.cut(*from, *to);
+                }
+                self.pass(10_000..11_000);
+                assert!(0 < self.network.dropped());
+                self.network.heal();
+            }
+            Fault::ServerRestart => {
+                [TestServer::crash, TestServer::stop][self.draw(0..3) / 2](self.server);
+                self.pass(0..2_000);
+                self.server.resume();
+            }
+            Fault::CutCommits => {
+                let cut = || self.proxy.cut_commits(|| self.pass(4_000..6_000));
+                assert!((0..10).any(|_| 0 < cut()), "the proxy sees no commit");
+            }
+            Fault::Mix => thread::scope(|scope| {
+                for part in [0..5, 5..7, 7..9] {
+                    scope.spawn(|| {
+                        self.pass(0..5_000);
+                        self.inject(FAULTS[self.draw(part)], self.draw(0..HOSTS));
+                    });
+                }
+            }),
+        }
+    }
+}
+
+/// Checks one run, and returns the calls that have ended since the fault began.
+fn run(network: Network, server: &TestServer, fault: Fault, seed: u64) -> Vec<Call> {
+    let folder = env::temp_dir().join(format!("ordu-entities-{}-{seed}", process::id()));
+    println!("{fault:?} runs in {}", folder.display());
+    fs::create_dir(&folder).and_then(|()| fs::write(folder.join("history"), "")).unwrap();
+    server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+    let (nodes, proxy) = Default::default();
+    let run = Run { nodes, network, server, proxy, folder, random: Random::new(seed).into() };
+    let _listener = run.proxy.listen(&run.folder, server.port());
+    let nodes = || run.nodes.lock().unwrap();
+    nodes().extend((0..HOSTS).map(|host| run.start_node(host)));
+    nodes().iter().for_each(NodeProcess::wait);
+    run.pass(2_000..3_000);
+    let (began, host) = (now(), run.draw(0..HOSTS));
+    run.inject(fault, host);
+    let ended = now();
+    run.pass(2_000..3_000);
+    nodes().iter().for_each(|node| node.tell("check"));
+    nodes().iter().for_each(NodeProcess::wait);
+    nodes().clear();
+
+    let lines = fs::read_to_string(run.folder.join("history")).unwrap();
+    let entries = lines.lines().map(serde_json::from_str);
+    let entries = entries.filter(|entry| !entry.as_ref().is_err_and(serde_json::Error::is_eof));
+    let history = History::new(entries.map(Result::unwrap).collect());
+    assert_eq!(history.violations(), [""; 0], "{fault:?}, seed {seed}");
+    let is_affected = |call: &&Call| call.end.as_ref().is_some_and(|(at, _)| began < *at);
+    let calls: Vec<_> = history.calls().iter().filter(is_affected).cloned().collect();
+    if fault == Fault::Split {
+        // The margins leave out the commands that cut and heal.
+        let margin = Duration::from_secs(1);
+        check_both_sides_progress(&calls, host, began + margin..ended - margin);
+    }
+    if matches!(fault, Fault::Kill(1) | Fault::RollingRestart | Fault::CutCommits) {
+        let failed: Vec<_> = calls.iter().filter(|call| has_failed(call)).collect();
+        assert!(failed.is_empty(), "{fault:?}, seed {seed}: {failed:?}");
+    }
+    fs::remove_dir_all(&run.folder).unwrap();
+    calls
+}
+
+/// Each answer needs the current epoch, so the sides must take turns in each shard.
+fn check_both_sides_progress(calls: &[Call], alone: usize, split: Range<Duration>) {
+    let mut answers = [[0; KEYS as usize]; 2];
+    for call in calls.iter().filter(|call| call.is_answered()) {
+        let is_within = split.contains(&(call.began + wait_of(call)));
+        answers[usize::from(call.host == alone)][call.request.key as usize] += u32::from(is_within);
+    }
+    println!("answers of each entity to the majority and to the minority: {answers:?}");
+    assert!(!answers.as_flattened().contains(&0), "one side starves");
+}
+
+/// A turn that panics on demand does not count, even if the call was repeated.
+fn has_failed(call: &Call) -> bool {
+    let Some((_, Outcome::Refused(error) | Outcome::Unknown(error))) = &call.end else {
+        return false;
+    };
+    call.request.action != Action::Panic || !error.contains("on demand")
+}
+
+fn wait_of(call: &Call) -> Duration {
+    call.end.as_ref().unwrap().0 - call.began
+}
+
+#[test]
+fn entities_keep_their_promise() {
+    let Some(prefix) = Network::prefix() else { return };
+    let (seeds, runs) =
+        (Mutex::new(ordu_sim::seeds(100)), Mutex::new(BTreeMap::<_, Vec<_>>::new()));
+    let lane = || {
+        let Some(server) = TestServer::start(&[]) else { return };
+        for seed in iter::from_fn(|| seeds.lock().unwrap().next()) {
+            let fault = FAULTS[seed as usize % FAULTS.len()];
+            let run = || run(Network::new(&prefix), &server, fault, seed);
+            let calls = thread::scope(|scope| scope.spawn(run).join().map_err(|_| seed));
+            runs.lock().unwrap().entry(fault).or_default().push(calls);
+        }
+    };
+    thread::scope(|scope| (0..LANES).for_each(|_| drop(scope.spawn(lane))));
+    let runs = runs.into_inner().unwrap();
+    for (fault, runs) in &runs {
+        let mut calls: Vec<_> = runs.iter().flatten().flatten().collect();
+        calls.sort_by_key(|call| wait_of(call));
+        let Some(longest) = calls.last().copied().map(wait_of) else { continue };
+        let (count, failed) = (calls.len(), calls.iter().filter(|call| has_failed(call)).count());
+        let (runs, p99) = (runs.iter().flatten().count(), wait_of(calls[count * 99 / 100]));
+        let waits = format!("99 % wait up to {p99:.2?}, all up to {longest:.2?}");
+        println!("{fault:?}: {runs} runs, {failed} of {count} calls fail, {waits}");
+    }
+    let failed: Vec<_> = runs.into_values().flatten().filter_map(Result::err).collect();
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}

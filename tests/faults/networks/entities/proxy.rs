@@ -1,0 +1,68 @@
+//! The way from all namespaces to PostgreSQL: a Unix socket that can lose the answers to commits.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixListener, UnixStream};
+use tokio::runtime::{Builder, Runtime};
+
+/// A field of the entities' state. Only a commit sends it to the server.
+const STATE: &[u8] = b"tokens";
+
+/// The message `ReadyForQuery` after the end of a transaction.
+const IDLE: &[u8] = b"Z\0\0\0\x05I";
+
+#[derive(Default)]
+pub(super) struct Proxy {
+    is_cutting: AtomicBool,
+    commits: AtomicUsize,
+}
+
+impl Proxy {
+    /// Listens in `folder` until the result is dropped.
+    pub(super) fn listen(self: &Arc<Self>, folder: &Path, port: u16) -> Runtime {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_io().build().unwrap();
+        let bind = async { UnixListener::bind(folder.join(".s.PGSQL.5432")).unwrap() };
+        let (listener, proxy) = (runtime.block_on(bind), Arc::clone(self));
+        runtime.spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(Arc::clone(&proxy).relay(client, port));
+            }
+        });
+        runtime
+    }
+
+    /// Cuts the connection of every fourth commit during `wait`, and returns the number of cuts.
+    pub(super) fn cut_commits(&self, wait: impl FnOnce()) -> usize {
+        self.is_cutting.store(true, SeqCst);
+        wait();
+        self.is_cutting.store(false, SeqCst);
+        self.commits.swap(0, SeqCst).div_ceil(4)
+    }
+
+    async fn relay(self: Arc<Self>, mut client: UnixStream, port: u16) -> io::Result<()> {
+        let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+        server.set_nodelay(true)?;
+        let mut is_doomed = false;
+        loop {
+            let (mut request, mut answer) =
+                (Vec::with_capacity(1 << 16), Vec::with_capacity(1 << 16));
+            let length = tokio::select! {
+                length = client.read_buf(&mut request) => length?,
+                length = server.read_buf(&mut answer) => length?,
+            };
+            is_doomed |= self.is_cutting.load(SeqCst)
+                && request.windows(STATE.len()).any(|bytes| bytes == STATE)
+                && self.commits.fetch_add(1, SeqCst).is_multiple_of(4);
+            if length == 0 || is_doomed && answer.ends_with(IDLE) {
+                return Ok(());
+            }
+            server.write_all(&request).await?;
+            client.write_all(&answer).await?;
+        }
+    }
+}
