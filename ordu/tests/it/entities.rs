@@ -12,6 +12,7 @@ use ordu::{Blob, CallError, Context, Later, Node, NodeBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::started;
+use crate::stats::check;
 use crate::virtual_cluster::{Network, pass};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -34,7 +35,10 @@ struct Tally {
 #[ordu::process(kind = "tally", env = Arc<Mutex<Outside>>)]
 impl Tally {
     #[ordu(start)]
-    fn wake(&self, cx: &Context<Self>) {
+    fn wake(&self, cx: &mut Context<Self>) {
+        if cx.name().is_some_and(|key| key.as_bytes() == b"self-arming") {
+            cx.set_timer("once", 100 * SECOND, cx.handle().alarm());
+        }
         cx.env().lock().unwrap().wakes += 1;
     }
 
@@ -75,9 +79,21 @@ impl Tally {
         other.add(self.sum).await
     }
 
+    async fn scatter(&mut self, count: u32, cx: &mut Context<Self>) {
+        for key in 0..count {
+            cx.node().entity::<Self>(format!("t{key}")).ask(cx.handle()).send().await.unwrap();
+        }
+    }
+
+    fn leak(&mut self, cx: &mut Context<Self>) -> Later<()> {
+        cx.fail("on demand");
+        Later::new(cx.node().entity::<Self>("other").add(1).send().map(drop))
+    }
+
     fn arm(&mut self, name: String, seconds: u32, cx: &mut Context<Self>) {
         match &*name {
             "periodic" => cx.set_periodic_timer(&name, seconds * SECOND, cx.handle().alarm()),
+            "leaking" => cx.set_timer(&name, seconds * SECOND, cx.handle().leak()),
             "robust" => cx.set_timer(&name, seconds * SECOND, cx.handle().add(100)),
             _ => cx.set_timer(&name, seconds * SECOND, cx.handle().alarm()),
         }
@@ -154,6 +170,37 @@ async fn idle_entity_sleeps_and_a_read_wakes_it_without_a_write() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn inspection_leaves_nothing_in_memory() {
+    let world = World::new();
+    let (node, _) = world.tally().await;
+    pass(63).await;
+    assert!(!node.admin().inspect_entity("tally", "7").await.unwrap().unwrap().is_awake);
+    assert_eq!(node.admin().inspect_entity("tally", "new").await, Ok(None));
+    pass(2).await;
+    assert_eq!((world.outside().wakes, node.stats().entities.awake), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn metrics_count_entities_and_their_errors() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    let arm = |key| node.entity::<Tally>(key).arm("once".into(), 9).into_future();
+    try_join_all(["x", "y"].map(arm)).await.unwrap();
+    pass(2).await;
+    check(&node, &[("shards", 1), ("entities_awake", 3), ("entities_overdue", 0)]).await;
+    check(&node, &[("commit_duration_seconds_count", 2), ("committed_records_total", 3)]).await;
+    world.outside().is_broken = true;
+    tally.alarm().await.unwrap_err();
+    world.store.open(&Shard::new("tally", 0, 1)).await.unwrap();
+    pass(10).await;
+    check(&node, &[("entities_overdue", 2), ("shard_fences_total", 1)]).await;
+    world.set_fault(Fault::Refuse);
+    tally.add(1).await.unwrap_err();
+    check(&node, &[("call_errors_total discarded", 1), ("call_errors_total store_unavailable", 1)])
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_call_is_lost_if_entities_sleep_at_once() {
     let world = World::new();
     let node = started(world.node("a").awake_bytes_max(0)).await;
@@ -173,6 +220,7 @@ async fn failed_turn_leaves_no_trace() {
     let other = node.entity::<Tally>("other");
     let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
     world.set_fault(Fault::Delay(SECOND / 100));
+    tally.arm("leaking".into(), 1).await.unwrap();
     for end in ["panicked", "refused", "over the limit", "did not end"] {
         // The turn before it has not committed yet, and must stay.
         let failing = tally.tell(other.clone(), end.into()).timeout(99 * SECOND);
@@ -365,8 +413,48 @@ async fn shards_spread_evenly_and_move_while_a_client_calls() {
         let c = started(world.node("c").shards(64).seeds(["a"])).await;
         pass(25).await;
         let shards = [&a, &b, &c].map(|node| node.stats().entities.shards);
-        assert!(shards.iter().all(|shards| (16..=24).contains(shards)), "{shards:?}");
+        assert!(shards.iter().all(|shards| (21..=22).contains(shards)), "{shards:?}");
         a.leave().await.unwrap();
     };
     tokio::join!(calls, changes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_store_still_answers_and_a_repeated_call_runs_once() {
+    let world = World::new();
+    let (node, tally) = world.tally().await;
+    let process = node.spawn::<Tally>(Arc::default(), ()).await.unwrap();
+    world.set_fault(Fault::Delay(SECOND * 11 / 10));
+    assert_eq!(tally.add(1).timeout(30 * SECOND).await, Ok(2));
+    assert_eq!(tally.ask(process).timeout(30 * SECOND).await, Ok(Ok(2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_hook_does_not_postpone_the_timer_that_wakes_its_entity() {
+    let world = World::new();
+    world.tally().await.0.entity::<Tally>("self-arming").sum().await.unwrap();
+    pass(101).await;
+    assert_eq!(world.outside().alarms, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn receivers_can_call_a_sender_with_many_unsent_messages() {
+    let world = World::new();
+    let node = started(world.node("a").messages_max(4)).await;
+    node.entity::<Tally>("7").scatter(20).await.unwrap();
+    pass(1).await;
+    assert_eq!(world.outside().wakes, 21);
+    assert_eq!(node.entity_keys::<Tally>(None, 9).await.unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn send_leaves_if_its_commit_outlasts_the_shard() {
+    let world = World::new();
+    let (a, tally) = world.tally().await;
+    let b = started(world.node("b").seeds(["a"])).await;
+    let process = b.spawn::<Tally>(Arc::default(), ()).await.unwrap();
+    world.set_fault(Fault::Delay(SECOND * 9 / 10));
+    tally.tell(process.clone(), String::new()).timeout(SECOND / 50).await.unwrap_err();
+    a.leave().await.unwrap();
+    assert_eq!(process.sum().await, Ok(1));
 }
