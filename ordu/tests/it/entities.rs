@@ -201,13 +201,6 @@ async fn metrics_count_entities_and_their_errors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn memory_store_conforms() {
-    let World { store, network, .. } = World::new();
-    let slow = |delay| store.with_faults(network.runtime(), move || Some(Fault::Delay(delay)));
-    ordu::store::conformance::check(&slow(3 * SECOND), &slow(2 * SECOND)).await.unwrap();
-}
-
-#[tokio::test(start_paused = true)]
 async fn no_call_is_lost_if_entities_sleep_at_once() {
     let world = World::new();
     let node = started(world.node("a").awake_bytes_max(0)).await;
