@@ -90,11 +90,13 @@ fn flattened_map_carries_unknown_fields_to_another_collection() {
         rest: serde_json::Map<String, Value>,
     }
     fn moved<T: Data>(item: &Value) -> (Value, bool) {
-        rewritten::<[Vec<T>; 2]>(json!([[item], []]), |[from, to]| to.append(from)).unwrap()
+        let stored = json!({"list": [item], "other": [], "map": {}});
+        rewritten::<Shelf<T>>(stored, |shelf| shelf.other.append(&mut shelf.list)).unwrap()
     }
     let item = json!({"name": 1, "gift": {"to": ["b", null], "price": -1.5}});
-    assert_eq!(moved::<Item>(&item), (json!([[], [{"name": 1}]]), true));
-    assert_eq!(moved::<Carrier>(&item), (json!([[], [item]]), false));
+    let shelf = |item: &Value| json!({"list": [], "other": [item], "map": {}});
+    assert_eq!(moved::<Item>(&item), (shelf(&json!({"name": 1})), true));
+    assert_eq!(moved::<Carrier>(&item), (shelf(&item), false));
 }
 
 #[test]
