@@ -286,7 +286,7 @@ async fn churn(row: &str, old: Cluster) -> Cluster {
         cluster.replace(number).await;
         joins.push(began.elapsed());
     }
-    println!("  SIGKILL, longest waits: {kills:.0?}\n  joins: {joins:.0?}");
+    println!("  SIGKILL, longest waits: {kills:.2?}\n  joins: {joins:.2?}");
     let roll = async {
         for number in 0..3 {
             cluster.replace(number).await;

@@ -58,7 +58,7 @@ BEGIN
 END $$;
 
 -- The first four arrays describe the commits, in the order of their locks. A commit without writes
--- has no sequence. The next six describe the writes. A removal has no bytes.
+-- has no sequence. The next six describe the writes. A removal has only its key.
 CREATE PROCEDURE ordu_commit(
     _kinds text[], _shards bigint[], _epochs bigint[], _sequences bigint[],
     _commits integer[], _hashes bigint[], _keys bytea[], _bytes bytea[], _dues bigint[],
@@ -67,7 +67,7 @@ CREATE PROCEDURE ordu_commit(
 DECLARE
     _settings text := ordu_begin();
     _is_new boolean[];
-    c integer;
+    w integer;
 BEGIN
     FOR c IN 1 .. cardinality(_kinds) LOOP
         IF _sequences[c] IS NULL THEN
@@ -87,19 +87,18 @@ BEGIN
         END IF;
         _accepted[c] := FOUND;
     END LOOP;
-    FOR w IN 1 .. cardinality(_commits) LOOP
-        c := _commits[w];
-        CONTINUE WHEN NOT _is_new[c];
-        IF _bytes[w] IS NULL THEN
-            DELETE FROM ordu_records
-            WHERE hash = _hashes[w] AND kind = _kinds[c] AND key = _keys[w];
-        ELSE
-            INSERT INTO ordu_records
-            VALUES (_hashes[w], _shards[c], _dues[w], _listed[w], _kinds[c], _keys[w], _bytes[w])
-            ON CONFLICT (hash, kind, key) DO UPDATE
-            SET due = excluded.due, is_listed = excluded.is_listed, bytes = excluded.bytes;
-        END IF;
+    FOREACH w IN ARRAY array_positions(_listed, NULL) LOOP
+        DELETE FROM ordu_records WHERE _is_new[_commits[w]]
+            AND hash = _hashes[w] AND kind = _kinds[_commits[w]] AND key = _keys[w];
     END LOOP;
+    IF true = ANY (_is_new) THEN
+        INSERT INTO ordu_records
+        SELECT _hashes[i], _shards[c], _dues[i], _listed[i], _kinds[c], _keys[i], _bytes[i]
+        FROM unnest(_commits) WITH ORDINALITY AS writes(c, i)
+        WHERE _is_new[c] AND _listed[i] IS NOT NULL
+        ON CONFLICT (hash, kind, key) DO UPDATE
+        SET due = excluded.due, is_listed = excluded.is_listed, bytes = excluded.bytes;
+    END IF;
     COMMIT;
 END $$;
 
