@@ -14,6 +14,9 @@ mod documents {
     #[doc = include_str!("../../docs/src/entities.md")]
     pub struct Entities;
 
+    #[doc = include_str!("../../docs/src/postgres.md")]
+    pub struct Postgres;
+
     #[doc = include_str!("../../docs/src/getting-started.md")]
     pub struct GettingStarted;
 
