@@ -1,6 +1,7 @@
 //! Tests against a real PostgreSQL.
 
-#![cfg(all(test, unix))]
+#![cfg(test)]
+#![cfg(unix)]
 
 use std::time::Duration;
 
