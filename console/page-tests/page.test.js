@@ -182,12 +182,12 @@ test("the page counts entities, and finds one by its key", async (t) => {
   for (const [key, shown] of [
     ["hall", /awake[^]*"blinks": [1-9]/],
     ["broken", /blink\s*late by/],
-    ["a&b", /a&b.* has no stored state/],
+    ["a/b&c", /b&c of kind "lamp" has no stored state/],
   ]) {
-    await page.getByLabel("Key").fill(key);
+    await page.getByLabel("Key").pressSequentially(key);
     await press("Enter");
-    await focuses("#panel-title", `lamp ${key}`);
     await sees("#panel", shown);
+    await focuses("#panel-title", `lamp ${key}`);
     await press("Escape");
     await focuses("#panel-title", "Cluster");
   }

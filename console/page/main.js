@@ -42,7 +42,7 @@ onChange(() => {
 
 addEventListener("keydown", (event) => {
   if (document.querySelector("dialog[open]") || event.ctrlKey || event.metaKey) return;
-  if (event.key === "/" && event.target.id !== "search") {
+  if (event.key === "/" && event.target.type !== "search") {
     event.preventDefault();
     document.getElementById("search").select();
     document.getElementById("search").focus();

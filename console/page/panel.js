@@ -85,7 +85,7 @@ function entities({ kinds, shards, awake, overdue_timers, commit_ms, batch_size 
     event.preventDefault();
     select({ entity: Object.fromEntries(new FormData(event.target)) });
   };
-  return html`<h3>Entities on ${state.cluster.observer}</h3>
+  return html`<h3>Entities on the observer</h3>
     <div class="figures">
       ${figure(number(shards), shards === 1 ? "shard" : "shards")}
       ${figure(number(awake), "awake")}
@@ -93,27 +93,30 @@ function entities({ kinds, shards, awake, overdue_timers, commit_ms, batch_size 
     </div>
     <p class="quiet">${commit_ms === null
       ? "No commits in the last minute."
-      : `Mean commit in the last minute: ${number(commit_ms)} ms, ${count(batch_size, "record")}.`}
+      : `Last minute: ${number(commit_ms)} ms, ${count(batch_size, "record")} per commit.`}
     </p>
     <form class="finder" aria-label="Find an entity on any node" @submit=${submit}>
       <select name="kind" aria-label="Kind">${kinds.map((kind) => html`<option>${kind}</option>`)}
       </select>
-      <input name="key" aria-label="Key" placeholder="Key, on any node" autocomplete="off" required>
+      <input name="key" type="search" aria-label="Key" placeholder="Key, on any node"
+        autocomplete="off" required>
       <button>Find</button>
     </form>`;
 }
 
 function entity({ kind, key }) {
-  const { detail } = state;
-  const heading = title(`${kind} ${key}`, () => select(null));
-  if (!detail?.node) return html`${heading}${noDetail()}`;
+  const body = state.detail?.node ? entityDetail(state.detail) : noDetail();
+  return html`${title(`${kind} ${key}`, () => select(null))}${body}`;
+}
+
+function entityDetail(detail) {
   const timer = ({ name, due_in_ms }) => [
     name,
     due_in_ms < 0
       ? badge("warning", `late by ${seconds(-due_in_ms)}`)
       : `in ${number(Math.round(due_in_ms / 1000))} s`,
   ];
-  return html`${heading}
+  return html`
     <p class="badges">${badge(detail.awake ? "awake" : "asleep")}</p>
     ${facts({
       Node: memberLink(detail.node),

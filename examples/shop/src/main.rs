@@ -39,7 +39,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
 
     let (address, mut app) = (listener.local_addr()?, routes::router(node.clone()));
     eprintln!("try http://{address}/carts/7");
-    // The console can operate the cluster. Beyond loopback, give it a token.
+    // The console can operate the cluster. Beyond loopback or behind a proxy, give it a token.
     if address.ip().is_loopback() {
         app = app.nest_service("/ordu", Console::new(node.clone()).without_token().router()?);
     }
