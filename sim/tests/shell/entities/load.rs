@@ -114,7 +114,7 @@ impl Load {
     }
 
     pub(super) fn add_entities(self: &Arc<Self>, builder: NodeBuilder) -> NodeBuilder {
-        let idle = Duration::from_millis([0, 100, 5_000][self.below(3) as usize]);
+        let idle = Duration::from_millis([0, 100, 5_000, 60_000][self.below(4) as usize]);
         builder.entity::<List>(Arc::clone(self)).sleep_after(idle)
     }
 
@@ -176,7 +176,10 @@ impl Load {
 
     fn draw(&self) -> Request {
         let (key, number) = (self.below(KEYS), self.below(1 << 48));
+        // A write tells an old owner that it is fenced, so the hosts take turns in only reading.
+        let only_reads = (self.clock)().as_secs() / 5 % 3 == self.host as u64;
         let action = match self.below(16) {
+            _ if only_reads => Action::Read,
             0..2 => {
                 let number = ((self.clock)().as_millis() / ID_PERIOD.as_millis()) as u64;
                 return Request { key: number % KEYS, number, action: Action::AppendWithId };

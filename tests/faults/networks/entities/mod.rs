@@ -239,6 +239,9 @@ fn entities_keep_their_promise() {
         (Mutex::new(ordu_sim::seeds(100)), Mutex::new(BTreeMap::<_, Vec<_>>::new()));
     let lane = || {
         let Some(server) = TestServer::start(&[]) else { return };
+        // In a debug build, the hash of a password would dominate the waits.
+        server.write("data/pg_hba.conf", "host all all all trust");
+        server.run("pg_ctl", &["reload"]);
         for seed in iter::from_fn(|| seeds.lock().unwrap().next()) {
             let fault = FAULTS[seed as usize % FAULTS.len()];
             let run = || run(Network::new(&prefix), &server, fault, seed);
