@@ -214,6 +214,13 @@ async fn no_call_is_lost_if_entities_sleep_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn memory_store_conforms() {
+    let World { store, network, .. } = World::new();
+    let slow = |delay| store.with_faults(network.runtime(), move || Some(Fault::Delay(delay)));
+    ordu::store::conformance::check(&slow(3 * SECOND), &slow(2 * SECOND)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_turn_leaves_no_trace() {
     let world = World::new();
     let (node, tally) = world.tally().await;
