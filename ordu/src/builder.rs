@@ -207,9 +207,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the memory for idle entities, of which each shard on this node gets an equal part. Above
-    /// it, the least recently used ones sleep early. An entity counts as its encoded record and
-    /// 768 bytes. Default: 256 MiB.
+    /// Sets the memory for idle entities, of which each shard on this node gets an equal part.
+    /// Above it, the least recently used ones sleep early. An entity counts as its encoded record
+    /// and 768 bytes. Default: 256 MiB.
     pub fn awake_bytes_max(mut self, bytes: usize) -> Self {
         self.entities.settings().awake_bytes_max = bytes;
         self

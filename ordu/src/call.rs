@@ -82,8 +82,8 @@ impl<R: Data> Call<R> {
     }
 
     /// Gives a call to an entity an id of up to 512 bytes, such as an HTTP idempotency key. A later
-    /// call with the same id has no effect and gets the same reply, from any node. So the caller can
-    /// repeat it after each error. With an id, a call to another kind of process fails.
+    /// call with the same id has no effect and gets the same reply, from any node. So the caller
+    /// can repeat it after each error. With an id, a call to another kind of process fails.
     ///
     /// An entity remembers its last 128 ids, each for 24 hours by the wall clock. It keeps
     /// the last 1,020 KiB of replies. Without the reply, a repetition fails with

@@ -40,7 +40,8 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a node creates the shards that are missing.
 const ENSURE_PERIOD: Duration = Duration::from_secs(2);
 
-/// An entity as operators see it, from [`Admin::inspect_entity`](crate::admin::Admin::inspect_entity).
+/// An entity as operators see it, from
+/// [`Admin::inspect_entity`](crate::admin::Admin::inspect_entity).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EntityView {

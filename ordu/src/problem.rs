@@ -248,7 +248,7 @@ pub enum Problem {
         reason: String,
     },
     /// Timers of entities on this node keep failing, or are more than 10 s late.
-    #[error("the timers of {count} entities are overdue: {reason}; remove the cause")]
+    #[error("entities have overdue timers ({count} in all): {reason}; remove the cause")]
     TimersOverdue {
         /// The number of these entities.
         count: usize,

@@ -73,8 +73,8 @@ impl Node {
     }
 
     /// Returns keys of the entities that have a stored state, in a fixed but arbitrary order. Pass
-    /// the last key of a page as `after` until a page is empty. A page has at most `limit` keys, and
-    /// at most 1,000. Default timeout: 5 s.
+    /// the last key of a page as `after` until a page is empty. A page has at most `limit` keys,
+    /// and at most 1,000. Default timeout: 5 s.
     pub fn entity_keys<P: Process>(
         &self,
         after: Option<Name>,

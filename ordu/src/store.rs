@@ -123,7 +123,7 @@ impl Shard {
 /// Writes the name of the child that runs the shard.
 impl fmt::Display for Shard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind, self.number)
+        write!(f, "{}/shard/{}", self.kind, self.number)
     }
 }
 

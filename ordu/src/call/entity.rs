@@ -160,11 +160,13 @@ fn final_error(
     cause: Option<CallError>,
     is_in_doubt: bool,
 ) -> CallError {
-    if matches!(error, CallError::TimedOut { .. }) {
+    if matches!(error, CallError::TimedOut { .. }) || cause.is_some() && is_transient(&error) {
         let own = node.shared.entities.store_trouble(node.shared.runtime.now());
         own.map(|reason| CallError::StoreUnavailable { reason }).or(cause).unwrap_or(error)
     } else if is_in_doubt && error.is_safe_to_retry() {
-        CallError::InDoubt { reason: error.to_string() }
+        let last =
+            if let CallError::Discarded { reason } = error { reason } else { error.to_string() };
+        CallError::InDoubt { reason: format!("its repetition has failed: {last}") }
     } else if error == CallError::NotFound {
         CallError::NoShard { kind: kind.to_owned() }
     } else {

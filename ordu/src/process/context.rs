@@ -54,8 +54,8 @@ impl<P: Process> Context<P> {
         self.instance.kind.env()
     }
 
-    /// Returns a handle to this child or entity, or to this process if it is unsupervised. A method cannot
-    /// await a call to its own process, but it can [send](Call::send) one.
+    /// Returns a handle to this child or entity, or to this process if it is unsupervised. A method
+    /// cannot await a call to its own process, but it can [send](Call::send) one.
     pub fn handle(&self) -> P::Handle {
         match self.entity() {
             Some(entity) => Handle::to(self.node(), entity).into(),
@@ -67,7 +67,8 @@ impl<P: Process> Context<P> {
     /// called `name`. The timer commits with the turn, and wakes the entity. It fires late after an
     /// outage. If its turn fails, it fires again after 1 s, 2 s, and so on up to 5 minutes.
     ///
-    /// Any process but an entity [fails](Context::fail); it has [`send_after`](Context::send_after).
+    /// Any process but an entity [fails](Context::fail); it has
+    /// [`send_after`](Context::send_after).
     pub fn set_timer<R: Data>(&mut self, name: &str, delay: Duration, call: Call<R>) {
         self.add_timer(name, delay, false, call);
     }

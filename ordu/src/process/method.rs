@@ -17,7 +17,8 @@ pub trait Method<P>: Data {
     /// process.
     const NAME: &'static str;
 
-    /// Whether the method changes neither the process nor its timers. An entity then writes nothing.
+    /// Whether the method changes neither the process nor its timers. An entity then writes
+    /// nothing.
     const ONLY_READS: bool = false;
 
     /// What the caller receives.

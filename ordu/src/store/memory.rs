@@ -17,7 +17,7 @@ use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
 /// test a clone.
 #[derive(Clone, Default)]
 pub struct MemoryStore {
-    content: Arc<Mutex<Content>>,
+    content: Arc<Mutex<MemoryTables>>,
     faults: Option<(Arc<dyn Runtime>, Arc<NextFault>)>,
 }
 
@@ -35,7 +35,7 @@ pub enum Fault {
 }
 
 #[derive(Default)]
-struct Content {
+struct MemoryTables {
     manifest: Option<Manifest>,
     /// The epoch of each shard, and the last sequence in it.
     shards: BTreeMap<Shard, (u64, u64)>,
@@ -60,7 +60,7 @@ impl MemoryStore {
 
     async fn run<T: Send + 'static>(
         &self,
-        operation: impl FnOnce(&mut Content) -> T + Send + 'static,
+        operation: impl FnOnce(&mut MemoryTables) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let fault = self.faults.as_ref().and_then(|(runtime, next)| Some((runtime, next()?)));
         let Some((runtime, fault)) = fault else { return Ok(operation(&mut lock(&self.content))) };
@@ -83,7 +83,7 @@ impl MemoryStore {
     }
 }
 
-impl Content {
+impl MemoryTables {
     fn records(&mut self, kind: &str) -> &mut BTreeMap<Key, Record> {
         self.kinds.entry(kind.to_owned()).or_default()
     }
@@ -119,7 +119,7 @@ impl Store for MemoryStore {
 
     async fn open(&self, shard: &Shard) -> Result<u64, StoreError> {
         let shard = shard.clone();
-        let open = |content: &mut Content| {
+        let open = |content: &mut MemoryTables| {
             let row = content.shards.entry(shard).or_default();
             *row = (row.0 + 1, 0);
             row.0
@@ -145,7 +145,7 @@ impl Store for MemoryStore {
         limit: usize,
     ) -> Result<Vec<(WallTime, Key)>, StoreError> {
         let (shard, after) = (shard.clone(), after.cloned());
-        let find = move |content: &mut Content| {
+        let find = move |content: &mut MemoryTables| {
             let (first, last) = shard.hashes().into_inner();
             let mut due: Vec<_> = content
                 .records(shard.kind())
@@ -168,7 +168,7 @@ impl Store for MemoryStore {
         limit: usize,
     ) -> Result<Vec<Key>, StoreError> {
         let (kind, after) = (kind.to_owned(), after.cloned().map_or(Unbounded, Excluded));
-        let find = move |content: &mut Content| {
+        let find = move |content: &mut MemoryTables| {
             let records = content.records(&kind).range((after, Unbounded));
             records.filter(|(_, of)| of.is_listed).map(|(key, _)| key.clone()).take(limit).collect()
         };
