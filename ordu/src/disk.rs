@@ -25,7 +25,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 type Change = (Blob, Option<StoredValue>);
 
 /// Applies changes in one durable transaction.
-type Commit = dyn Fn(&[Change]) -> io::Result<()> + Send + Sync;
+type FileCommit = dyn Fn(&[Change]) -> io::Result<()> + Send + Sync;
 
 /// Opens the store at a path, for a node with this cluster name and node name.
 pub(crate) type OpenStore = fn(&Path, &str, &str) -> Result<CopiesFile, CopiesFileError>;
@@ -37,7 +37,7 @@ pub(crate) const OPEN: OpenStore = file::open;
 pub(crate) struct CopiesFile {
     /// The records that the store had when it was opened.
     pub(crate) records: Vec<(Blob, StoredValue)>,
-    commit: Arc<Commit>,
+    commit: Arc<FileCommit>,
 }
 
 /// Why the store of a node cannot be opened.
