@@ -5,7 +5,7 @@
 mod agenda;
 mod lanes;
 mod ledger;
-mod record;
+pub(crate) mod record;
 mod roster;
 mod shard;
 mod tenure;
@@ -32,7 +32,7 @@ use crate::node::instance::inspection::NoState;
 use crate::process::Process;
 use crate::process::method::Handler;
 use crate::process::runner::ProcessFn;
-use crate::store::{Manifest, Shard, Store, StoreError};
+use crate::store::{Manifest, Shard, Store, StoreError, refuse_unfinished_copy};
 
 /// How long the start of a node waits for its store.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -120,9 +120,13 @@ impl EntitySetup {
         let (mut id, shards) = ([0; 8], self.settings.shards);
         runtime.fill_random(&mut id);
         let proposed = Manifest { cluster: cluster.to_owned(), shards, id: u64::from_le_bytes(id) };
+        let prepared = async {
+            let found = store.prepare(&proposed).await?;
+            refuse_unfinished_copy(&**store, found.shards).await.map(|()| found)
+        };
         let found = tokio::select! {
             biased;
-            found = store.prepare(&proposed) => found?,
+            found = prepared => found?,
             () = runtime.sleep_until(runtime.now() + PREPARE_TIMEOUT) => {
                 return refuse("it does not answer; check its address and its load");
             }

@@ -5,6 +5,7 @@
 //! epoch, so safety needs no lease and no clock. Temporal fences its history shards in this way.
 
 pub mod conformance;
+mod copy;
 mod memory;
 
 use std::fmt;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ordu_core::{Blob, WallTime, hash64};
 
+pub(crate) use crate::store::copy::refuse_unfinished_copy;
+pub use crate::store::copy::{Copied, CopyError, copy};
 pub use crate::store::memory::{Fault, MemoryStore};
 
 /// Durable records, which only the latest owner of their shard can change.
@@ -59,6 +62,17 @@ pub trait Store: Send + Sync + 'static {
         after: Option<&Key>,
         limit: usize,
     ) -> Result<Vec<Key>, StoreError>;
+
+    /// Returns up to `limit` records of all kinds, also unlisted ones, in a fixed order of the
+    /// store's choice. `after` has the kind and the key of the last record of the previous page,
+    /// which may be gone. A page can be short to bound its bytes. Only an empty page is the end.
+    ///
+    /// A store that was never prepared returns no records, and stays unprepared.
+    async fn export(
+        &self,
+        after: Option<&(String, Key)>,
+        limit: usize,
+    ) -> Result<Vec<(String, Key, Record)>, StoreError>;
 }
 
 /// An operation of a [`Store`] has failed, and may have taken effect.
@@ -117,6 +131,11 @@ impl Shard {
     pub fn hashes(&self) -> RangeInclusive<u32> {
         let first = |number: u32| (u64::from(number) << 32).div_ceil(self.count.into());
         first(self.number) as u32..=(first(self.number + 1) - 1) as u32
+    }
+
+    /// Returns the key of the record that the shard keeps for itself.
+    pub(crate) fn own_key(&self) -> Key {
+        Key::from_parts(*self.hashes().start(), Blob::default())
     }
 }
 

@@ -13,7 +13,7 @@ mod test_server;
 use std::fmt;
 
 use async_trait::async_trait;
-use ordu::store::{Commit, Key, Manifest, Shard, Store, StoreError};
+use ordu::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
 use ordu::{Blob, WallTime};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
@@ -161,6 +161,34 @@ impl Store for Postgres {
         ];
         let rows = self.query("SELECT * FROM ordu_scan($1, $2, $3, $4)", &parameters).await?;
         Ok(column(&rows, key_of))
+    }
+
+    async fn export(
+        &self,
+        after: Option<&(String, Key)>,
+        limit: usize,
+    ) -> Result<Vec<(String, Key, Record)>, StoreError> {
+        let (hash, key) = cursor(after.map(|(_, key)| key));
+        let parameters = [
+            (&hash as _, Type::INT8),
+            (&after.map_or("", |(kind, _)| kind) as _, Type::TEXT),
+            (&key as _, Type::BYTEA),
+            (&signed(limit) as _, Type::INT8),
+        ];
+        let sql = "SELECT hash, key, kind, bytes, due, is_listed FROM (
+            SELECT *, sum(length(bytes)) OVER (ORDER BY hash, kind, key) - length(bytes) AS before
+            FROM (SELECT * FROM ordu_records WHERE (hash, kind, key) > ($1, $2, $3)
+                ORDER BY hash, kind, key LIMIT $4) AS page
+        ) AS sized WHERE before < 8000000 AND ordu_begin() IS NOT NULL ORDER BY hash, kind, key";
+        let export = async |client: &Client| match client.query_typed(sql, &parameters).await {
+            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
+            rows => rows,
+        };
+        Ok(column(&self.pool()?.run(export).await?, |row| {
+            let due = row.get::<_, Option<i64>>(4).map(|due| WallTime::from_millis(due as u64));
+            let bytes = row.get::<_, &[u8]>(3).into();
+            (row.get(2), key_of(row), Record { bytes, due, is_listed: row.get(5) })
+        }))
     }
 }
 

@@ -53,6 +53,15 @@ impl Stored {
     }
 }
 
+/// Returns the record that a shard keeps for itself.
+pub(crate) fn encode_floor(floor: u64) -> Record {
+    Stored::encode(None, &[], &RecentCalls::with_floor(floor))
+}
+
+pub(crate) fn decode_floor(bytes: &[u8]) -> Result<u64, String> {
+    Ok(Stored::decode(bytes)?.calls.ceiling())
+}
+
 /// The calls that have taken effect. To forget a call raises a floor, below which the entity
 /// refuses all calls. So the clock decides only how long a call can be repeated.
 #[derive(Default, Serialize, Deserialize)]

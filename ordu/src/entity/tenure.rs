@@ -7,15 +7,15 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::select;
+use ordu_core::Time;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, Time};
 use tokio::sync::{Notify, SetOnce, oneshot};
 
 use crate::call::entity::Verdict;
 use crate::entity::agenda::Agenda;
 use crate::entity::lanes::{Committer, Lanes};
 use crate::entity::ledger::{Ledger, Writes};
-use crate::entity::record::{RecentCalls, Stored};
+use crate::entity::record::{RecentCalls, Stored, decode_floor, encode_floor};
 use crate::gate::Barrier;
 use crate::locks::lock;
 use crate::node::instance::Instance;
@@ -84,15 +84,11 @@ impl Tenure {
     /// Takes the shard from its earlier owners. Fails if the shard's own record is damaged.
     pub(super) async fn open(&self) -> Result<(), String> {
         let epoch = self.lanes.persist(|store| store.open(&self.shard)).await;
-        let own = self.lanes.load(self.shard.clone(), self.own_key()).await;
+        let own = self.lanes.load(self.shard.clone(), self.shard.own_key()).await;
         if let (_, Some(bytes)) = own.ok_or("the node has stopped")? {
-            *lock(&self.floor) = Stored::decode(&bytes)?.calls.ceiling();
+            *lock(&self.floor) = decode_floor(&bytes)?;
         }
         self.epoch.set(epoch).map_err(|error| error.to_string())
-    }
-
-    fn own_key(&self) -> Key {
-        Key::from_parts(*self.shard.hashes().start(), Blob::default())
     }
 
     /// Reads a record and its size, which also checks the epoch. Fails if it cannot be decoded.
@@ -148,8 +144,8 @@ impl Tenure {
     pub(super) fn stage_removal(self: &Arc<Self>, key: Key, calls: &RecentCalls) -> u64 {
         let mut floor = lock(&self.floor);
         *floor = calls.ceiling().max(*floor);
-        let own = Stored::encode(None, &[], &RecentCalls::with_floor(*floor));
-        self.stage(vec![(key, None), (self.own_key(), Some(own))], Vec::new())
+        let own = encode_floor(*floor);
+        self.stage(vec![(key, None), (self.shard.own_key(), Some(own))], Vec::new())
     }
 
     /// Lets an idle owner learn that it is fenced. It would miss the timers of the other one.

@@ -22,7 +22,9 @@ type Checked<T = ()> = Result<T, StoreError>;
 ///
 /// Panics if the store breaks its contract.
 pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
+    assert_eq!(a.export(None, 1).await?, [], "a store needs no manifest for an export");
     one_manifest_wins(a, b).await?;
+    export_returns_each_record_once(a, b).await?;
     each_open_gets_its_own_epoch(a, b).await?;
     only_the_current_epoch_commits(a, b).await?;
     repeated_and_late_commits_change_nothing(a, b).await?;
@@ -41,6 +43,38 @@ async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
     let kept = a.prepare(&Manifest { shards: 1, ..manifest(9) }).await?;
     assert!(proposed.contains(&kept), "the first manifest must stay");
     assert_eq!(found, vec![kept; 8]);
+    Ok(())
+}
+
+/// The second export removes each page before it asks for the next one.
+async fn export_returns_each_record_once(a: &dyn Store, b: &dyn Store) -> Checked {
+    let mut written = Vec::new();
+    for shard in [shard("export", 0), shard("export", 7), shard("Export", 0)] {
+        let mut commit = Commit { writes: Vec::new(), ..put(&shard, a.open(&shard).await?, 1) };
+        for (name, size) in [("", 0), ("a", 4 << 20), ("b", 9)] {
+            let key = Key::from_parts(shard.own_key().hash(), name.into());
+            let due = (size == 9).then_some(WallTime::from_millis(5));
+            let record = Record { bytes: vec![7; size].into(), due, is_listed: 9 < size };
+            written.push((shard.kind().to_owned(), key.clone(), record.clone()));
+            commit.writes.push((key, Some(record)));
+        }
+        assert_eq!(a.commit(&[commit]).await?, [true]);
+    }
+    for (limit, removes) in [(100, false), (2, true)] {
+        let (mut found, mut after) = (Vec::new(), None);
+        while let page @ [.., (kind, key, _)] = &b.export(after.as_ref(), limit).await?[..] {
+            assert!(page.len() <= limit && found.len() < written.len(), "the export is too long");
+            after = Some((kind.clone(), key.clone()));
+            found.extend_from_slice(page);
+            for (kind, key, _) in if removes { page } else { &[] } {
+                let shard = shard(kind, key.shard(SHARDS));
+                let epoch = a.open(&shard).await?;
+                let writes = vec![(key.clone(), None)];
+                a.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?;
+            }
+        }
+        assert!(found.len() == written.len() && written.iter().all(|of| found.contains(of)));
+    }
     Ok(())
 }
 
@@ -77,7 +111,7 @@ async fn repeated_and_late_commits_change_nothing(a: &dyn Store, b: &dyn Store) 
     for _ in 0..2 {
         let epoch = a.open(&shard).await?;
         let write = |sequence| put(&shard, epoch, sequence);
-        let remove = |sequence| Commit { writes: vec![(own_key(&shard), None)], ..write(sequence) };
+        let remove = |sequence| Commit { writes: vec![(shard.own_key(), None)], ..write(sequence) };
         for (commit, stored) in [
             (write(1), Some(1)),
             (write(3), Some(3)),
@@ -200,10 +234,6 @@ fn shard(kind: &str, number: u32) -> Shard {
     Shard::new(kind, number, SHARDS)
 }
 
-fn own_key(shard: &Shard) -> Key {
-    Key::from_parts(*shard.hashes().start(), Blob::default())
-}
-
 fn mark(epoch: u64, sequence: u64) -> Blob {
     format!("epoch {epoch}, sequence {sequence}").into()
 }
@@ -213,10 +243,10 @@ fn record(bytes: Blob) -> Option<Record> {
 }
 
 fn put(shard: &Shard, epoch: u64, sequence: u64) -> Commit {
-    let writes = vec![(own_key(shard), record(mark(epoch, sequence)))];
+    let writes = vec![(shard.own_key(), record(mark(epoch, sequence)))];
     Commit { shard: shard.clone(), epoch, sequence, writes }
 }
 
 async fn read(store: &dyn Store, shard: &Shard) -> Checked<(u64, Option<Blob>)> {
-    Ok(store.load(&[(shard.clone(), own_key(shard))]).await?.remove(0))
+    Ok(store.load(&[(shard.clone(), shard.own_key())]).await?.remove(0))
 }

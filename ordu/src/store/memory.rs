@@ -174,6 +174,26 @@ impl Store for MemoryStore {
         };
         self.run(find).await
     }
+
+    async fn export(
+        &self,
+        after: Option<&(String, Key)>,
+        limit: usize,
+    ) -> Result<Vec<(String, Key, Record)>, StoreError> {
+        let after = after.cloned();
+        let find = move |content: &mut MemoryTables| {
+            let (first, key) =
+                after.map_or((String::new(), Unbounded), |of| (of.0, Excluded(of.1)));
+            let records = content.kinds.range(first.clone()..).flat_map(|(kind, records)| {
+                let start = if *kind == first { key.as_ref() } else { Unbounded };
+                records
+                    .range((start, Unbounded))
+                    .map(|of| (kind.clone(), of.0.clone(), of.1.clone()))
+            });
+            records.take(limit).collect()
+        };
+        self.run(find).await
+    }
 }
 
 impl fmt::Debug for MemoryStore {

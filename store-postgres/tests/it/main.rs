@@ -3,6 +3,8 @@
 #![cfg(test)]
 #![cfg(unix)]
 
+mod copy;
+
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -88,7 +90,7 @@ async fn nodes_start_at_once_and_a_wrong_setup_says_what_to_do() {
     assert_refused(at(&format!("{guest}?sslmode=require")), "does not support TLS").await;
     assert_refused(at(&guest), "grant this right").await;
     try_join_all((0..12).map(|_| at(&server.url()).start())).await.unwrap();
-    server.sql("GRANT SELECT ON ordu_manifest TO guest");
+    server.sql("GRANT SELECT ON ordu_manifest, ordu_shards, ordu_records TO guest");
     assert_refused(at(&guest).cluster("other"), "its own store").await;
     assert_refused(at(&guest).shards(2), "set `.shards(1)`").await;
     server.sql("UPDATE ordu_manifest SET version = 2");

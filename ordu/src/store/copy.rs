@@ -1,0 +1,256 @@
+//! The move of all records from one store to another.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ordu_core::{Blob, hash64, wire};
+
+use crate::entity::record::{decode_floor, encode_floor};
+use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
+
+/// The kind of the record that marks an unfinished copy.
+const MARK: &str = "ordu/copy";
+
+const PAGE: usize = 1_000;
+
+/// How long a running service may need to take a fenced shard back.
+const WATCH: Duration = Duration::from_secs(10);
+
+/// What [`copy`] has put into its target.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Copied {
+    /// The cluster and the number of shards, which the nodes must now use.
+    pub manifest: Manifest,
+    /// The number of entities, without the deleted ones.
+    pub entities: u64,
+}
+
+/// Why [`copy`] has failed. No node starts on a target that has only a part of the records.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum CopyError {
+    #[error("{0} is no valid number of shards; use 1 to 1024")]
+    InvalidShards(u32),
+    #[error("the source has failed: {0}")]
+    Source(StoreError),
+    #[error("the source has no records; check its address")]
+    SourceEmpty,
+    #[error("the source is an unfinished copy; copy from the original")]
+    SourceUnfinished,
+    #[error("a node still uses the source; stop all nodes, and repeat the copy")]
+    SourceInUse,
+    #[error("a shard of kind {kind:?} cannot read its own record: {reason}")]
+    SourceUnreadable { kind: String, reason: String },
+    #[error("the target has failed: {0}")]
+    Target(StoreError),
+    #[error("the target already has records; copy into a new store")]
+    TargetNotEmpty,
+    #[error("the target belongs to cluster {cluster:?} with {shards} shards; use a new store")]
+    TargetDiffers { cluster: String, shards: u32 },
+    #[error("a node or another copy uses the target; stop it, and repeat the copy")]
+    TargetInUse,
+}
+
+/// Copies all states, timers and ids of calls into an empty store, while the service is stopped.
+///
+/// The target gets the cluster of the source, and its number of shards unless `shards` is given.
+/// The records of the source stay as they are. Repeat a copy that was interrupted.
+///
+/// The copy fences all shards of the source. At its end it waits 10 s by `sleep`, such as
+/// `tokio::time::sleep`, and fails if a node has taken a shard back.
+///
+/// # Errors
+///
+/// See [`CopyError`].
+pub async fn copy<F: Future<Output = ()>>(
+    from: &dyn Store,
+    to: &dyn Store,
+    shards: Option<u32>,
+    sleep: impl FnOnce(Duration) -> F,
+) -> Result<Copied, CopyError> {
+    if let Some(shards) = shards.filter(|shards| !(1..=1_024).contains(shards)) {
+        return Err(CopyError::InvalidShards(shards));
+    }
+    // A store with records has a manifest, so the source never keeps this proposal.
+    if from.export(None, 1).await.map_err(CopyError::Source)?.is_empty() {
+        return Err(CopyError::SourceEmpty);
+    }
+    let unused = Manifest { cluster: String::new(), shards: 1, id: 0 };
+    let old = from.prepare(&unused).await.map_err(CopyError::Source)?;
+    if is_unfinished_copy(from, old.shards).await.map_err(CopyError::Source)? {
+        return Err(CopyError::SourceUnfinished);
+    }
+    let mut source = CopyEnd::new(from, old.shards, CopyError::Source, CopyError::SourceInUse);
+    // The epoch gives each copy of a source its own id.
+    let epoch = from.open(&mark(old.shards).0).await.map_err(CopyError::Source)?;
+    let (id, shards) = (hash64(&wire::encode(&(old.id, epoch))), shards.unwrap_or(old.shards));
+    let proposed = Manifest { cluster: old.cluster, shards, id };
+    let manifest = to.prepare(&proposed).await.map_err(CopyError::Target)?;
+    if (&manifest.cluster, manifest.shards) != (&proposed.cluster, shards) {
+        let Manifest { cluster, shards, .. } = manifest;
+        return Err(CopyError::TargetDiffers { cluster, shards });
+    }
+    let mut target = CopyEnd::new(to, shards, CopyError::Target, CopyError::TargetInUse);
+    target.mark_and_clear().await?;
+    // Only an export tells the kinds, and the one that is copied must follow all fences.
+    let mut after = None;
+    while let Some(page) = source.next_page(&mut after).await? {
+        for (kind, ..) in page {
+            source.fence(&kind).await?;
+        }
+    }
+    let entities = transfer(&source, &mut target).await?;
+    sleep(WATCH).await;
+    source.check_epochs().await?;
+    target.check_epochs().await?;
+    target.write([(MARK.to_owned(), mark(shards).1, None)]).await?;
+    Ok(Copied { manifest, entities })
+}
+
+/// Fails if `store` has only a part of the records of a [`copy`].
+pub(crate) async fn refuse_unfinished_copy(
+    store: &dyn Store,
+    shards: u32,
+) -> Result<(), StoreError> {
+    if is_unfinished_copy(store, shards).await? {
+        return Err(StoreError::new("a copy into it has not finished; repeat that copy"));
+    }
+    Ok(())
+}
+
+async fn is_unfinished_copy(store: &dyn Store, shards: u32) -> Result<bool, StoreError> {
+    Ok(store.load(&[mark(shards)]).await?.iter().any(|(_, record)| record.is_some()))
+}
+
+fn mark(shards: u32) -> (Shard, Key) {
+    let shard = Shard::new(MARK, 0, shards);
+    let key = shard.own_key();
+    (shard, key)
+}
+
+/// Returns the number of entities. Each new shard gets the highest floor of its kind, which covers
+/// the calls of all removed records.
+async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64, CopyError> {
+    let (mut after, mut floors, mut entities) = (None, BTreeMap::<String, u64>::new(), 0);
+    while let Some(page) = source.next_page(&mut after).await? {
+        let mut writes = Vec::new();
+        for (kind, key, record) in page {
+            if !source.epochs.contains_key(&kind) {
+                return Err(CopyError::SourceInUse);
+            }
+            if key.bytes().is_empty() {
+                let floor = decode_floor(&record.bytes)
+                    .map_err(|reason| CopyError::SourceUnreadable { kind: kind.clone(), reason })?;
+                let highest = floors.entry(kind).or_default();
+                *highest = floor.max(*highest);
+            } else {
+                entities += u64::from(record.is_listed);
+                writes.push((kind, key, Some(record)));
+            }
+        }
+        target.write(writes).await?;
+    }
+    for (kind, floor) in floors {
+        let own = |shard: Shard| (kind.clone(), shard.own_key(), Some(encode_floor(floor)));
+        target.write(Vec::from_iter(target.shards_of(&kind).map(own))).await?;
+    }
+    Ok(entities)
+}
+
+/// The source or the target of a copy.
+struct CopyEnd<'a> {
+    store: &'a dyn Store,
+    shards: u32,
+    /// The epoch of each shard of each fenced kind.
+    epochs: BTreeMap<String, Vec<u64>>,
+    sequence: u64,
+    failed: fn(StoreError) -> CopyError,
+    in_use: CopyError,
+}
+
+impl<'a> CopyEnd<'a> {
+    fn new(
+        store: &'a dyn Store,
+        shards: u32,
+        failed: fn(StoreError) -> CopyError,
+        in_use: CopyError,
+    ) -> Self {
+        Self { store, shards, epochs: BTreeMap::new(), sequence: 0, failed, in_use }
+    }
+
+    fn shards_of(&self, kind: &str) -> impl Iterator<Item = Shard> {
+        let used = if kind == MARK { 1 } else { self.shards };
+        (0..used).map(move |number| Shard::new(kind, number, self.shards))
+    }
+
+    async fn next_page(
+        &self,
+        after: &mut Option<(String, Key)>,
+    ) -> Result<Option<Vec<(String, Key, Record)>>, CopyError> {
+        let page = self.store.export(after.as_ref(), PAGE).await.map_err(self.failed)?;
+        *after = page.last().map(|(kind, key, _)| (kind.clone(), key.clone()));
+        Ok(after.is_some().then_some(page))
+    }
+
+    async fn fence(&mut self, kind: &str) -> Result<(), CopyError> {
+        if !self.epochs.contains_key(kind) {
+            let mut epochs = Vec::new();
+            for shard in Vec::from_iter(self.shards_of(kind)) {
+                epochs.push(self.store.open(&shard).await.map_err(self.failed)?);
+            }
+            self.epochs.insert(kind.to_owned(), epochs);
+        }
+        Ok(())
+    }
+
+    /// Removes what an interrupted copy has left, because the source may have changed since.
+    async fn mark_and_clear(&mut self) -> Result<(), CopyError> {
+        self.fence(MARK).await?;
+        if !is_unfinished_copy(self.store, self.shards).await.map_err(self.failed)? {
+            if self.next_page(&mut None).await?.is_some() {
+                return Err(CopyError::TargetNotEmpty);
+            }
+            let record = Record { bytes: Blob::default(), due: None, is_listed: false };
+            return self.write([(MARK.to_owned(), mark(self.shards).1, Some(record))]).await;
+        }
+        let mut after = None;
+        while let Some(mut page) = self.next_page(&mut after).await? {
+            page.retain(|(kind, ..)| kind != MARK);
+            let removals = Vec::from_iter(page.into_iter().map(|(kind, key, _)| (kind, key, None)));
+            self.write(removals).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &mut self,
+        writes: impl IntoIterator<Item = (String, Key, Option<Record>)>,
+    ) -> Result<(), CopyError> {
+        self.sequence += 1;
+        let mut commits = BTreeMap::new();
+        for (kind, key, record) in writes {
+            self.fence(&kind).await?;
+            let shard = Shard::new(&kind, key.shard(self.shards), self.shards);
+            let (epoch, sequence) = (self.epochs[&kind][shard.number() as usize], self.sequence);
+            let commit = Commit { shard: shard.clone(), epoch, sequence, writes: Vec::new() };
+            commits.entry(shard).or_insert(commit).writes.push((key, record));
+        }
+        self.commit(&Vec::from_iter(commits.into_values())).await
+    }
+
+    async fn check_epochs(&self) -> Result<(), CopyError> {
+        for (kind, epochs) in &self.epochs {
+            let check = |(shard, &epoch)| Commit { shard, epoch, sequence: 1, writes: Vec::new() };
+            let checks = Vec::from_iter(self.shards_of(kind).zip(epochs).map(check));
+            self.commit(&checks).await?;
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, commits: &[Commit]) -> Result<(), CopyError> {
+        let accepted = self.store.commit(commits).await.map_err(self.failed)?;
+        if accepted.contains(&false) { Err(self.in_use.clone()) } else { Ok(()) }
+    }
+}
