@@ -7,27 +7,33 @@
 //! ```
 
 mod pool;
+mod schema;
+mod sql;
 #[cfg(all(unix, feature = "test-server"))]
 mod test_server;
 
 use std::fmt;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use ordu::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
 use ordu::{Blob, WallTime};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Error, Row};
+use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
 
-use crate::pool::Pool;
+use crate::pool::{Pool, Prepared};
+use crate::sql::{Bound, array, bytes, number, numbers, read_bytes, read_number, text};
 #[cfg(all(unix, feature = "test-server"))]
 pub use crate::test_server::TestServer;
-
-const SCHEMA_VERSION: i32 = 1;
 
 /// A [`Store`] in the tables `ordu_*` of one database. It opens up to six connections.
 pub struct Postgres {
     pool: Result<Pool, StoreError>,
+    /// The start of each script.
+    settings: OnceLock<String>,
+    /// Whether a pooler has changed the session behind a connection.
+    is_pooled: AtomicBool,
 }
 
 impl Postgres {
@@ -37,91 +43,149 @@ impl Postgres {
     /// `sslmode=require` and `sslmode=verify-full` need the feature `tls`. Both verify the server
     /// by the root certificates of the system. Without them, connections are not encrypted.
     pub fn new(url: impl AsRef<str>) -> Self {
-        Self { pool: Pool::new(url.as_ref()) }
+        Self { pool: Pool::new(url.as_ref()), settings: OnceLock::new(), is_pooled: false.into() }
     }
 
     /// Requires TLS, and trusts only the certificates in `pem`.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn root_certificates(self, pem: impl AsRef<[u8]>) -> Self {
-        Self { pool: self.pool.and_then(|pool| pool.trust(pem.as_ref())) }
+        Self { pool: self.pool.and_then(|pool| pool.trust(pem.as_ref())), ..self }
     }
 
     fn pool(&self) -> Result<&Pool, StoreError> {
         self.pool.as_ref().map_err(Clone::clone)
     }
 
-    /// Takes one round trip, and leaves no named statement in the session.
+    async fn read(&self, statement: Bound<'_>) -> Result<Vec<SimpleQueryRow>, StoreError> {
+        self.query(ON_PRIMARY, &[statement]).await
+    }
+
     async fn query(
         &self,
-        sql: &str,
-        parameters: &[(&(dyn ToSql + Sync), Type)],
-    ) -> Result<Vec<Row>, StoreError> {
-        self.pool()?.run(async |client| client.query_typed(sql, parameters).await).await
+        start: &str,
+        statements: &[Bound<'_>],
+    ) -> Result<Vec<SimpleQueryRow>, StoreError> {
+        self.pool()?
+            .run(async |client, known| self.run(client, known, start, statements).await)
+            .await
+    }
+
+    /// Runs one transaction in one round trip, and returns the rows of all statements.
+    async fn run(
+        &self,
+        client: &Client,
+        prepared: &mut Prepared,
+        start: &str,
+        statements: &[Bound<'_>],
+    ) -> Result<Vec<SimpleQueryRow>, Error> {
+        let start = [start, self.settings(client).await?].concat();
+        if !self.is_pooled.load(Ordering::Relaxed) {
+            let (mut script, known) = (start.clone(), prepared.len());
+            statements.iter().for_each(|of| sql::push_prepared(&mut script, *of, prepared));
+            let result = client.simple_query(&script).await;
+            let Err(error) = &result else { return result.map(rows) };
+            prepared.truncate(known);
+            let signs = [SqlState::UNDEFINED_PSTATEMENT, SqlState::DUPLICATE_PSTATEMENT];
+            if !error.code().is_some_and(|code| signs.contains(code)) {
+                return result.map(rows);
+            }
+            self.is_pooled.store(true, Ordering::Relaxed);
+        }
+        let mut script = start;
+        statements.iter().for_each(|of| sql::push_inline(&mut script, *of));
+        client.simple_query(&script).await.map(rows)
+    }
+
+    async fn settings(&self, client: &Client) -> Result<&str, Error> {
+        if let Some(settings) = self.settings.get() {
+            return Ok(settings);
+        }
+        let known = rows(client.simple_query("SELECT name FROM pg_settings").await?);
+        let settings =
+            sql::SETTINGS.iter().filter(|of| known.iter().any(|row| row.get(0) == Some(of.0)));
+        let settings = settings.map(|(name, value)| format!("SET LOCAL {name} = {value};"));
+        Ok(self.settings.get_or_init(|| settings.collect()))
     }
 }
+
+/// A standby refuses this statement.
+const ON_PRIMARY: &str = "SET TRANSACTION READ WRITE;";
 
 #[async_trait]
 impl Store for Postgres {
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
-        let found = self.pool()?.run(async |client| read_or_create(client, proposed).await).await?;
-        let version: i32 = found.try_get("version").map_err(pool::explain)?;
-        if version != SCHEMA_VERSION {
+        let migrate = async |client: &Client, _: &mut Prepared| {
+            client.batch_execute(&format!("{ON_PRIMARY} SELECT 1")).await?;
+            schema::migrate(client, schema::STEPS, proposed).await
+        };
+        let found = self.pool()?.run(migrate).await?;
+        let (version, known) = (found.get::<_, i32>("version") as usize, schema::STEPS.len());
+        if version != known {
             return Err(StoreError::new(format!(
-                "its schema has version {version}, and this build knows only {SCHEMA_VERSION}; \
+                "its schema has version {version}, and this build knows only {known}; \
                  upgrade ordu-store-postgres"
             )));
         }
-        self.query("SELECT ordu_begin()", &[]).await?;
         let (shards, id): (i64, i64) = (found.get("shards"), found.get("id"));
         Ok(Manifest { cluster: found.get("cluster"), shards: shards as u32, id: id as u64 })
     }
 
     async fn open(&self, shard: &Shard) -> Result<u64, StoreError> {
-        let parameters = [(&shard.kind() as _, Type::TEXT), (&number(shard) as _, Type::INT8)];
-        let rows = self.query("CALL ordu_open($1, $2, NULL)", &parameters).await?;
-        Ok(rows[0].get::<_, i64>(0) as u64)
+        let values = [text(shard.kind()), number(shard.number())];
+        Ok(unsigned(&self.query("", &[(sql::OPEN, &values)]).await?[0], 0))
     }
 
     async fn load(&self, keys: &[(Shard, Key)]) -> Result<Vec<(u64, Option<Blob>)>, StoreError> {
-        let parameters = [
-            (&column(keys, |(shard, _)| shard.kind()) as _, Type::TEXT_ARRAY),
-            (&column(keys, |(shard, _)| number(shard)) as _, Type::INT8_ARRAY),
-            (&column(keys, |(_, key)| i64::from(key.hash())) as _, Type::INT8_ARRAY),
-            (&column(keys, |(_, key)| key.bytes().as_bytes()) as _, Type::BYTEA_ARRAY),
+        let values = [
+            array("text", keys.iter().map(|(shard, _)| text(shard.kind()))),
+            numbers(keys.iter().map(|(shard, _)| Some(shard.number()))),
+            numbers(keys.iter().map(|(_, key)| Some(key.hash()))),
+            array("bytea", keys.iter().map(|(_, key)| bytes(key.bytes()))),
         ];
-        let rows = self.query("SELECT * FROM ordu_load($1, $2, $3, $4)", &parameters).await?;
-        Ok(column(&rows, |row| {
-            (row.get::<_, i64>(0) as u64, row.get::<_, Option<&[u8]>>(1).map(Blob::from))
-        }))
+        let rows = self.read((sql::LOAD, &values)).await?;
+        Ok(rows.iter().map(|row| (unsigned(row, 0), read_bytes(row, 1))).collect())
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
-        // All nodes lock the shards in one order, which rules out deadlocks.
-        let mut order: Vec<_> = (0..commits.len()).collect();
-        order.sort_by_key(|index| &commits[*index].shard);
-        let (sorted, mut writes) = (column(&order, |index| &commits[*index]), Vec::new());
-        for (place, commit) in (1_i32..).zip(&sorted) {
+        let mut writes = Vec::new();
+        for (place, commit) in (1..).zip(commits) {
             writes.extend(commit.writes.iter().map(|(key, record)| (place, key, record.as_ref())));
         }
-        let sequence = |of: &&Commit| (!of.writes.is_empty()).then_some(signed(of.sequence));
-        let parameters = [
-            (&column(&sorted, |of| of.shard.kind()) as _, Type::TEXT_ARRAY),
-            (&column(&sorted, |of| number(&of.shard)) as _, Type::INT8_ARRAY),
-            (&column(&sorted, |of| signed(of.epoch)) as _, Type::INT8_ARRAY),
-            (&column(&sorted, sequence) as _, Type::INT8_ARRAY),
-            (&column(&writes, |of| of.0) as _, Type::INT4_ARRAY),
-            (&column(&writes, |of| i64::from(of.1.hash())) as _, Type::INT8_ARRAY),
-            (&column(&writes, |of| of.1.bytes().as_bytes()) as _, Type::BYTEA_ARRAY),
-            (&column(&writes, |of| Some(of.2?.bytes.as_bytes())) as _, Type::BYTEA_ARRAY),
-            (&column(&writes, |of| of.2?.due.map(millis)) as _, Type::INT8_ARRAY),
-            (&column(&writes, |of| Some(of.2?.is_listed)) as _, Type::BOOL_ARRAY),
+        if writes.is_empty() {
+            let nothing = Key::from_parts(1, Blob::default());
+            let keys = Vec::from_iter(commits.iter().map(|of| (of.shard.clone(), nothing.clone())));
+            let found = self.load(&keys).await?.into_iter().zip(commits);
+            return Ok(found.map(|((epoch, _), of)| 0 < epoch && epoch == of.epoch).collect());
+        }
+        // All nodes lock the shards in one order, which rules out deadlocks.
+        let writing = commits.iter().filter(|of| !of.writes.is_empty());
+        let mut locked = Vec::from_iter(writing.map(|of| &of.shard));
+        locked.sort_unstable();
+        let locks = [
+            array("text", locked.iter().map(|shard| text(shard.kind()))),
+            numbers(locked.iter().map(|shard| Some(shard.number()))),
         ];
-        let sql = "CALL ordu_commit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, '{}')";
-        let accepted: Vec<bool> = self.query(sql, &parameters).await?[0].get(0);
-        let mut results: Vec<_> = order.into_iter().zip(accepted).collect();
-        results.sort_unstable();
-        Ok(column(&results, |(_, is_accepted)| *is_accepted))
+        let content = |of: Option<&Record>| of.map_or("NULL".into(), |of| bytes(&of.bytes));
+        let values = [
+            array("text", commits.iter().map(|of| text(of.shard.kind()))),
+            numbers(commits.iter().map(|of| Some(of.shard.number()))),
+            numbers(commits.iter().map(|of| Some(signed(of.epoch)))),
+            numbers(commits.iter().map(|of| of.writes.first().map(|_| signed(of.sequence)))),
+            numbers(writes.iter().map(|of| Some(of.0))),
+            numbers(writes.iter().map(|of| Some(of.1.hash()))),
+            array("bytea", writes.iter().map(|of| bytes(of.1.bytes()))),
+            array("bytea", writes.iter().map(|of| content(of.2))),
+            numbers(writes.iter().map(|of| of.2?.due.map(millis))),
+            numbers(writes.iter().map(|of| Some(of.2?.is_listed))),
+            numbers(writes.iter().filter(|of| of.2.is_none()).map(|of| Some(of.1.hash()))),
+        ];
+        let rows = self.query("", &[(sql::LOCK, &locks), (sql::COMMIT, &values)]).await?;
+        let mut accepted = vec![true; commits.len()];
+        for place in rows[1].get(0).expect("the list is never null").split_whitespace() {
+            accepted[place.parse::<usize>().expect("a place is a number") - 1] = false;
+        }
+        Ok(accepted)
     }
 
     async fn due(
@@ -132,18 +196,17 @@ impl Store for Postgres {
         limit: usize,
     ) -> Result<Vec<(WallTime, Key)>, StoreError> {
         let (hash, key) = cursor(after.map(|(_, key)| key));
-        let parameters = [
-            (&shard.kind() as _, Type::TEXT),
-            (&number(shard) as _, Type::INT8),
-            (&after.map_or(-1, |(due, _)| millis(*due)) as _, Type::INT8),
-            (&hash as _, Type::INT8),
-            (&key as _, Type::BYTEA),
-            (&millis(until) as _, Type::INT8),
-            (&signed(limit) as _, Type::INT8),
+        let values = [
+            text(shard.kind()),
+            number(shard.number()),
+            number(after.map_or(-1, |(due, _)| millis(*due))),
+            hash,
+            key,
+            number(millis(until)),
+            number(signed(limit)),
         ];
-        let sql = "SELECT * FROM ordu_due($1, $2, $3, $4, $5, $6, $7)";
-        let rows = self.query(sql, &parameters).await?;
-        Ok(column(&rows, |row| (WallTime::from_millis(row.get::<_, i64>(2) as u64), key_of(row))))
+        let rows = self.read((sql::DUE, &values)).await?;
+        Ok(rows.iter().map(|row| (WallTime::from_millis(unsigned(row, 2)), key_of(row))).collect())
     }
 
     async fn scan(
@@ -153,14 +216,8 @@ impl Store for Postgres {
         limit: usize,
     ) -> Result<Vec<Key>, StoreError> {
         let (hash, key) = cursor(after);
-        let parameters = [
-            (&kind as _, Type::TEXT),
-            (&hash as _, Type::INT8),
-            (&key as _, Type::BYTEA),
-            (&signed(limit) as _, Type::INT8),
-        ];
-        let rows = self.query("SELECT * FROM ordu_scan($1, $2, $3, $4)", &parameters).await?;
-        Ok(column(&rows, key_of))
+        let values = [text(kind), hash, key, number(signed(limit))];
+        Ok(self.read((sql::SCAN, &values)).await?.iter().map(key_of).collect())
     }
 
     async fn export(
@@ -169,26 +226,23 @@ impl Store for Postgres {
         limit: usize,
     ) -> Result<Vec<(String, Key, Record)>, StoreError> {
         let (hash, key) = cursor(after.map(|(_, key)| key));
-        let parameters = [
-            (&hash as _, Type::INT8),
-            (&after.map_or("", |(kind, _)| kind) as _, Type::TEXT),
-            (&key as _, Type::BYTEA),
-            (&signed(limit) as _, Type::INT8),
-        ];
-        let sql = "SELECT hash, key, kind, bytes, due, is_listed FROM (
-            SELECT *, sum(length(bytes)) OVER (ORDER BY hash, kind, key) - length(bytes) AS before
-            FROM (SELECT * FROM ordu_records WHERE (hash, kind, key) > ($1, $2, $3)
-                ORDER BY hash, kind, key LIMIT $4) AS page
-        ) AS sized WHERE before < 8000000 AND ordu_begin() IS NOT NULL ORDER BY hash, kind, key";
-        let export = async |client: &Client| match client.query_typed(sql, &parameters).await {
+        let values = [hash, text(after.map_or("", |(kind, _)| kind)), key, number(signed(limit))];
+        let export = async |client: &Client, prepared: &mut Prepared| match self
+            .run(client, prepared, ON_PRIMARY, &[(sql::EXPORT, &values)])
+            .await
+        {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
             rows => rows,
         };
-        Ok(column(&self.pool()?.run(export).await?, |row| {
-            let due = row.get::<_, Option<i64>>(4).map(|due| WallTime::from_millis(due as u64));
-            let bytes = row.get::<_, &[u8]>(3).into();
-            (row.get(2), key_of(row), Record { bytes, due, is_listed: row.get(5) })
-        }))
+        let read = |row: &SimpleQueryRow| {
+            let record = Record {
+                bytes: read_bytes(row, 3).expect(NOT_NULL),
+                due: read_number(row, 4).map(|due| WallTime::from_millis(due as u64)),
+                is_listed: row.get(5) == Some("t"),
+            };
+            (row.get(2).expect(NOT_NULL).to_owned(), key_of(row), record)
+        };
+        Ok(self.pool()?.run(export).await?.iter().map(read).collect())
     }
 }
 
@@ -198,39 +252,23 @@ impl fmt::Debug for Postgres {
     }
 }
 
-/// Returns the row of the manifest.
-async fn read_or_create(client: &Client, proposed: &Manifest) -> Result<Row, Error> {
-    let read = || client.query_typed_one("SELECT * FROM ordu_manifest", &[]);
-    match read().await {
-        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {}
-        found => return found,
-    }
-    // A script is one message and one transaction, but takes no parameters.
-    let cluster: String = proposed.cluster.bytes().map(|byte| format!("{byte:02x}")).collect();
-    let (schema, id, shards) = (include_str!("schema.sql"), proposed.id as i64, proposed.shards);
-    let script = format!(
-        "{schema} SELECT ordu_begin(); INSERT INTO ordu_manifest VALUES \
-         ({id}, {SCHEMA_VERSION}, convert_from(decode('{cluster}', 'hex'), 'UTF8'), {shards})"
-    );
-    // A failure does not matter if another node has succeeded.
-    let created = client.batch_execute(&script).await;
-    read().await.map_err(|error| created.err().unwrap_or(error))
+const NOT_NULL: &str = "the column is never null";
+
+fn rows(messages: Vec<SimpleQueryMessage>) -> Vec<SimpleQueryRow> {
+    let row = |of| if let SimpleQueryMessage::Row(row) = of { Some(row) } else { None };
+    messages.into_iter().filter_map(row).collect()
 }
 
-fn column<'a, T, U>(rows: &'a [T], field: impl FnMut(&'a T) -> U) -> Vec<U> {
-    rows.iter().map(field).collect()
+fn cursor(after: Option<&Key>) -> (String, String) {
+    after.map_or((number(-1), bytes(&[])), |key| (number(key.hash()), bytes(key.bytes())))
 }
 
-fn cursor(after: Option<&Key>) -> (i64, &[u8]) {
-    after.map_or((-1, &[]), |key| (key.hash().into(), key.bytes()))
+fn key_of(row: &SimpleQueryRow) -> Key {
+    Key::from_parts(unsigned(row, 0) as u32, read_bytes(row, 1).expect(NOT_NULL))
 }
 
-fn key_of(row: &Row) -> Key {
-    Key::from_parts(row.get::<_, i64>(0) as u32, row.get::<_, &[u8]>(1).into())
-}
-
-fn number(shard: &Shard) -> i64 {
-    shard.number().into()
+fn unsigned(row: &SimpleQueryRow, column: usize) -> u64 {
+    read_number(row, column).expect(NOT_NULL) as u64
 }
 
 fn millis(time: WallTime) -> i64 {

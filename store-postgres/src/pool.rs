@@ -25,7 +25,10 @@ pub(crate) struct Pool {
     idle: Mutex<Vec<Connection>>,
 }
 
-type Connection = (Client, BoxFuture<'static, Result<(), Error>>);
+type Connection = (Client, BoxFuture<'static, Result<(), Error>>, Prepared);
+
+/// The statements that a session has prepared, with their names.
+pub(crate) type Prepared = Vec<(String, String)>;
 
 /// Closes the idle connections when it is dropped. They probably share the fate of a failed one,
 /// and each could cost another timeout.
@@ -63,15 +66,15 @@ impl Pool {
 
     pub(crate) async fn run<T>(
         &self,
-        operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+        operation: impl AsyncFnOnce(&Client, &mut Prepared) -> Result<T, Error>,
     ) -> Result<T, StoreError> {
         let _permit = self.permits.acquire().await;
-        let (client, mut socket) = match self.reuse() {
+        let (client, mut socket, mut prepared) = match self.reuse() {
             Some(connection) => connection,
             None => Box::pin(self.connect()).await.map_err(explain)?,
         };
         let suspicion = Suspicion(self);
-        let result = match select(pin!(operation(&client)), &mut socket).await {
+        let result = match select(pin!(operation(&client, &mut prepared)), &mut socket).await {
             Either::Left((result, _)) => result.map_err(explain)?,
             Either::Right((end, operation)) => {
                 // The last message of the server has the better reason.
@@ -80,15 +83,15 @@ impl Pool {
             }
         };
         std::mem::forget(suspicion);
-        self.idle().push((client, socket));
+        self.idle().push((client, socket, prepared));
         Ok(result)
     }
 
     fn reuse(&self) -> Option<Connection> {
         loop {
-            let (client, mut socket) = self.idle().pop()?;
+            let (client, mut socket, prepared) = self.idle().pop()?;
             if (&mut socket).now_or_never().is_none() {
-                return Some((client, socket));
+                return Some((client, socket, prepared));
             }
         }
     }
@@ -97,10 +100,10 @@ impl Pool {
         #[cfg(feature = "tls")]
         if self.config.get_ssl_mode() == SslMode::Require {
             let (client, socket) = self.config.connect(self.connector()).await?;
-            return Ok((client, socket.boxed()));
+            return Ok((client, socket.boxed(), Vec::new()));
         }
         let (client, socket) = self.config.connect(NoTls).await?;
-        Ok((client, socket.boxed()))
+        Ok((client, socket.boxed(), Vec::new()))
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
@@ -148,6 +151,7 @@ pub(crate) fn explain(error: Error) -> StoreError {
         return StoreError::new(format!("{error}{cause}; check the URL, and that PostgreSQL runs"));
     };
     let advice = match error.code().code() {
+        "0A000" => "the server may be a standby; connect to a primary",
         "25006" => "connect to a primary that allows writes",
         "28000" | "28P01" => "check the user and the password in the URL, and pg_hba.conf",
         "3D000" => "create the database, or correct the URL",

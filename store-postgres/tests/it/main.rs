@@ -186,52 +186,36 @@ async fn frozen_connection_holds_no_lock_and_is_not_reused() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
     let (proxy, port) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.port());
     let store = Postgres::new(server.url_at(&proxy.local_addr().unwrap().to_string()));
+    let (frozen, mut freezes) = tokio::sync::mpsc::unbounded_channel();
     tokio::spawn(async move {
         while let Ok((client, _)) = proxy.accept().await {
-            tokio::spawn(freeze_in_commit(client, port));
+            tokio::spawn(freeze_in_commit(client, port, frozen.clone()));
         }
     });
     let direct = opened(server.url()).await;
     tokio::select! {
         answer = commit(&store, &["7"]) => panic!("{answer:?}"),
-        () = eventually(async || direct.scan("tally", None, 1).await.unwrap().len() == 1) => (),
+        _ = freezes.recv() => assert_eq!(commit(&direct, &["7"]).await, Ok(vec![true])),
     }
     assert_eq!(timeout(PATIENCE, store.open(&shard())).await, Ok(Ok(2)));
 }
 
 /// Forwards all but the last byte of the first commit, and then keeps the connection open.
-async fn freeze_in_commit(client: TcpStream, port: u16) -> std::io::Result<()> {
+async fn freeze_in_commit(
+    client: TcpStream,
+    port: u16,
+    frozen: tokio::sync::mpsc::UnboundedSender<()>,
+) -> std::io::Result<()> {
     let (mut answers, mut server) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
     let ((mut requests, mut client), mut seen) = (client.into_split(), String::new());
     tokio::spawn(async move { tokio::io::copy(&mut answers, &mut client).await });
     loop {
         let byte = requests.read_u8().await?;
         seen.push(byte.into());
-        if seen.ends_with("S\0\0\0\x04") && seen.contains("ordu_commit") {
+        if seen.ends_with(");\0") && seen.contains("FOR UPDATE") {
+            frozen.send(()).unwrap();
             return std::future::pending().await;
         }
         server.write_u8(byte).await?;
-    }
-}
-
-/// The plans date from the empty table. Then all timers are due at one moment.
-#[test]
-fn operations_read_few_blocks_among_100_000_timers() {
-    let Some(server) = TestServer::start(&["autovacuum = off", NO_FSYNC]) else { return };
-    let queries = [
-        "ordu_due('a', 63, 5, 90000, '', 9, 10)",
-        "ordu_scan('a', 90000, '', 10)",
-        "ordu_load('{a}', '{0}', '{90000}', '{k}')",
-    ];
-    let measure =
-        queries.map(|of| format!("EXPLAIN (ANALYZE, BUFFERS) SELECT FROM {of};")).concat();
-    let plans = server.sql(&format!(
-        "{} ANALYZE ordu_records; {measure} INSERT INTO ordu_records \
-         SELECT n, n % 64, 5, true, 'a', 'k', '' FROM generate_series(1, 100000) n; {measure}",
-        include_str!("../../src/schema.sql")
-    ));
-    for plan in plans.rsplit("Function Scan").take(queries.len()) {
-        let blocks = plan.split("hit=").nth(1).and_then(|rest| rest.split_whitespace().next());
-        assert!(blocks.unwrap().parse::<u32>().unwrap() < 30, "{plan}");
     }
 }
