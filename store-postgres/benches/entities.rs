@@ -1,5 +1,6 @@
 //! Measures three nodes beside `pgbench`, on a throw-away server. `docs/src/benchmarks.md` explains
-//! the rows. Arguments select parts: `speed`, `timers`, `scale`. Needs Linux, and 4 GB of disk.
+//! the rows. Arguments select parts: `speed`, `pooled`, `timers`, `scale`. Needs Linux, and 4 GB of
+//! disk.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
 
@@ -197,7 +198,7 @@ async fn compare(row: &str, pgbench: impl Fn() -> f64, mut ordu: impl AsyncFnMut
     println!("{row}: {own:.0}/s, pgbench {bare:.0}/s, ratios of the rates {ratios:.2?}");
 }
 
-async fn speed(server: &TestServer) {
+async fn speed(server: &TestServer, is_pooled: bool) {
     let text = "x".repeat(STATE_BYTES);
     server.sql(&format!(
         "CREATE TABLE bare (key int PRIMARY KEY, text text) WITH (fillfactor = 80);
@@ -218,6 +219,11 @@ async fn speed(server: &TestServer) {
         let update = || pgbench(&cluster.url, clients, "UPDATE bare SET text = :text");
         compare(row, update, async || write().await.len()).await;
     };
+    if is_pooled {
+        let cluster = Cluster::start(server.start_pgbouncer().unwrap(), false).await;
+        writes("writes, 256 callers, through PgBouncer", &cluster, 256, 256).await;
+        return cluster.stop().await;
+    }
     let (cluster, mut asleep) = (Cluster::start(server.url(), false).await, KEYS..);
     cluster.fill(KEYS..KEYS + 15_000, STATE_BYTES).await;
     let wake = async || {
@@ -227,11 +233,32 @@ async fn speed(server: &TestServer) {
     };
     compare("wake and read", || pgbench(&cluster.url, 1, "SELECT text FROM bare"), wake).await;
     writes("write, one caller", &cluster, 1, 1).await;
+    let (shards, node) = (cluster.node.supervisor("shards"), &cluster.node);
+    let own = |keys: Range<u32>| {
+        let is_own = |key: &u32| {
+            let name = format!("page/shard/{}", Key::of(key.to_string()).shard(64));
+            shards.lookup(name.as_str()).and_then(|of| of.process).unwrap().node() == node.id()
+        };
+        Vec::from_iter(keys.filter(is_own).map(|key| page(node, key)))
+    };
+    let (awake, fresh) = (own(0..KEYS), KEYS + 15_000..KEYS + 45_000);
+    cluster.fill(fresh.clone(), STATE_BYTES).await;
+    let mut asleep = own(fresh).into_iter();
+    let wake = async || {
+        let reads = stream::iter(Vec::from_iter(asleep.by_ref().take(3_000)));
+        let reads = reads.then(|page| page.writes().into_future());
+        tokio::spawn(reads.map(|writes| assert_eq!(writes, Ok(1))).count()).await.unwrap()
+    };
+    let select = || pgbench(&cluster.url, 1, "SELECT text FROM bare");
+    compare("wake and read, on the owner", select, wake).await;
+    let write = async || {
+        let calls = stream::iter(awake.clone()).then(|page| page.write(STATE_BYTES).into_future());
+        tokio::spawn(calls.map(Result::unwrap).count()).await.unwrap()
+    };
+    let update = || pgbench(&cluster.url, 1, "UPDATE bare SET text = :text");
+    compare("write, one caller, on the owner", update, write).await;
     writes("writes, 256 callers", &cluster, 256, 256).await;
     writes("the same, beside 16 clients of pgbench", &cluster, 256, 16).await;
-    cluster.stop().await;
-    let cluster = Cluster::start(server.start_pgbouncer().unwrap(), false).await;
-    writes("writes, 256 callers, through PgBouncer", &cluster, 256, 256).await;
     cluster.stop().await;
 }
 
@@ -311,12 +338,12 @@ async fn main() {
         spawn_blocking(|| std::io::stdin().lines().count()).await.unwrap();
         return node.leave().await.unwrap();
     }
-    for part in ["speed", "timers", "scale"] {
+    for part in ["speed", "pooled", "timers", "scale"] {
         if (arguments.is_empty() || arguments.contains(&part.into()))
             && let Some(server) = TestServer::start(&["max_connections=300", "shared_buffers=1GB"])
         {
             match part {
-                "speed" => speed(&server).await,
+                "speed" | "pooled" => speed(&server, part == "pooled").await,
                 "timers" => timers(&server).await,
                 _ => scale(&server).await,
             }
