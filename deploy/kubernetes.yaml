@@ -18,8 +18,7 @@ metadata:
 spec:
   serviceName: shop
   replicas: 3
-  # After a stop of all nodes, each one waits for the stores of the others. Updates still replace
-  # one pod at a time.
+  # After a stop of all nodes, the pods start together. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   # A restarted voter grants no leases for 5 s.
   minReadySeconds: 10
@@ -66,7 +65,7 @@ spec:
               valueFrom: { secretKeyRef: { name: shop, key: secret } }
             - name: SHOP_TOKEN
               valueFrom: { secretKeyRef: { name: shop, key: token } }
-          # The console answers only after the node has opened its store. A probe waits up to 5 s
+          # The console answers only after the node has started. A probe waits up to 5 s
           # for the node.
           startupProbe:
             httpGet: { path: /healthz, port: console }

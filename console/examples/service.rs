@@ -10,7 +10,7 @@
 //! | `SHOP_DNS` | A DNS name for all members, which listen on the same port. |
 //! | `SHOP_FIRST` | The only node that may start a cluster alone. Default: any node. |
 //! | `SHOP_SECRET`, `SHOP_SECRET_FILE` | The secret of the cluster, or a file that contains it. |
-//! | `SHOP_DATA` | A directory for the stores. Default: no stores. |
+//! | `SHOP_DATA` | A directory for the decisions of a voter. Default: none. |
 //! | `SHOP_DUMPS` | A directory for flight dumps. Default: no flight recorder. |
 //! | `SHOP_VOTERS` | Names of the voters, separated by commas. Makes the carts exclusive. |
 //! | `SHOP_CONSOLE` | The address of the console. Default: `127.0.0.1:8080`. |
@@ -24,7 +24,7 @@ use std::time::Duration;
 use std::{env, fs, io, iter};
 
 use ordu::config::{DnsSeeds, FileStore, FlightRecorder};
-use ordu::{Copies, Node, NodeBuilder, SupervisorConfig};
+use ordu::{Node, NodeBuilder, SupervisorConfig};
 use ordu_console::Console;
 use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
@@ -36,7 +36,7 @@ struct Cart {
     items: u64,
 }
 
-#[ordu::process(kind = "cart", copies = Copies::BEFORE_EACH_REPLY)]
+#[ordu::process(kind = "cart")]
 impl Cart {
     fn add(&mut self, items: u64) -> u64 {
         self.items += items;
@@ -101,8 +101,7 @@ fn configure() -> Result<NodeBuilder> {
         builder = builder.secret(secret.parse()?);
     }
     if let Some(directory) = variable("SHOP_DATA") {
-        let file = |name| Path::new(&directory).join(name);
-        builder = builder.copies_file(file("store")).voter_store(FileStore::new(file("voter")));
+        builder = builder.voter_store(FileStore::new(Path::new(&directory).join("voter")));
     }
     if let Some(directory) = variable("SHOP_DUMPS") {
         builder = builder.flight_recorder(FlightRecorder::new(directory));

@@ -92,13 +92,11 @@ impl<T: Clone + Ord> Driver<T> {
             | Input::Flush
             | Input::Tick
             | Input::Persisted { .. }
-            | Input::Load { .. }
-            | Input::Stored { .. }
             | Input::HoldLeave(_)
             | Input::Seeds(_) => RouterInput::Tick,
         };
         self.route(now, routed);
-        self.is_unflushed = !matches!(input, Input::Flush | Input::Load { .. });
+        self.is_unflushed = !matches!(input, Input::Flush);
         self.node.handle(now, input);
     }
 
@@ -171,7 +169,6 @@ impl<T: Clone + Ord> Driver<T> {
             | Output::Stop { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
-            | Output::Store { .. }
             | Output::Merge { .. }
             | Output::Reply { .. }
             | Output::Event(_)

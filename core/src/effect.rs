@@ -4,7 +4,7 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Event, NameConflict, Output, StoredValue};
+use crate::api::{Event, NameConflict, Output};
 use crate::types::{Blob, ChildKey, MemberId};
 use crate::wire::entry::{DeletionReason, Entry, Key, RankInputs};
 use crate::wire::message::Message;
@@ -22,15 +22,6 @@ pub(crate) enum Effect {
     Delete { key: Blob, reason: DeletionReason },
     /// Send a message to one incarnation of a node. Later incarnations ignore the message.
     SendToIncarnation { to: MemberId, message: Message },
-    /// Like `SendToIncarnation`, but wait until all earlier writes to this node's persistent store
-    /// are durable.
-    SendWhenStored { to: MemberId, message: Message },
-    /// Write the copy of a child's state to the store, or delete the copy if `value` is `None`.
-    /// Does nothing if the node has no store.
-    StoreCopy { key: ChildKey, value: Option<StoredValue> },
-    /// A child's saved state has been copied to all required nodes, and each has confirmed it.
-    /// Answer the requests that wait for these copies.
-    Copied { key: ChildKey },
     /// Pass an output to the caller of the node, unchanged.
     Emit(Output),
     /// The process of a child is starting, and can now join groups.

@@ -40,11 +40,11 @@ pub mod wire;
 pub use crate::api::Tuning;
 pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
-    ChildView, ClaimView, Command, Config, ConfigError, Conflict, CopyError, Delay, Event,
-    EvictError, ExitReason, Explanation, Failing, GivenUp, Holder, Input, Lease, LeaveError,
-    LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined,
-    Replicas, Reply, RequestError, Start, StartChildError, StartReason, StartedChild, StateLoss,
-    StopReason, StoredValue, Target, UnknownRegistry, ViewChange, WaitError, WriteError, transport,
+    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Delay, Event, EvictError,
+    ExitReason, Explanation, Failing, GivenUp, Holder, Input, Lease, LeaveError, LinkView,
+    MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published, Quarantined, Replicas,
+    Reply, RequestError, Start, StartChildError, StartReason, StartedChild, StateLoss, StopReason,
+    Target, UnknownRegistry, ViewChange, WaitError, WriteError, transport,
 };
 #[cfg(feature = "flight")]
 pub use crate::codec::DecodeError;
@@ -55,9 +55,9 @@ pub use crate::node::Tables;
 pub use crate::node::{Node, TimerKind};
 pub use crate::quorum::{Mode, Quorum, QuorumView, SharedSettings};
 pub use crate::spec::{
-    Budget, ChildSpec, ConflictRule, Contender, Copies, CopyTrigger, FencingToken, Origin, Outcome,
-    Precedence, Rank, Restart, Rule, VoterChange, VoterRecord, VoterRecordError, VoterSet,
-    VoterStore, Voters, VotersError,
+    Budget, ChildSpec, ConflictRule, Contender, FencingToken, Origin, Outcome, Precedence, Rank,
+    Restart, Rule, VoterChange, VoterRecord, VoterRecordError, VoterSet, VoterStore, Voters,
+    VotersError,
 };
 pub use crate::testing::laws;
 #[cfg(feature = "proptest")]

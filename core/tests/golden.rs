@@ -11,11 +11,10 @@ use std::time::Duration;
 use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
 use ordu_core::messages::{AnswerWhen, Arrival, Bundle, CallInfo, EndReason, Peer, TraceContext};
 use ordu_core::wire::message::{
-    Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, CopyHeader,
-    CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion, Digest, DigestRow, Envelope, Excluded,
-    Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply, LeaseRequest, Link, LoserState,
-    Message, Need, Operation, Probe, Proposal, Refusal, StateChunk, UngrantedClaim, Vote,
-    VoteAnswer, VoterSet, Welcome,
+    Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, Digest,
+    DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
+    LeaseRequest, Link, LoserState, Message, Need, Operation, Probe, Proposal, Refusal, StateChunk,
+    UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
 };
 use ordu_core::wire::{
     Greeting, PROTOCOL_MAX, PROTOCOL_MIN, Plane, ProtocolRange, WireError, decode, decode_frame,
@@ -166,21 +165,6 @@ fn messages(protocol: u16) -> Vec<Message> {
     ]
 }
 
-fn copy_messages() -> [Message; 5] {
-    let (scope, child) = (Scope::named("default"), ChildId::from_bytes([9; 16]));
-    let version = CopyVersion { ballot: Some(1), epoch: 2, writer: MemberKey(7), sequence: 3 };
-    let (life, saved_at) =
-        (ordu_core::Life::new(MemberKey(8), Stamp::default()), WallTime::from_millis(1_000));
-    let header = CopyHeader { version, life, saved_at, number: 4, bytes: 3 };
-    [
-        Message::CopyOffer(CopyOffer { scope, child, header, state: Some(Blob::from("xyz")) }),
-        Message::CopyHeld(CopyId { scope, child, version }),
-        Message::CopyRelease(CopyId { scope, child, version }),
-        Message::CopyQuery(CopyQuery { id: 5, children: vec![(scope, child)] }),
-        Message::CopyList(CopyList { id: 5, copies: vec![((scope, child), Some(header))] }),
-    ]
-}
-
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -206,7 +190,7 @@ fn assert_golden(protocol: u16, file: &str, frames: &[Vec<u8>]) {
 fn frame_encoding_is_stable() {
     let incarnation = Incarnation { counter: 1, nonce: 77 };
     for protocol in PROTOCOL_MIN..=PROTOCOL_MAX {
-        let frames = messages(protocol).into_iter().chain(copy_messages()).map(|message| {
+        let frames = messages(protocol).into_iter().map(|message| {
             let envelope = Envelope { incarnation, heartbeat: 6, to: Some(MemberKey(5)), message };
             let frame = encode_frame(&envelope);
             assert_eq!(plane_of(&frame), Plane::Control);
@@ -287,11 +271,10 @@ fn encoding_of_failures_is_stable() {
         CallFailure::UnknownMethod { method: "add".into() },
         CallFailure::UnencodableReply { reason: "no text".into() },
         CallFailure::ReplyTooLarge { bytes: 300 },
-        CallFailure::NotCopied,
     ];
     assert_eq!(
         hex(&encode(&failures)),
-        "00010203096e6f206e756d6265720401610162050361646406076e6f207465787407fb2c0108"
+        "00010203096e6f206e756d6265720401610162050361646406076e6f207465787407fb2c01"
     );
 }
 

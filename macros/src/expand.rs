@@ -83,10 +83,9 @@ fn handle_type(Process { ty, name, .. }: &Process, handle: &Ident) -> TokenStrea
 }
 
 fn traits(process: &Process, handle: &Ident) -> TokenStream {
-    let Process { ty, options: Options { kind, env, copies, version, .. }, functions, .. } =
-        process;
+    let Process { ty, options: Options { kind, env, version, .. }, functions, .. } = process;
     let env = env.as_ref().map_or(quote!(()), ToTokens::to_token_stream);
-    let (copies, version, state) = (copies.iter(), version.iter(), state(process));
+    let (version, state) = (version.iter(), state(process));
     let handlers = methods(process).map(|method| {
         let (cfgs, message) = (&method.cfgs, message_name(method));
         quote!(#(#cfgs)* ::ordu::manual::Handler::of::<#message>())
@@ -102,7 +101,6 @@ fn traits(process: &Process, handle: &Ident) -> TokenStream {
         impl ::ordu::Process for #ty {
             const KIND: &'static str = #kind;
             #(const VERSION: u32 = #version;)*
-            #(const COPIES: Option<::ordu::Copies> = Some(#copies);)*
             const STATE: Option<::ordu::manual::State<Self>> = #state;
             const METHODS: &'static [::ordu::manual::Handler<Self>] = &[#(#handlers),*];
             type Env = #env;

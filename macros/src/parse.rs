@@ -22,7 +22,6 @@ pub(crate) struct Process {
 pub(crate) struct Options {
     pub(crate) kind: Option<Expr>,
     pub(crate) env: Option<Type>,
-    pub(crate) copies: Option<Expr>,
     /// `None` stands for the first version.
     pub(crate) version: Option<LitInt>,
     pub(crate) is_stateless: bool,
@@ -103,7 +102,6 @@ fn options(arguments: TokenStream) -> Result<Options> {
         match meta.path.require_ident()?.to_string().as_str() {
             "kind" => options.kind = Some(meta.value()?.parse()?),
             "env" => options.env = Some(meta.value()?.parse()?),
-            "copies" => options.copies = Some(meta.value()?.parse()?),
             "stateless" => options.is_stateless = true,
             "version" => {
                 let version: LitInt = meta.value()?.parse()?;
@@ -113,7 +111,7 @@ fn options(arguments: TokenStream) -> Result<Options> {
                     _ => options.version = Some(version),
                 }
             }
-            _ => return Err(meta.error("use `kind`, `env`, `version`, `copies` or `stateless`")),
+            _ => return Err(meta.error("use `kind`, `env`, `version` or `stateless`")),
         }
         Ok(())
     });

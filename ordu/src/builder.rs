@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +20,6 @@ use ordu_core::{
     VoterStore,
 };
 
-use crate::blocking::run_blocking;
 pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::SupervisorConfig;
 use crate::builder::tcp::TcpParts;
@@ -30,7 +28,6 @@ use crate::call_ids::CallIds;
 use crate::counters::Counters;
 use crate::credentials::CredentialFiles;
 use crate::discovery::{Discovery, DiscoveryTask};
-use crate::disk::{self, CopiesFile, StoreWriter};
 use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::entity::EntitySetup;
@@ -70,8 +67,6 @@ pub struct NodeBuilder {
     error: Option<StartNodeError>,
     kinds: Kinds,
     entities: EntitySetup,
-    /// The path of the store, and the function that opens it.
-    store: Option<(PathBuf, disk::OpenStore)>,
     metadata: Vec<(String, Name, Blob)>,
     messages_max: usize,
     registries: Scopes,
@@ -110,7 +105,6 @@ impl Node {
             error: None,
             kinds: BTreeMap::new(),
             entities: EntitySetup::new(),
-            store: None,
             metadata: Vec::new(),
             messages_max: 1_024,
             registries: Scopes::default(),
@@ -222,36 +216,6 @@ impl NodeBuilder {
             self.error.get_or_insert(StartNodeError::DuplicateKind { kind: name });
         }
         self
-    }
-
-    /// Keeps the node's [copies](crate::Copies) of states, the specifications of all children, and
-    /// metadata in the file at `path`. Needs the feature `store`. Give each worker its own file, in
-    /// a directory that exists.
-    ///
-    /// With stores, the children return after a power loss or a stop of all nodes. Each node waits
-    /// up to [`Config::min_members_wait`] for the other workers before it is ready.
-    ///
-    /// **A store does not make a state durable.** Answered writes can be lost if a worker returns
-    /// later than that, if several nodes stop while others keep running, or if a node without a
-    /// file starts children before the others are back.
-    ///
-    /// Copies, starts and terminations are acknowledged only when they are on disk. If a write
-    /// fails, the node stops with [`ExitReason::StoreFailed`](crate::ExitReason::StoreFailed).
-    #[cfg(feature = "store")]
-    pub fn copies_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.store = Some((path.into(), disk::OPEN));
-        self
-    }
-
-    async fn open_store(&mut self) -> Result<Option<CopiesFile>, StartNodeError> {
-        self.config.has_store = self.store.is_some();
-        let Some((path, open)) = self.store.take() else { return Ok(None) };
-        let (file, cluster, node) =
-            (path.clone(), self.tcp.cluster.clone(), self.config.id.clone());
-        let opened = run_blocking(move || Ok(open(&file, &cluster, node.as_str()))).await;
-        let opened =
-            opened.unwrap_or_else(|source| Err(disk::CopiesFileError::Io { path, source }));
-        opened.map(Some).map_err(|source| StartNodeError::CopiesFile { source })
     }
 
     /// Declares a namespace of process groups called `name`, in addition to `default`. Operations
@@ -493,7 +457,6 @@ impl NodeBuilder {
         self.load_voter_store().await?;
         self.check()?;
         self.prepare_entities().await?;
-        let mut store = self.open_store().await?;
         self.tcp.node.clone_from(&self.config.id);
         let (transport, runtime) = self.bind().await?;
         let own_runtime = self.thread.as_ref().map_or(&runtime, |thread| &thread.runtime).clone();
@@ -544,11 +507,8 @@ impl NodeBuilder {
         self.entities.start(&node);
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
         let (kinds, sessions) = (self.kinds, Arc::clone(&transport));
-        let mut effects = Effects::new(node.clone(), sessions, kinds, record_saver, watchdog);
-        let records = store.as_mut().map(|store| std::mem::take(&mut store.records));
-        effects.store_writer = store.map(|store| StoreWriter::new(store, node.clone()));
-        let mut machine = Machine::new(node.clone(), core, flight, effects);
-        machine.load(records.unwrap_or_default());
+        let effects = Effects::new(node.clone(), sessions, kinds, record_saver, watchdog);
+        let machine = Machine::new(node.clone(), core, flight, effects);
         engine.start(Box::new(machine));
         self.parts.start(&node);
         DiscoveryTask::start_all(&node, seeds, self.discoveries);

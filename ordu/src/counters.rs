@@ -55,8 +55,6 @@ pub struct MachineStats {
     pub leases_held: usize,
     /// The leases that this node has requested and does not hold.
     pub leases_requested: usize,
-    /// The [copies](crate::Copies) of states that this node keeps.
-    pub copies: usize,
     /// The journals on this node, including its own.
     pub journals: usize,
     /// The entries of all journals on this node, including tombstones.
@@ -210,7 +208,6 @@ fn reason_of(error: &CallError) -> &'static str {
             CallFailure::Malformed { .. }
             | CallFailure::UnknownMethod { .. }
             | CallFailure::OtherKind { .. } => "wrong_type",
-            CallFailure::NotCopied => "not_copied",
             CallFailure::UnencodableReply { .. } | CallFailure::ReplyTooLarge { .. } => "other",
         },
         CallError::StoreUnavailable { .. } => "store_unavailable",

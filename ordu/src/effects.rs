@@ -16,7 +16,6 @@ use ordu_core::{
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use crate::disk::StoreWriter;
 use crate::events::add_conflict;
 use crate::lifecycle::Phase;
 use crate::locks::lock;
@@ -52,7 +51,6 @@ pub(crate) struct Effects {
     member_id: Option<MemberId>,
     /// Saves the voter records, if the node has a store.
     record_saver: Option<RecordSaver>,
-    pub(crate) store_writer: Option<StoreWriter>,
     /// Inputs that result from carrying out outputs. The caller passes these inputs to the state
     /// machine.
     pub(crate) inputs: Vec<Input>,
@@ -85,7 +83,6 @@ impl Effects {
             pending: BTreeMap::new(),
             last_request_id: 0,
             record_saver,
-            store_writer: None,
             member_id: None,
             inputs: Vec::new(),
             exit: None,
@@ -144,10 +141,6 @@ impl Effects {
             Output::Persist { number, record } => {
                 let record_saver = self.record_saver.as_ref();
                 record_saver.expect("only nodes with a store persist records").save(number, record);
-            }
-            Output::Store { number, key, value } => {
-                let writer = self.store_writer.as_ref();
-                writer.expect("only nodes with a store write records").write(number, key, value);
             }
             Output::Merge { number, state } => {
                 let winner = self.node.shared.processes.get(number);
@@ -322,9 +315,6 @@ impl Effects {
         self.transport.close().await;
         if let Some(record_saver) = self.record_saver.take() {
             record_saver.finish(&self.node).await;
-        }
-        if let Some(store_writer) = self.store_writer.take() {
-            store_writer.finish(&self.node).await;
         }
     }
 

@@ -61,8 +61,6 @@ impl Node {
         problems.extend(self.shared.symptoms.problems(now, wall, &self.connected_members()));
         problems.extend(found);
         problems.extend(self.shared.entities.problems(now));
-        let (count, workers) = self.lacking_copies(&self.shared.processes.all());
-        problems.extend((0 < count).then_some(Problem::CopiesMissing { count, workers }));
         let down = self.members().into_iter().filter(|member| member.status == MemberStatus::Down);
         let nodes: Vec<_> = down.map(|member| member.node).collect();
         problems.extend((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));

@@ -10,7 +10,7 @@
 //! * [`Node::health`] shows how a node is doing, and [`Node::admin`] operates the cluster.
 //!
 //! If a node leaves, its children continue on other nodes with their states. If a node fails, other
-//! nodes restart its children, from [`Copies`] of their state if they have any. A [`Mode`] defines
+//! nodes restart its children from their arguments. Entities survive that. A [`Mode`] defines
 //! what happens to children when the network splits. If two processes claim the same child or name,
 //! a [conflict rule](NodeBuilder::conflict_rule) decides which process continues.
 //!
@@ -70,12 +70,10 @@ mod blocking;
 mod builder;
 mod call;
 mod call_ids;
-mod copies;
 mod counters;
 mod credentials;
 mod current;
 mod discovery;
-mod disk;
 mod effects;
 mod encoding;
 mod engine;
@@ -156,7 +154,6 @@ pub mod config {
     #[cfg(feature = "dns")]
     pub use crate::discovery::DnsSeeds;
     pub use crate::discovery::{DiscoverError, Discovery, SeedFile};
-    pub use crate::disk::CopiesFileError;
     #[cfg(feature = "flight")]
     pub use crate::flight::FlightRecorder;
     pub use crate::voter_store::{FileStore, RecordStore};
@@ -245,10 +242,9 @@ pub mod manual {
 
 pub use ordu_core::messages::{EndReason, TraceContext};
 pub use ordu_core::{
-    Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config,
-    Copies, CopyError, CopyTrigger, Event, ExitReason, FencingToken, LeaveError, Mode, Name,
-    NodeId, ProcessId, Replicas, RequestError, Restart, StartChildError, StartReason, StopReason,
-    Time, WaitError, WallTime, WriteError,
+    Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config, Event,
+    ExitReason, FencingToken, LeaveError, Mode, Name, NodeId, ProcessId, Replicas, RequestError,
+    Restart, StartChildError, StartReason, StopReason, Time, WaitError, WallTime, WriteError,
 };
 /// Makes a type a [`Process`]. Each method in the `impl` block becomes a message.
 ///
@@ -297,7 +293,6 @@ pub use ordu_core::{
 /// | `env = Shop` | The type of the [environment](Context::env). Default: `()`. |
 /// | `stateless` | The value is no [state](Process::STATE), and needs no serde. |
 /// | `version = 2` | The state has had a breaking change, and implements [`Upgrade`]. |
-/// | `copies = Copies::BEFORE_EACH_REPLY` | Other nodes keep [`Copies`] of the state. |
 ///
 /// These functions are hooks, and no messages. All are optional.
 ///

@@ -29,20 +29,8 @@ pub(crate) fn event(event: &Event) {
         Event::MoveAborted { child, source, next } => {
             warn!(%child, %source, %next, "the state of a moving child did not arrive");
         }
-        Event::StateRecovered { child, age, silent } if silent.is_empty() => {
-            debug!(%child, ?age, "a child starts from the newest copy of its state, if any");
-        }
-        Event::StateRecovered { child, age, silent } => {
-            warn!(%child, ?age, ?silent, "a child starts without the copies of some members");
-        }
         Event::StateMissing { nodes } => {
             warn!(?nodes, "ready without the state of some nodes: no member can send it");
-        }
-        Event::StoresMissing { nodes } => {
-            warn!(
-                ?nodes,
-                "continuing without the stores of some workers, which can have newer states"
-            );
         }
         Event::ChildFailed { child, reason, backoff } => {
             warn!(%child, reason, ?backoff, "a child failed and will be restarted");

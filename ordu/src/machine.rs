@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, Event, Input, Output, StoredValue, Time, WallTime};
+use ordu_core::{Event, Input, Output, Time, WallTime};
 
 use crate::counters::Peak;
 use crate::effects::Effects;
@@ -49,13 +49,6 @@ impl Machine {
         let longest_input = Peak::default();
         node.shared.engine.post(Mail::Input(Input::HoldLeave(true)));
         Self { node, core, flight, effects, now, wall, is_unflushed, is_aborted, longest_input }
-    }
-
-    /// Passes the records of the node's store to the core. Call this before any other input.
-    pub(crate) fn load(&mut self, records: Vec<(Blob, StoredValue)>) {
-        for (key, value) in records {
-            self.pass_to_core(Input::Load { key, value });
-        }
     }
 
     /// Reads the clocks. Reports the wall time to the core once at the start, and after each change

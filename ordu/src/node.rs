@@ -305,18 +305,6 @@ impl Node {
         request.instrument(span).await
     }
 
-    /// Sends `command` to the state machine, and returns the receiver of the reply.
-    pub(crate) async fn submit(
-        &self,
-        command: Command,
-        timeout: Duration,
-    ) -> oneshot::Receiver<Reply> {
-        let ((answer, answered), deadline) =
-            (oneshot::channel(), self.shared.runtime.now() + timeout);
-        self.shared.engine.send(Mail::Request { command, deadline, code: None, answer }).await;
-        answered
-    }
-
     /// Reads the state machine between two inputs. Returns `None` if the node has stopped.
     pub(crate) async fn inspect<T: Send + 'static>(
         &self,

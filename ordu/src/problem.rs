@@ -267,17 +267,6 @@ pub enum Problem {
         /// How far the clock of the peer is at least ahead. Negative if that clock is behind.
         ahead_ms: i64,
     },
-    /// Children on this node want more [copies](crate::Copies) than there are connected workers.
-    #[error(
-        "too few other workers ({workers}) are connected for the copies of {count} of the children \
-         on this node; add workers, or repair the network"
-    )]
-    CopiesMissing {
-        /// The number of these children.
-        count: usize,
-        /// The number of other workers that have a session with this node.
-        workers: usize,
-    },
     /// The journal of this node is full, so the node refuses new children, names and metadata.
     #[error("the journal of this node is full, with {max} bytes; raise journal_bytes_max")]
     JournalFull {
@@ -325,7 +314,6 @@ impl Problem {
             Self::StoreUnavailable { .. } => "store-unavailable",
             Self::TimersOverdue { .. } => "timers-overdue",
             Self::ClocksApart { .. } => "clocks-apart",
-            Self::CopiesMissing { .. } => "copies-missing",
             Self::JournalFull { .. } => "journal-full",
             Self::MembersDown { .. } => "members-down",
         }

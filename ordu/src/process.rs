@@ -12,7 +12,7 @@ use std::fmt;
 use std::iter::successors;
 use std::sync::Arc;
 
-use ordu_core::{Copies, StopReason};
+use ordu_core::StopReason;
 
 use crate::encoding::Data;
 use crate::kind::Kind;
@@ -46,15 +46,12 @@ pub trait Process: Sized + Send + 'static {
     /// Rises by one when the state changes in a way that needs an [`Upgrade`](crate::Upgrade).
     const VERSION: u32 = 1;
 
-    /// The copies of the state that new children of this type get. Default: none.
-    const COPIES: Option<Copies> = None;
-
     /// How the value of the process is passed on; `None` if each start creates a new value.
     ///
     /// The state follows the child when its node leaves, and when the child moves. If the next node
     /// cannot decode it, the start fails, and the previous node keeps it for the next attempt.
-    /// Without [copies](Process::COPIES), the state is lost if the process or its node fails, or if
-    /// the current message outlasts the grace period.
+    /// The state is lost if the process or its node fails, or if the current message outlasts the
+    /// grace period. The state of an [entity](crate::Node::entity) survives these faults.
     ///
     /// The encoded state can have 16 MiB. A child with a larger state stays on its node, and
     /// [health](crate::inspect::Problem::StateTooLarge) names it. A leave or a conflict loses such

@@ -1,8 +1,8 @@
 //! The results of requests to the state machine of a node.
 
 use ordu_core::{
-    CausalToken, ChangeVotersError, ChildError, CopyError, EvictError, ProcessId, Reply,
-    RequestError, StartChildError, StartedChild, VoterSet, WaitError, WriteError,
+    CausalToken, ChangeVotersError, ChildError, EvictError, ProcessId, Reply, RequestError,
+    StartChildError, StartedChild, VoterSet, WaitError, WriteError,
 };
 
 /// The result of a request, which the state machine returns in a variant of [`Reply`].
@@ -35,7 +35,6 @@ request_results! {
     CatchUp | Converged | AwaitMajority(Result<(), WaitError>);
     Evict(Result<(), EvictError>);
     ChangeVoters(Result<VoterSet, ChangeVotersError>);
-    SaveCopy(Result<usize, CopyError>);
     Spawn(Result<ProcessId, RequestError>);
     PauseMoves(Result<CausalToken, RequestError>);
 }

@@ -59,7 +59,6 @@ const fn name_of(command: &Command) -> &'static str {
         Command::WriteMeta { .. } => "write_meta",
         Command::SetMembers { .. } => "set_members",
         Command::Evict { .. } => "evict",
-        Command::SaveCopy { .. } => "save_copy",
         Command::SetCordon { .. } => "set_cordon",
         Command::SetRollout { .. } => "set_rollout",
     }

@@ -56,12 +56,9 @@ pub struct Stats {
     pub dropped_messages: u64,
     /// The frames to and from each member. The numbers end when the cluster forgets the member.
     pub peers: BTreeMap<NodeId, Traffic>,
-    /// The children on this node for which too few workers are connected to keep all
-    /// [copies](crate::Copies).
-    pub children_lacking_copies: usize,
     /// The longest time that the state machine took for one input in the last one to two minutes.
     pub longest_input: Duration,
-    /// Stranded children, leases, copies and journals, from the last reading of the state machine.
+    /// Stranded children, leases and journals, from the last reading of the state machine.
     /// All are zero before the first reading, and after the node has stopped.
     pub machine: MachineStats,
     /// The shards and entities on this node.
@@ -133,7 +130,6 @@ impl Node {
             entities: self.shared.entities.stats(),
             machine: self.machine_stats(),
             peers: self.shared.links.traffic(),
-            children_lacking_copies: self.lacking_copies(&instances).0,
             calls: counters.calls.all().map(|calls| calls.load(Ordering::Relaxed)).sum(),
             dropped_messages: self.dropped_messages(),
             longest_input: Duration::from_micros(counters.longest_input.load(Ordering::Relaxed)),
@@ -193,8 +189,7 @@ impl Node {
     }
 
     fn read_machine(&self, machine: &ordu_core::Node) -> MachineStats {
-        let mut stats =
-            MachineStats { copies: machine.held_copies().count(), ..Default::default() };
+        let mut stats = MachineStats::default();
         for scope in self.scopes_with_children() {
             stats.stranded += machine.stranded(scope).len();
             stats.quarantined += machine.quarantined(scope).len();
@@ -223,15 +218,6 @@ impl Node {
 
     pub(crate) fn scopes_with_children(&self) -> Vec<Scope> {
         self.shared.view.read().supervisors().collect()
-    }
-
-    /// Returns how many of `instances` want more copies than there are connected workers, and the
-    /// number of these workers.
-    pub(crate) fn lacking_copies(&self, instances: &[Arc<Instance>]) -> (usize, usize) {
-        let peers = self.connected_members();
-        let workers = peers.iter().filter(|member| member.role.runs_children()).count();
-        let copies = instances.iter().filter_map(|instance| instance.start.as_ref()?.copies);
-        (copies.filter(|copies| workers < usize::from(copies.members)).count(), workers)
     }
 
     /// Returns the members that are alive or suspect, and have a session with this node.

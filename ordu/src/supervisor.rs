@@ -56,7 +56,7 @@ impl Supervisor {
 
     /// Like [`ensure`](Self::ensure), for a new child without a name.
     pub fn start<P: Process>(&self, args: P::Args) -> StartChild<P::Handle> {
-        StartChild::new::<P>(self.clone(), P::KIND, &args).copies(P::COPIES)
+        StartChild::new::<P>(self.clone(), P::KIND, &args)
     }
 
     /// Like [`ensure`](Self::ensure), for a [function](crate::NodeBuilder::kind_fn).

@@ -260,8 +260,6 @@ pub(crate) fn start() -> Start {
         args: Blob::default(),
         reason: StartReason::Fresh,
         state: None,
-        copy_age: None,
-        copies: None,
         timeout: Duration::from_secs(10),
         lease: None,
     }

@@ -9,7 +9,6 @@ use ordu_core::{Config, Mode, Random, Rule, Time, VoterStore, Voters};
 
 use crate::behaviour::{Behaviour, standard_kinds};
 use crate::clock::Clock;
-use crate::copies::CopyOracle;
 use crate::event::Queue;
 use crate::host::Host;
 use crate::invariants::InvariantChecker;
@@ -157,7 +156,7 @@ impl WorldBuilder {
             requests: Requests::new(1),
             messages: Requests::new(FIRST_ID),
             oracle: Oracle::default(),
-            copies: CopyOracle::default(),
+            has_split: false,
             behaviours: self.behaviours,
             maker: self.maker,
             trace: Trace::new(self.seed),
@@ -214,8 +213,6 @@ impl WorldBuilder {
         HostState {
             config,
             clock: Clock::new(origin, gain_ppm),
-            store: BTreeMap::new(),
-            is_disk_full: false,
             incarnation: 0,
             node: None,
             absence: Absence::Refusing,

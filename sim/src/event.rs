@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use ordu_core::CallFailure;
 use ordu_core::transport::Lane;
-use ordu_core::{Address, Blob, CallId, StoredValue, Time, VoterRecord};
+use ordu_core::{Address, Blob, CallId, Time, VoterRecord};
 
 use crate::Host;
-use crate::copies::HeldReply;
 use crate::processes::ProcessStep;
 
 /// An event that is scheduled for one machine.
@@ -70,17 +69,6 @@ pub(crate) enum Event {
     Stored {
         number: u64,
         record: Box<VoterRecord>,
-    },
-    /// A process saves its state in its copies.
-    Save {
-        number: u64,
-        reply: Option<HeldReply>,
-    },
-    /// A change of the node's store becomes durable.
-    Written {
-        number: u64,
-        key: Blob,
-        value: Option<StoredValue>,
     },
     /// The machine wakes from its suspension.
     Resume,

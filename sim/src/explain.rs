@@ -146,7 +146,6 @@ impl DiagramWriter {
                     | Command::Update { name, .. } => self.is_name(name),
                     Command::Spawn { .. }
                     | Command::PauseMoves { .. }
-                    | Command::SaveCopy { .. }
                     | Command::SetCordon { .. }
                     | Command::SetRollout { .. }
                     | Command::AwaitMajority
@@ -179,8 +178,6 @@ impl DiagramWriter {
             | Input::WallTime(_)
             | Input::Flush
             | Input::Persisted { .. }
-            | Input::Load { .. }
-            | Input::Stored { .. }
             | Input::Tick
             | Input::HoldLeave(_)
             | Input::Seeds(_) => None,
@@ -265,7 +262,6 @@ impl DiagramWriter {
             | Output::HangUp { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
-            | Output::Store { .. }
             | Output::Disconnect { .. }
             | Output::Start(_)
             | Output::Merge { .. }

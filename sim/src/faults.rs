@@ -30,7 +30,7 @@ impl World {
     }
 
     /// Starts the node of `host`, which must not run. It has the same id and configuration as
-    /// before, an empty memory, and the records in its store.
+    /// before, and an empty memory.
     pub fn start(&mut self, host: Host) {
         self.note(host, "starts".to_owned());
         let seed = self.random.draw();
@@ -59,9 +59,6 @@ impl World {
             recording,
         });
         self.running_mut(host).wall_read = Some(now);
-        for (key, value) in self.state(host).store.clone() {
-            self.deliver_input(host, Input::Load { key, value });
-        }
         self.deliver_input(host, Input::WallTime(wall));
     }
 

@@ -53,7 +53,6 @@ mod builder;
 mod byzantine;
 mod checks;
 mod clock;
-mod copies;
 mod event;
 pub mod explain;
 mod failure;

@@ -4,10 +4,10 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use ordu_core::Blob;
 use ordu_core::CallFailure;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::wire::{decode, encode};
-use ordu_core::{Blob, Copies};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -63,9 +63,6 @@ use crate::run::silent_panics;
 pub trait Model: Sized + Send + 'static {
     /// The name of the kind, as in the specs of children.
     const KIND: &'static str;
-
-    /// The copies of the state that a [`Simulation`](crate::kit::Simulation) gives its children.
-    const COPIES: Option<Copies> = None;
 
     /// The arguments of a start.
     type Args: Serialize + DeserializeOwned;

@@ -36,7 +36,6 @@ impl World {
                 self.plan_all(host, plans);
                 self.check_merged_total(host, number);
             }
-            Output::Store { number, key, value } => self.write(host, number, key, value),
             Output::Renew { until, except } => {
                 self.renew_leases(host, until, &except);
             }
@@ -54,15 +53,34 @@ impl World {
                 if let Event::Joined { member_id } = &event {
                     self.route(host, RouterInput::Joined(member_id.clone()));
                 }
-                self.observe_for_copies(&event);
+                self.record_split(&event);
                 self.events.push((self.now, host, event));
             }
             Output::Exit(reason) => self.exit(host, reason),
         }
     }
 
+    /// Records the events after which a child can run twice.
+    fn record_split(&mut self, event: &Event) {
+        if let Event::MemberDown { member_id, .. } = event {
+            let is_running = self.nodes().any(|(.., node)| node.member_id() == Some(member_id));
+            self.has_split |= is_running;
+        }
+    }
+
+    /// Checks S50 after a merge: a counter has not counted more than it was sent.
+    ///
+    /// Only runs with faults at single messages check this promise, until the first split. After a
+    /// split, two processes can have started from the same state.
+    fn check_merged_total(&self, host: Host, number: u64) {
+        let Some(child) = self.processes.child_of(host, number) else { return };
+        let is_checked = self.sessions.tampering.has_faults() && !self.has_split;
+        if is_checked && self.processes.has_excess(host, number) {
+            self.violate(Class::Safety, "S50", format!("{host} applies a state of {child} twice"));
+        }
+    }
+
     fn start_process(&mut self, host: Host, start: Start) {
-        self.check_recovered_state(host, &start);
         let Some(behaviour) = self.behaviours.get(&start.kind) else {
             self.fail(format!("{host} starts the unknown kind {:?}", start.kind));
         };
@@ -82,9 +100,6 @@ impl World {
         if let Reply::Spawn(Ok(process)) = &reply {
             self.processes.run_unsupervised(host, process.number, self.now);
             self.route(host, RouterInput::Started { number: process.number });
-        }
-        if let Reply::SaveCopy(result) = &reply {
-            self.handle_saved(host, request_id, result);
         }
         match self.requests.handle_reply(host, request_id, reply, is_answer) {
             Ok(answered) => {

@@ -100,8 +100,6 @@ impl HostState {
             | Event::Closed { .. }
             | Event::Process { .. }
             | Event::Stored { .. }
-            | Event::Save { .. }
-            | Event::Written { .. }
             | Event::Answer { .. }
             | Event::Resume => false,
         };

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use ordu_core::CallFailure;
 use ordu_core::{
-    Blob, CallId, ChildId, Life, ProcessEvent, ProcessId, Random, Start, StartReason, StopReason,
-    Time,
+    Blob, CallId, ChildId, ProcessEvent, ProcessId, Random, Start, StartReason, StopReason, Time,
 };
 
 use crate::behaviour::{Behaviour, Replies, Starting};
@@ -239,17 +238,16 @@ impl Processes {
     /// steps, or `None` if there is no process to merge it.
     pub(crate) fn merge(&mut self, host: Host, number: u64, state: &Blob) -> Option<PlannedSteps> {
         let process = self.live.get_mut(&(host, number))?;
-        let save = process.plan_save(number);
         if let Some(user_model) = &mut process.user_model {
             user_model.model()?;
-            let Err(Panicked(text)) = user_model.merge(state) else { return Some(save) };
+            let Err(Panicked(text)) = user_model.merge(state) else { return Some(Vec::new()) };
             self.rounds += 1;
             return Some(vec![process.fail(number, self.rounds, text)]);
         }
         if process.behaviour.replies == Replies::Count {
             process.total += number_in(state).unwrap_or(0);
         }
-        Some(save)
+        Some(Vec::new())
     }
 
     /// Delivers a message to a process.
@@ -382,10 +380,6 @@ impl Processes {
         self.live.get(&(host, number)).map(|process| process.total)
     }
 
-    pub(crate) fn state(&self, host: Host, number: u64) -> Option<Blob> {
-        self.live.get(&(host, number))?.state()
-    }
-
     /// Returns whether a counter has counted more than its arguments and all messages to its child.
     pub(crate) fn has_excess(&self, host: Host, number: u64) -> bool {
         let Some(Process { start: Some(start), total, .. }) = self.live.get(&(host, number)) else {
@@ -403,11 +397,6 @@ impl Processes {
     /// Returns the child of a live process, if it has one.
     pub(crate) fn child_of(&self, host: Host, number: u64) -> Option<ChildId> {
         Some(self.live.get(&(host, number))?.start.as_ref()?.child)
-    }
-
-    /// Returns the life that a live process runs, if it has a child.
-    pub(crate) fn life_of(&self, host: Host, number: u64) -> Option<Life> {
-        Some(self.live.get(&(host, number))?.start.as_ref()?.life)
     }
 
     /// Returns whether a process runs and was not told to stop.

@@ -75,11 +75,6 @@ impl<Q: Clone + fmt::Debug, R: Clone + fmt::Debug> Requests<Q, R> {
         Self { next: first, open, deadlines, replies }
     }
 
-    /// Returns the id that the next request gets.
-    pub(crate) fn next_id(&self) -> u64 {
-        self.next
-    }
-
     pub(crate) fn open(&mut self, open: OpenRequest<Q>, until: Time) -> RequestHandle {
         let request_id = RequestHandle(self.next);
         self.next += 1;
@@ -182,7 +177,6 @@ pub(crate) fn is_answer(command: &Command, reply: &Reply) -> bool {
             Reply::Write(_),
         )
         | (Command::Evict { .. }, Reply::Evict(_))
-        | (Command::SaveCopy { .. }, Reply::SaveCopy(_))
         | (Command::Leave, Reply::Leave(_))
         | (Command::CatchUp { .. }, Reply::CatchUp(_))
         | (Command::Converged, Reply::Converged(_)) => true,

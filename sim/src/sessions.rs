@@ -99,12 +99,7 @@ fn needs_session(message: &Message) -> bool {
         | Message::Proposal(_)
         | Message::Vote(_)
         | Message::ChunkRequest(_)
-        | Message::StateChunk(_)
-        | Message::CopyOffer(_)
-        | Message::CopyHeld(_)
-        | Message::CopyRelease(_)
-        | Message::CopyQuery(_)
-        | Message::CopyList(_) => false,
+        | Message::StateChunk(_) => false,
     }
 }
 

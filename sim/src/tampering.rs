@@ -137,11 +137,6 @@ fn is_periodic(message: &Message) -> bool {
         | Message::VoterSet(_)
         | Message::Proposal(_)
         | Message::Vote(_)
-        | Message::CopyOffer(_)
-        | Message::CopyHeld(_)
-        | Message::CopyRelease(_)
-        | Message::CopyQuery(_)
-        | Message::CopyList(_)
         | Message::ChunkRequest(_)
         | Message::StateChunk(_) => false,
     }

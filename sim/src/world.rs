@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use ordu_core::messages::{Router, RouterInput};
 use ordu_core::{
-    Address, Blob, Command, Config, Event as NodeEvent, ExitReason, Input, Node, ProcessEvent,
-    Random, StoredValue, Time, wire,
+    Address, Command, Config, Event as NodeEvent, ExitReason, Input, Node, Random, Time, wire,
 };
 
 use crate::behaviour::Behaviour;
 use crate::builder::WorldBuilder;
 use crate::clock::Clock;
-use crate::copies::CopyOracle;
 use crate::event::{Event, Queue, ScheduledEvent};
 use crate::host::Host;
 use crate::invariants::{BrokenPromise, InvariantChecker};
@@ -62,7 +60,8 @@ pub struct World {
     pub(crate) requests: Requests,
     pub(crate) messages: Messages,
     pub(crate) oracle: Oracle,
-    pub(crate) copies: CopyOracle,
+    /// Whether a node has ever considered a running member down.
+    pub(crate) has_split: bool,
     pub(crate) behaviours: BTreeMap<String, Behaviour>,
     pub(crate) maker: MachineMaker,
     pub(crate) trace: Trace,
@@ -81,9 +80,6 @@ pub struct World {
 pub(crate) struct HostState {
     pub(crate) config: Config,
     pub(crate) clock: Clock,
-    /// The durable records of the node, if it has a store.
-    pub(crate) store: BTreeMap<Blob, StoredValue>,
-    pub(crate) is_disk_full: bool,
     /// The number of starts of the node, which identifies its current incarnation.
     pub(crate) incarnation: u64,
     pub(crate) node: Option<RunningNode>,
@@ -330,8 +326,6 @@ impl World {
             Event::Withheld { from, frame } => self.handle_withheld_frame(host, from, &frame),
             Event::Resume => self.resume(host),
             Event::Stored { number, record } => self.stored(host, number, *record),
-            Event::Save { number, reply } => self.save_copy(host, number, reply),
-            Event::Written { number, key, value } => self.written(host, number, key, value),
             Event::Process { number, round, process_step } => {
                 let child = self.processes.child_of(host, number);
                 let (now, is_lease_expired) = (self.now, self.is_lease_expired(host, number));
@@ -344,11 +338,6 @@ impl World {
                 self.plan_all(host, plans);
                 if let Some(event) = event {
                     self.oracle.handle_process((host, number), child, &event);
-                    if let (Some(child), ProcessEvent::Stopped { state: Some(state), .. }) =
-                        (child, &event)
-                    {
-                        self.copies.record_final_state(child, state);
-                    }
                     if let Some(reason) = event.end_reason() {
                         self.route(host, RouterInput::Ended { number, reason });
                     }

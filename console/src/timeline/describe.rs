@@ -64,9 +64,6 @@ fn of_members(event: &Event) -> Option<Occurrence> {
         Event::StateMissing { nodes } => {
             Occurrence::new(Warning, format!("ready without the state of {}", list(nodes)))
         }
-        Event::StoresMissing { nodes } => {
-            Occurrence::new(Warning, format!("continuing without the stores of {}", list(nodes)))
-        }
         Event::ClockDiffers { peer, ours, theirs } => {
             let difference = ours.as_millis().abs_diff(theirs.as_millis());
             member(Warning, peer, &format!("has a clock that differs by {difference} ms"))
@@ -122,16 +119,6 @@ fn of_processes(event: &Event, label: &dyn Fn(ChildId) -> String) -> Option<Occu
         }
         Event::MoveAborted { child: id, source, .. } => {
             child(Warning, id, &format!("received no state from {source}"))
-        }
-        Event::StateRecovered { child: id, silent, .. } if !silent.is_empty() => {
-            child(Warning, id, &format!("started without the copies of {}", list(silent)))
-        }
-        Event::StateRecovered { child: id, age: None, .. } => {
-            child(Warning, id, "found no copy to start from")
-        }
-        Event::StateRecovered { child: id, age: Some(age), .. } => {
-            child(Info, id, &format!("recovered its state from a copy of {age:.1?} ago"))
-                .grouped("children recovered their states from copies")
         }
         Event::ChildFailed { child: id, reason, .. } => {
             child(Warning, id, &format!("failed: {reason}"))

@@ -118,7 +118,6 @@ impl<P: Probe> Cluster<P> {
             | Output::Merge { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
-            | Output::Store { .. }
             | Output::HangUp { .. }
             | Output::Disconnect { .. }
             | Output::View(_)

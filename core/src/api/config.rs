@@ -39,15 +39,6 @@ pub struct Config {
     /// The version of the code of each kind, by which rollouts place children. A kind that is not
     /// listed has version 1.
     pub versions: Vec<(String, u32)>,
-    /// Whether the node has a durable store ([`Output::Store`](crate::Output::Store)). The store
-    /// keeps this node's copies of child states. It also keeps cluster-wide data, such as child
-    /// specifications and metadata. Default: `false`.
-    ///
-    /// If a request changes cluster-wide data, the node stores the change before it replies. The
-    /// reply can therefore come after the request's timeout. After a restart of the whole cluster,
-    /// the node waits up to `min_members_wait` for the other nodes that run children. The node then
-    /// restores the data from its store.
-    pub has_store: bool,
     /// The role of the node. Default: [`Role::Worker`], which runs children.
     pub role: Role,
     /// Labels set by the operator, visible to all members.
@@ -109,11 +100,6 @@ pub struct Config {
     /// starting children even if the number of members drops again.
     pub min_members: usize,
     /// How long a newly started node waits for `min_members` members to join. Default: 30 s.
-    ///
-    /// The same limit applies after a restart of the whole cluster. A node with a durable store
-    /// then waits for the other workers (nodes that run children). Any worker's store may hold the
-    /// newest copy of a child's state. If a worker is still missing after the wait, a child may
-    /// start from an outdated copy.
     pub min_members_wait: Duration,
     /// Whether a membership change moves running children to the members that their placement
     /// strategy now prefers. Default: [`Rebalance::ACTIVE`].
@@ -144,10 +130,6 @@ pub struct Config {
     /// add to the journal ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). To
     /// guard against faulty members, a node limits its copy of any member's journal to four times
     /// `journal_bytes_max`.
-    ///
-    /// A node can restore the cluster's children and metadata from its durable store. The node then
-    /// writes all of them to its own journal. If they do not fit, the node stops
-    /// ([`ExitReason::RestoreTooLarge`](crate::ExitReason::RestoreTooLarge)).
     pub journal_bytes_max: usize,
     /// Maximum size of this node's copies of all other journals together. Default: 2 GiB.
     ///
@@ -219,7 +201,6 @@ impl Config {
             may_create_cluster: true,
             kinds: Vec::new(),
             versions: Vec::new(),
-            has_store: false,
             role: Role::default(),
             labels: Labels::new(),
             metadata: BTreeMap::new(),

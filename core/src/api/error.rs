@@ -290,8 +290,7 @@ impl CallError {
                 | CallFailure::OtherKind { .. } => true,
                 CallFailure::Ended
                 | CallFailure::UnencodableReply { .. }
-                | CallFailure::ReplyTooLarge { .. }
-                | CallFailure::NotCopied => false,
+                | CallFailure::ReplyTooLarge { .. } => false,
             },
         }
     }

@@ -95,19 +95,6 @@ pub enum Event {
         /// to `source`.
         next: NodeId,
     },
-    /// This node is starting a child, and has asked the members for the newest
-    /// [copy](crate::Copies) of the child's state. If all members answer, the node omits this event
-    /// for a child's first start or planned move.
-    StateRecovered {
-        /// The child.
-        child: ChildId,
-        /// The age of the saved state from which the child starts, or `None` if no copy of the
-        /// state was found.
-        age: Option<Duration>,
-        /// The members that are up but did not answer. They may have a newer copy of the child's
-        /// state.
-        silent: Vec<NodeId>,
-    },
     /// On this node, the process of a child ended or failed to start. The node restarts the child
     /// after `backoff`.
     ChildFailed {
@@ -154,14 +141,6 @@ pub enum Event {
     /// state have restarted or were removed, or the state has reached no ready member.
     StateMissing {
         /// The writers of the journals that this node lacks.
-        nodes: Vec<NodeId>,
-    },
-    /// After a restart of the whole cluster, this node has stopped waiting for the missing `nodes`.
-    /// A child's newest state is lost if it is stored only on those nodes. See
-    /// [`Config::min_members_wait`](crate::Config::min_members_wait).
-    StoresMissing {
-        /// The workers (nodes that run children) that are still not up after the restart of the
-        /// cluster.
         nodes: Vec<NodeId>,
     },
     /// The wall clocks of this node and a peer differ by more than
@@ -253,9 +232,8 @@ pub enum StateLoss {
     /// The child has already started again under a newer lease, without the discarded state.
     #[error("the child already runs under a later lease")]
     LaterLease,
-    /// The child runs from another [copy](crate::Copies) of its state, or as another kind that was
-    /// created under its name at the same time.
-    #[error("the child runs from another copy of its state, or as another kind")]
+    /// The child runs as another kind, which was created under its name at the same time.
+    #[error("the child runs as another kind")]
     Superseded,
     /// The node is leaving, and no other member can run the child.
     #[error("no other member can run the child")]

@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::store::StoredValue;
 use crate::crdt::CausalToken;
 use crate::placement::Cordon;
 use crate::spec::{ChildSpec, Precedence, VoterChange};
@@ -81,23 +80,6 @@ pub enum Input {
     /// The new seed addresses, which replace all earlier ones. The node dials the seeds to which it
     /// has no session.
     Seeds(Vec<Address>),
-    /// A record that this node [stored](crate::Output::Store) before it restarted. Pass all records
-    /// before any other input. The node ignores a record that arrives after another kind of input.
-    Load {
-        /// The key of the record.
-        key: Blob,
-        /// The value of the record.
-        value: StoredValue,
-    },
-    /// The combined result of every [`Output::Store`](crate::Output::Store) with a number up to and
-    /// including `number`.
-    Stored {
-        /// The number of the last `Output::Store` that `result` covers.
-        number: u64,
-        /// `Ok` if the changes are durable, so that they survive a power loss. If the result is an
-        /// error, the node stops.
-        result: Result<(), String>,
-    },
     /// Sets whether a leaving node waits after it has handed over its children, and before it
     /// announces its departure. Peers close their sessions when they learn of the departure, so
     /// open calls must end first. See [`Node::held_leave`](crate::Node::held_leave). Default:
@@ -266,15 +248,6 @@ pub enum Command {
         /// Whether to remove the member immediately. With `false`, a member that is up hands over
         /// its children first.
         at_once: bool,
-    },
-    /// Save [copies](crate::Copies) of a child's state, and wait until the copies are stored. If
-    /// the request times out, the node still keeps sending the copies.
-    SaveCopy {
-        /// The local id of the child's process.
-        number: u64,
-        /// The child's state to save. With `None`, the request saves nothing new. It only waits
-        /// until the copies of the last saved state are stored.
-        state: Option<Blob>,
     },
     /// Restrict the placement of children on a node.
     SetCordon {

@@ -7,10 +7,8 @@ mod links;
 mod output;
 mod progress;
 mod start;
-mod store;
 pub mod transport;
 
 pub use crate::api::{
-    config::*, error::*, event::*, explain::*, input::*, links::*, output::*, progress::*,
-    start::*, store::*,
+    config::*, error::*, event::*, explain::*, input::*, links::*, output::*, progress::*, start::*,
 };

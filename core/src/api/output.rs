@@ -8,12 +8,11 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::{
-    ChangeVotersError, ChildError, CopyError, EvictError, LeaveError, RequestError,
-    StartChildError, WaitError, WriteError,
+    ChangeVotersError, ChildError, EvictError, LeaveError, RequestError, StartChildError,
+    WaitError, WriteError,
 };
 use crate::api::event::Event;
 use crate::api::start::Start;
-use crate::api::store::StoredValue;
 use crate::crdt::CausalToken;
 use crate::spec::{Rank, VoterRecord, VoterSet, Weight};
 use crate::types::{
@@ -78,17 +77,6 @@ pub enum Output {
         number: u64,
         /// The record to store.
         record: VoterRecord,
-    },
-    /// Change a record of the node's [store](crate::Config::has_store), and report the result with
-    /// [`Input::Stored`](crate::Input::Stored). Apply the changes in order. Several changes can
-    /// share one transaction.
-    Store {
-        /// The sequence number of this `Store` output, counted from 1.
-        number: u64,
-        /// The key of the record.
-        key: Blob,
-        /// The new value; `None` deletes the record.
-        value: Option<StoredValue>,
     },
     /// Give a running process the final state of another process. This happens when the other
     /// process has lost a conflict. It also happens when the state of an earlier process of the
@@ -200,9 +188,6 @@ pub enum Reply {
     Converged(Result<(), WaitError>),
     /// Answers [`Command::Evict`](crate::Command::Evict).
     Evict(Result<(), EvictError>),
-    /// Answers [`Command::SaveCopy`](crate::Command::SaveCopy) with the number of other members
-    /// that keep a copy of the saved state.
-    SaveCopy(Result<usize, CopyError>),
 }
 
 /// How many nodes and group members a message was sent to.
@@ -454,24 +439,5 @@ pub enum ExitReason {
     Unfit {
         /// The number of children that failed on this node and then ran on other nodes.
         children: usize,
-    },
-    /// The node could not write to its store, for example because the disk is full. The store still
-    /// contains all changes that the node has acknowledged.
-    #[error("it cannot write to its store: {reason}")]
-    StoreFailed {
-        /// The error of the store.
-        reason: String,
-    },
-    /// The node's journal is too small to restore the children and metadata from the node's store
-    ///. The node has restored nothing, and has not changed its store.
-    #[error(
-        "the state to restore does not fit into its journal of {max} bytes; set journal_bytes_max \
-         to at least {bytes} on all nodes"
-    )]
-    RestoreTooLarge {
-        /// The size, in bytes, that the journal would have with all children and metadata restored.
-        bytes: usize,
-        /// The value of [`Config::journal_bytes_max`](crate::Config::journal_bytes_max).
-        max: usize,
     },
 }

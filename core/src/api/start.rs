@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::{Copies, FencingToken};
+use crate::spec::FencingToken;
 use crate::types::{Blob, ChildId, Life, Scope, Stamp, Time};
 
 /// A process to start.
@@ -29,15 +29,8 @@ pub struct Start {
     pub args: Blob,
     /// Why the process starts.
     pub reason: StartReason,
-    /// The final state of the child's previous process, if `reason` is `Moved` or `Resumed`. If the
-    /// child saves copies of its state (the field `copies` is set), `state` holds the newest
-    /// available copy.
+    /// The final state of the child's previous process, if `reason` is `Moved` or `Resumed`.
     pub state: Option<Blob>,
-    /// The age of `state`, if `state` is a copy that an earlier process of the child saved.
-    pub copy_age: Option<Duration>,
-    /// The settings for copies of the child's state. If set, the process must
-    /// [save](crate::Command::SaveCopy) copies of its state.
-    pub copies: Option<Copies>,
     /// How long the start function may take.
     pub timeout: Duration,
     /// The lease on the child; `None` if the process needs none.

@@ -20,7 +20,7 @@
 //! cannot hide this data by hashing it, because a replay needs the original.
 //!
 //! A dump contains no messages to processes, because they do not enter the state machine. The state
-//! that a process saves or hands over does enter the state machine. Such a state is called a
+//! that a process hands over does enter the state machine. Such a state is called a
 //! *payload*. The recorder stores only the length and hash of a payload, unless [`Payloads::Kept`]
 //! is set. A replay replaces each payload by a placeholder of the same length. Equal payloads have
 //! equal placeholders. An attacker that guesses a payload can check the guess against the recorded

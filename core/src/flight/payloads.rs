@@ -2,13 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Command, Input, ProcessEvent};
+use crate::api::{Input, ProcessEvent};
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, hash64};
-use crate::wire::message::{CopyOffer, Envelope, LoserState, Message, StateChunk};
+use crate::wire::message::{Envelope, LoserState, Message, StateChunk};
 
-/// How a flight recorder stores payloads. A payload is the state that a process hands over or
-/// saves.
+/// How a flight recorder stores payloads. A payload is the state that a process hands over.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Payloads {
@@ -54,8 +53,6 @@ impl Input {
         match self {
             Self::Message { envelope: Envelope { message, .. }, .. } => message.payload_mut(),
             Self::Process { event, .. } => event.payload_mut(),
-            Self::Request { command: Command::SaveCopy { state, .. }, .. } => state.as_mut(),
-            Self::Load { value, .. } => Some(&mut value.state),
             Self::Connected { .. }
             | Self::Disconnected { .. }
             | Self::Refused { .. }
@@ -65,7 +62,6 @@ impl Input {
             | Self::Flush
             | Self::Tick
             | Self::Persisted { .. }
-            | Self::Stored { .. }
             | Self::HoldLeave(_)
             | Self::Seeds(_) => None,
         }
@@ -75,8 +71,7 @@ impl Input {
 impl Message {
     fn payload_mut(&mut self) -> Option<&mut Blob> {
         match self {
-            Self::LoserState(LoserState { state, .. })
-            | Self::CopyOffer(CopyOffer { state, .. }) => state.as_mut(),
+            Self::LoserState(LoserState { state, .. }) => state.as_mut(),
             Self::StateChunk(StateChunk { bytes, .. }) => Some(bytes),
             Self::Hello(_)
             | Self::Join
@@ -97,10 +92,6 @@ impl Message {
             | Self::VoterSet(_)
             | Self::Proposal(_)
             | Self::Vote(_)
-            | Self::CopyHeld(_)
-            | Self::CopyRelease(_)
-            | Self::CopyQuery(_)
-            | Self::CopyList(_)
             | Self::ChunkRequest(_) => None,
         }
     }

@@ -25,7 +25,7 @@ pub struct RecorderSettings {
     /// snapshot. Encoding a snapshot blocks the node for about 3 ms per MiB, so the limit also
     /// bounds this pause.
     pub bytes_max: usize,
-    /// How the recorder stores payloads: the states that processes hand over or save. Default:
+    /// How the recorder stores payloads: the states that processes hand over. Default:
     /// [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With [`Payloads::Kept`], payloads are
     /// copied, and count towards `bytes_max`.
     pub payloads: Payloads,

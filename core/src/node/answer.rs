@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{
-    ChildError, CopyError, EvictError, ExitReason, Output, Replicas, Reply, StartChildError,
-    StartedChild, WaitError, WriteError,
+    ChildError, EvictError, ExitReason, Output, Replicas, Reply, StartChildError, StartedChild,
+    WaitError, WriteError,
 };
 use crate::crdt::{CausalToken, Version};
 use crate::node::Node;
@@ -99,7 +99,6 @@ impl Node {
                 let here = self.applied_head(&journal);
                 Reply::CatchUp(Err(WaitError::NotCaughtUp { journal, here, demanded }))
             }
-            Wait::Copied { .. } => Reply::SaveCopy(Err(CopyError::TimedOut)),
             Wait::Leave => self.leave_reply(),
             Wait::Evict { member_id } => {
                 Reply::Evict(Err(EvictError::TimedOut { node: member_id.node().clone() }))
@@ -189,9 +188,6 @@ impl Node {
                 let has_stopped = self.retention.adoption.has_stopped(member_id);
                 let is_evicted = self.me.as_ref() != Some(member_id) && has_stopped;
                 is_evicted.then(|| self.eviction_reply(member_id, 0))
-            }
-            Wait::Copied { number, sequence, .. } => {
-                self.supervisor.save_result(*number, *sequence).map(Reply::SaveCopy)
             }
             Wait::Majority => {
                 let (up, of) = self.quorum();

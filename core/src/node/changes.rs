@@ -31,7 +31,6 @@ impl Node {
             }
             return;
         };
-        self.mark_for_store(&key, &change.key);
         if self.retention.adoption.has_stopped(member_id) {
             if !Key::is_shared_key(&change.key) {
                 // Treat the entry as deleted, because the member that wrote it has stopped.

@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use crate::api::RequestError::NotReady;
-use crate::api::{ChildError, Command, CopyError, Replicas, Reply, RequestError, WriteError};
+use crate::api::{ChildError, Command, Replicas, Reply, RequestError, WriteError};
 use crate::node::Node;
 use crate::node::requests::Wait;
 use crate::spec::Outcome;
@@ -123,7 +123,6 @@ impl Node {
                 begun(self.set_members(members, replicas), Reply::Write)
             }
             Command::Evict { node, at_once } => begun(self.evict(node, at_once), Reply::Evict),
-            Command::SaveCopy { number, state } => self.save_copy(number, state),
             Command::SetCordon { node, cordon } => {
                 begun(self.set_cordon(node, cordon), Reply::Write)
             }
@@ -173,21 +172,9 @@ impl Node {
             Command::Spawn { .. } => (is_ready, Reply::Spawn(Err(NotReady))),
             Command::CatchUp { .. } => (is_ready, Reply::CatchUp(Err(NotReady.into()))),
             Command::Converged => (is_ready, Reply::Converged(Err(NotReady.into()))),
-            Command::Leave | Command::AwaitMajority | Command::SaveCopy { .. } => return None,
+            Command::Leave | Command::AwaitMajority => return None,
         };
         (!is_possible).then_some(refusal)
-    }
-
-    fn save_copy(&mut self, number: u64, state: Option<Blob>) -> Result<Reply, Wait> {
-        if self.registry.is_unsupervised(number) {
-            return Ok(Reply::SaveCopy(Err(CopyError::NoCopies)));
-        }
-        let saved = self.with_supervisor(|own, context| own.handle_save(context, number, state));
-        match saved.unwrap_or(Err(CopyError::Ended)) {
-            Ok(Some((key, sequence))) => Err(Wait::Copied { key, number, sequence }),
-            Ok(None) => Ok(Reply::SaveCopy(Ok(0))),
-            Err(error) => Ok(Reply::SaveCopy(Err(error))),
-        }
     }
 
     fn terminate(&mut self, key: ChildKey) -> Result<Wait, ChildError> {

@@ -44,10 +44,6 @@ impl Node {
             self.handle_members();
             self.carry_out_effects();
         }
-        while self.supervisor.has_due_copies() && !self.own.has_stopped {
-            self.with_supervisor(|supervisor, context| supervisor.send_copies(context));
-            self.carry_out_effects();
-        }
         if self.own.presence != Presence::Active && !self.own.has_stopped {
             self.check_leave();
             self.carry_out_effects();
@@ -160,9 +156,6 @@ impl Node {
                 self.replication.delete(&key, reason.byte());
             }
             Effect::SendToIncarnation { to, message } => self.send_to_incarnation(&to, message),
-            Effect::SendWhenStored { to, message } => self.send_when_stored(to, message),
-            Effect::StoreCopy { key, value } => self.store_copy(key, value),
-            Effect::Copied { key } => self.check_child_requests(key),
             Effect::Emit(output) => self.emit(output),
             Effect::Starting { number, rank_inputs } => {
                 self.registry.handle_starting(number, rank_inputs);

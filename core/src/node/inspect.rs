@@ -156,11 +156,6 @@ impl Node {
         self.supervisor.child(&(scope, child)).is_some_and(|of| 0 < of.open_handovers().count())
     }
 
-    /// Iterates over the children for which this node keeps a [copy](crate::Copies) of the state.
-    pub fn held_copies(&self) -> impl Iterator<Item = (Scope, ChildId)> {
-        self.supervisor.held_copies()
-    }
-
     /// Returns whether a life of a child is known to have ended.
     pub fn has_ended(&self, scope: Scope, child: ChildId, life: Life) -> bool {
         self.supervisor.child(&(scope, child)).is_some_and(|of| of.lives.end_of(life).is_some())

@@ -35,9 +35,7 @@ impl Node {
             self.own.has_ended_leases = self.is_needed_as_voter();
             self.write_member(Presence::Left);
         }
-        let is_acknowledged = || {
-            self.unaware().is_empty() && self.unshared().next().is_none() && self.store.is_idle()
-        };
+        let is_acknowledged = || self.unaware().is_empty() && self.unshared().next().is_none();
         if self.own.presence == Presence::Left && (self.me.is_none() || is_acknowledged()) {
             self.exit(self.own.exit_reason.clone().unwrap_or(ExitReason::Left));
         }
@@ -163,18 +161,13 @@ impl Node {
         let unaware = self.unaware();
         let unshared: Vec<NodeId> = self.unshared().map(|writer| writer.node().clone()).collect();
         let has_left = self.own.presence == Presence::Left;
-        let is_complete = has_left
-            && self.store.is_idle()
-            && remaining == 0
-            && unaware.is_empty()
-            && unshared.is_empty();
+        let is_complete = has_left && remaining == 0 && unaware.is_empty() && unshared.is_empty();
         let error = LeaveError::TimedOut { remaining, unaware, unshared };
         Reply::Leave(if is_complete { self.leave_loss().map_or(Ok(()), Err) } else { Err(error) })
     }
 
     /// Answers all open requests and stops the node.
     pub(super) fn exit(&mut self, reason: ExitReason) {
-        self.fail_unstored_replies();
         let is_superseded = matches!(reason, ExitReason::Superseded { .. });
         let children = self.remaining_children() + self.supervisor.lost_on_leave();
         for request_id in self.requests.open.ids(|_| true) {

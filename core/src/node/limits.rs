@@ -10,7 +10,7 @@
 //! However large the journal is, the node still deletes entries and records the status changes of
 //! its children.
 
-use crate::api::{ExitReason, RequestError};
+use crate::api::RequestError;
 use crate::node::Node;
 use crate::types::limits::ENTRY_OVERHEAD_BYTES;
 use crate::types::{Blob, MemberId};
@@ -38,18 +38,6 @@ impl Node {
     /// Fails with [`RequestError::JournalFull`] otherwise.
     pub fn check_own_room(&self) -> Result<(), RequestError> {
         self.me.as_ref().map_or(Ok(()), |me| self.check_room(me))
-    }
-
-    /// Checks that the entries from the durable store fit into this node's journal.
-    pub(super) fn check_room_to_restore(&self) -> Result<(), ExitReason> {
-        let entries = self.entries_to_restore();
-        let sizes = entries.iter().map(|(key, value)| entry_bytes(key, value));
-        let bytes = sizes.fold(self.replication.own_size(), usize::saturating_add);
-        let max = self.config.journal_limit();
-        if !entries.is_empty() && max < bytes {
-            return Err(ExitReason::RestoreTooLarge { bytes, max });
-        }
-        Ok(())
     }
 
     /// Returns whether this node's journal is full and the entries of ended children use at least

@@ -62,7 +62,6 @@ impl Node {
         self.membership.handle_hello(from, &hello);
         let is_open = self.membership.is_open(from);
         if was_open != is_open {
-            self.supervisor.recheck_copies();
             self.conflicts.handle_session();
         }
         if !is_open {
@@ -178,19 +177,6 @@ impl Node {
             Message::StateChunk(chunk) => {
                 self.with_supervisor(|supervisor, context| {
                     supervisor.handle_chunk(context, from, chunk);
-                });
-            }
-            Message::CopyOffer(offer) => self.supervisor.handle_copy_offer(now, from, offer),
-            Message::CopyHeld(id) => self.supervisor.handle_copy_held(now, from, id),
-            Message::CopyRelease(id) => {
-                self.with_supervisor(|supervisor, context| {
-                    supervisor.handle_copy_release(context, id)
-                });
-            }
-            Message::CopyQuery(query) => self.supervisor.handle_copy_query(from, query),
-            Message::CopyList(list) => {
-                self.with_supervisor(|supervisor, context| {
-                    supervisor.handle_copy_list(context, from, list);
                 });
             }
             Message::Forward(forward) => self.handle_forward(from, forward),

@@ -36,7 +36,6 @@ mod restrictions;
 mod shared;
 mod start;
 mod state;
-mod store;
 mod upkeep;
 mod views;
 mod voter_set;
@@ -54,7 +53,6 @@ use crate::conflicts::{Conflicts, LocalState};
 use crate::leases::voter_set::Acceptor;
 use crate::membership::Membership;
 use crate::node::state::{ClusterView, Leasing, OpenRequests, OwnStatus, Retention};
-use crate::node::store::Store;
 use crate::processes::Registry;
 use crate::quorum::Quorums;
 use crate::replication::{Replication, ReplicationSettings};
@@ -148,7 +146,6 @@ pub struct Node {
     /// The quorums of the supervisors, as this node sees them.
     quorums: Quorums,
     requests: OpenRequests,
-    store: Store,
     outputs: VecDeque<Output>,
 }
 
@@ -202,7 +199,6 @@ impl Node {
             leasing: Leasing::new(&config, acceptor, seed, now),
             quorums: Quorums::new(&config.modes, now),
             requests: OpenRequests::default(),
-            store: Store::new(&config, now),
             outputs: VecDeque::new(),
             random,
             view: ClusterView::new(secret),
@@ -224,11 +220,6 @@ impl Node {
         if self.own.has_stopped {
             return;
         }
-        if let Input::Load { key, value } = input {
-            // Return without firing timers, because a timer could make the node join the cluster.
-            // The node must first load all records from its store.
-            return self.load(key, value);
-        }
         self.own.steps = 0;
         self.membership.advance(now);
         // Expire leases before handling the input. The node may have been paused, and no process
@@ -239,7 +230,6 @@ impl Node {
             Input::Disconnected { peer } => {
                 self.membership.handle_disconnected(&peer);
                 self.replication.handle_disconnected(now, &peer);
-                self.supervisor.recheck_copies();
             }
             Input::Refused { address } => self.membership.handle_refused(&address),
             Input::Rejected { address, reason } => {
@@ -258,8 +248,7 @@ impl Node {
                 self.replication.handle_flush(now);
                 self.leasing.holder.handle_flush(now, self.replication.head());
             }
-            Input::Tick | Input::Load { .. } => (),
-            Input::Stored { number, result } => self.handle_stored(number, result),
+            Input::Tick => (),
             Input::Persisted { number, is_stored } => self.handle_persisted(number, is_stored),
             Input::HoldLeave(true) => {
                 self.own.is_leave_held = true;
@@ -286,10 +275,6 @@ impl Node {
                 break;
             }
             assert!(round < TIMER_ROUNDS_MAX, "{next:?} is still due at {now}");
-        }
-        if self.config.has_store && !self.own.has_stopped {
-            self.store_changes();
-            self.stop_if_store_hangs();
         }
         self.requests.revisable.clear();
         self.outputs.append(&mut self.requests.replies);
@@ -403,11 +388,9 @@ impl Node {
         let mut context = Context {
             now: self.now,
             me: self.me.as_ref()?,
-            is_ready: self.own.presence != Presence::Bootstrapping,
             config: &self.config,
             claim_index: &self.view.claims,
             candidate_set: &self.view.candidates,
-            visible: &self.view.visible,
             membership: &self.membership,
             leases: &self.leasing.holder,
             quorums: &self.quorums,

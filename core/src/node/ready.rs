@@ -77,14 +77,6 @@ impl Node {
         if self.is_delisted() {
             return self.leave_with_reason(ExitReason::NotListed);
         }
-        if !self.own.reported_ready
-            && let Err(reason) = self.check_room_to_restore()
-        {
-            if !self.own.has_stopped {
-                self.exit(reason);
-            }
-            return;
-        }
         let nodes = self.missing_journals();
         self.own.bootstrap = None;
         if mem::replace(&mut self.own.reported_ready, true) {
@@ -100,7 +92,6 @@ impl Node {
             self.outputs.push_back(Output::Event(Event::StateMissing { nodes }));
         }
         self.outputs.push_back(Output::Event(Event::Ready { member_id }));
-        self.restore_from_store();
         self.add_configured_state();
     }
 
@@ -191,7 +182,7 @@ impl Node {
     /// stalled for the failure timeout.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let Some(bootstrap) = &self.own.bootstrap else { return true };
-        if self.awaits_workers() || !self.view.is_current() {
+        if !self.view.is_current() {
             return false;
         }
         if !self.is_ready() && !self.has_state(bootstrap) {

@@ -50,10 +50,6 @@ pub(crate) enum Wait {
     /// Waits until this node has received all journal versions in `token`. `behind` is one of the
     /// versions that are still missing.
     CatchUp { token: CausalToken, behind: (MemberId, Version) },
-    /// The process `number` has saved its state under the sequence number `sequence`. The request
-    /// waits for the members that keep copies of the state. They must confirm this save or a later
-    /// one.
-    Copied { key: ChildKey, number: u64, sequence: u64 },
     /// Waits until this node has left the cluster.
     Leave,
     /// Waits until a member has been evicted.
@@ -72,7 +68,6 @@ impl Wait {
         let (Self::Start { key, .. }
         | Self::Found { key, .. }
         | Self::Restarted { key, .. }
-        | Self::Copied { key, .. }
         | Self::Terminate { key, .. }) = self
         else {
             return None;

@@ -114,8 +114,7 @@ impl Node {
             | SharedKey::Members
             | SharedKey::MovesPaused(_)
             | SharedKey::Cordon(_)
-            | SharedKey::Rollout(_)
-            | SharedKey::ClusterRun => false,
+            | SharedKey::Rollout(_) => false,
         };
         let obsolete = self.view.shared_entries.values().filter(is_obsolete).map(|(key, _)| key);
         let ours = obsolete.filter(|key| self.view.shared_entries.is_held_by(&me, key));
@@ -153,7 +152,6 @@ impl Node {
             SharedKey::GivenUp(scope, child, node) => self.update_given_up((scope, child), node),
             SharedKey::Cordon(node) => self.handle_cordon(node, value.as_ref()),
             SharedKey::Rollout(kind) => self.handle_rollout(&kind, value.as_ref()),
-            SharedKey::ClusterRun => self.store_run(),
             SharedKey::MovesPaused(_) => {
                 if value.is_none() {
                     self.supervisor.recheck_placement(self.now);

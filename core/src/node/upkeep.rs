@@ -87,8 +87,6 @@ impl Node {
         self.check_fitness();
         self.supervisor.handle_heartbeat(self.membership.is_starved());
         self.with_supervisor(|supervisor, context| supervisor.check_handovers(context));
-        self.with_supervisor(|supervisor, context| supervisor.check_copies(context));
-        self.check_store();
         if self.own.bootstrap.is_none() && self.view.candidates.cluster_health().is_informed {
             self.with_supervisor(|supervisor, context| supervisor.rebalance(context));
         }

@@ -25,8 +25,6 @@ impl Node {
             }
             self.with_supervisor(|supervisor, context| supervisor.recheck_requests(context));
         }
-        self.supervisor.recheck_copies();
-        self.store_workers();
         self.update_quorums();
         let others: Vec<MemberId> = self.others().cloned().collect();
         self.replication.set_members(&others);

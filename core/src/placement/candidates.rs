@@ -194,12 +194,6 @@ impl CandidateSet {
         self.members.values().filter_map(|member| member.version_of(kind)).max()
     }
 
-    /// Iterates over the members that can run children, in hash ring order. The preferred member
-    /// for `key` comes first.
-    pub(crate) fn workers<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a NodeId> + use<'a> {
-        self.ring.candidates(key).filter(|node| self.members[*node].role.runs_children())
-    }
-
     /// Orders the members by the hash ring's preference for `key`, and returns the one at index
     /// `place`. Index 0 is the most preferred member. `place` is taken modulo the number of
     /// members.

@@ -6,7 +6,6 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::copies::Copies;
 use crate::spec::requirement::Requirement;
 use crate::spec::rule::Precedence;
 use crate::spec::strategy::Placement;
@@ -49,9 +48,6 @@ pub struct ChildSpec {
     /// Bytes that a custom conflict rule can compare to choose between two processes. The bytes
     /// never change after the child is started.
     pub precedence: Precedence,
-    /// How the cluster keeps backup copies of the child's state. If this field is `None`, the state
-    /// is lost when the process or its node fails.
-    pub copies: Option<Copies>,
 }
 
 impl ChildSpec {
@@ -72,7 +68,6 @@ impl ChildSpec {
             parent: None,
             escalates: false,
             precedence: Precedence::default(),
-            copies: None,
         }
     }
 }

@@ -1,6 +1,5 @@
 mod built_in;
 pub(crate) mod child;
-pub(crate) mod copies;
 pub(crate) mod rank;
 pub(crate) mod requirement;
 pub(crate) mod rule;
@@ -9,5 +8,5 @@ pub(crate) mod voter_set;
 pub(crate) mod voters;
 
 pub use crate::spec::{
-    child::*, copies::*, rank::*, requirement::*, rule::*, strategy::*, voter_set::*, voters::*,
+    child::*, rank::*, requirement::*, rule::*, strategy::*, voter_set::*, voters::*,
 };

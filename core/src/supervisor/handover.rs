@@ -37,7 +37,6 @@ use crate::effect::Effect;
 use crate::spec::{Outcome, Requirement};
 use crate::supervisor::child::Child;
 use crate::supervisor::runs::{Instance, RunPhase};
-use crate::supervisor::transfers::Transfer;
 use crate::supervisor::{Context, Supervisor};
 use crate::types::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use crate::types::{Blob, ChildKey, Life, Map, MemberId, NodeId, Time};
@@ -62,9 +61,6 @@ pub(super) struct KeptState {
     since: Time,
     /// The ballot of the lease that the child held when it produced the state.
     ballot: Option<u64>,
-    /// Identifies which run of the child produced this state (see `ClaimEntry::epoch`). The field
-    /// is set only if members keep copies of the child's state.
-    epoch: Option<u64>,
     /// The member that last received a chunk of this state, and the time at which it requested that
     /// chunk.
     target: Option<(MemberId, Time)>,
@@ -98,12 +94,10 @@ impl Supervisor {
             return self.report_loss(key, number, reason);
         }
         let (stamp, includes) = (context.clock.stamp(), instance.claim.includes.clone());
-        let version = self.save_final_state(context, number, bytes.clone());
-        let entry =
-            HandoverEntry { life, stamp, ballot, bytes: bytes.len() as u64, version, includes };
+        let entry = HandoverEntry { life, stamp, ballot, bytes: bytes.len() as u64, includes };
         self.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), &entry));
-        let (since, epoch) = (context.now, version.map(|version| version.epoch));
-        let state = KeptState { bytes, life, since, ballot, epoch, target: None, chunks_sent: 0 };
+        let state =
+            KeptState { bytes, life, since: context.now, ballot, target: None, chunks_sent: 0 };
         self.kept.states.insert((key, number), state);
     }
 
@@ -124,10 +118,6 @@ impl Supervisor {
         id: ChunkId,
     ) {
         let key = (id.scope, id.child);
-        let mut copies = self.saves.offered(&key).into_iter().chain(self.copies.get(&key));
-        if let Some(copy) = copies.find(|copy| copy.header.number == id.number) {
-            return self.effects.extend(send_chunk(from, id, &copy.state));
-        }
         let state = self.kept.states.get_mut(&(key, id.number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
@@ -164,12 +154,7 @@ impl Supervisor {
             self.effects.push_back(Effect::event(event));
             self.moves.record_progress(context.now);
         } else if let Some(reason) = self.loss_of(context, key, child, state) {
-            // Report no loss if no member can run the child now but the state is on this node's
-            // disk. The child can start from that state later.
-            let is_stored = state.epoch.is_some() && context.config.has_store;
-            if !is_stored || reason != StateLoss::NoEligibleMember {
-                self.report_loss(key, number, reason);
-            }
+            self.report_loss(key, number, reason);
         } else {
             return;
         }
@@ -191,24 +176,17 @@ impl Supervisor {
         let is_overdue = self.is_overdue(context.now);
         if let Some(reason) = self.loss_by_end(&key, state.life) {
             Some(reason)
-        } else if running.clone().any(|claim| state.epoch.is_some_and(|of| of < claim.entry.epoch))
-        {
-            Some(StateLoss::Superseded)
         } else if running.any(|claim| state.ballot < claim.entry.rank_inputs.ballot) {
             Some(StateLoss::LaterLease)
         } else if !self.is_leaving {
             None
         } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
-            // No member can run the child now. Wait for one, unless none can come, or the state is
-            // also on this node's disk.
+            // No member can run the child now. Wait for one, unless none can come.
             let is_last = context.membership.staying().next().is_none()
                 && context.candidate_set.cluster_health().is_complete;
             let here = Requirement::Node(context.me.node().clone());
             let is_bound = child.settings().is_some_and(|spec| spec.needs.contains(&here));
-            let is_stored = state.epoch.is_some()
-                && context.config.has_store
-                && context.config.failure_timeout <= context.now.since(state.since);
-            (is_overdue || is_last || is_bound || is_stored).then_some(StateLoss::NoEligibleMember)
+            (is_overdue || is_last || is_bound).then_some(StateLoss::NoEligibleMember)
         } else {
             is_overdue.then_some(StateLoss::TimedOut)
         }
@@ -284,15 +262,6 @@ impl Supervisor {
     ) {
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         instance.state.clone_from(&instance.own_state);
-        if instance.spec.copies.is_some() {
-            // A process that resumes already has its state. Every other process must first find the
-            // newest saved copy of the state.
-            let Some(state) = instance.state.clone() else {
-                return self.recover(context.now, number);
-            };
-            self.save_final_state(context, number, state);
-            return self.emit_start(context, number, until);
-        }
         instance.initial_state = None;
         if instance.state.is_none() && self.fetch(context.now, number) {
             self.set_phase(number, RunPhase::Fetching);
@@ -308,10 +277,6 @@ impl Supervisor {
         let instance = &self.instances[&number];
         let Some(child) = self.children.child(&instance.key) else { return false };
         let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
-        // A state has a `version` only if the child replicates it to other members. Ignore such a
-        // state if it comes from an earlier run of the child.
-        let open =
-            open.filter(|of| of.entry.version.is_none_or(|of| instance.claim.epoch <= of.epoch));
         let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
             return false;
         };
@@ -330,7 +295,6 @@ impl Supervisor {
         chunk: StateChunk,
     ) {
         let key = (chunk.id.scope, chunk.id.child);
-        self.handle_offered_chunk(context.now, from, chunk.clone());
         let fetched = self.transfers.handle_chunk(context.now, from, chunk, &mut self.effects);
         let (Some((id, state)), Some(number)) = (fetched, self.process_of(&key)) else { return };
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
@@ -344,7 +308,7 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn end_fetch(&mut self, context: &mut Context<'_>, key: ChildKey, number: u64) {
+    fn end_fetch(&mut self, context: &mut Context<'_>, key: ChildKey, number: u64) {
         let until = context.leases.held_until(&key);
         if until.is_none() && context.config.is_exclusive(key.0) {
             // The child's lease expired while the node handled the current input. Do not start the
@@ -405,7 +369,7 @@ impl Supervisor {
             // Withdraw this node's claim on the child if the child's state can no longer be
             // fetched, or if another member runs the child. That member may already have received
             // the state.
-            if !(is_open || self.recoveries.contains(&key)) || has_running_rival {
+            if !is_open || has_running_rival {
                 self.withdraw_request(number);
             }
         } else if !is_open || !self.runs_active_life(number) {
@@ -421,7 +385,7 @@ impl Supervisor {
 
     /// Handles a stalled transfer of the state of the child `key` from the member `source`.
     /// Reassigns the child to a member that can get the state from `source`. If there is no such
-    /// member, the child keeps waiting for a handover. It skips a copy if `is_overdue` is true.
+    /// member, the child keeps waiting. `is_overdue` tells whether the failure timeout has passed.
     fn abort_fetch(
         &mut self,
         context: &mut Context<'_>,
@@ -445,16 +409,12 @@ impl Supervisor {
         let is_connected = |node: &&&NodeId| is_cut_off && context.membership.reaches(node, source);
         let next = able.iter().find(|node| **node == source.node());
         let next = next.or_else(|| able.iter().find(is_connected)).map(|&node| node.clone());
-        let transfer = self.transfers.get(&key).map(Transfer::id);
-        let is_handover = child.open_handovers().any(|of| Some(of.id()) == transfer);
         if let Some(to) = next {
             let (child, source, next) = (key.1, source.node().clone(), to.clone());
             self.effects.push_back(Effect::event(Event::MoveAborted { child, source, next }));
             self.withdraw_request(number);
             let choice = AssignedEntry { stamp: context.clock.stamp(), to };
             self.effects.push_back(Effect::put(&Key::Assigned(key.0, key.1), &choice));
-        } else if is_overdue && !is_handover {
-            self.skip_copy(context, key, source);
         }
     }
 }
@@ -465,10 +425,7 @@ impl Supervisor {
     /// journal entries have changed.
     pub(super) fn reconcile_handovers(&mut self, context: &Context<'_>, key: ChildKey) {
         let Some(child) = self.children.child(&key) else { return };
-        if child.handovers.is_empty()
-            && self.transfers.get(&key).is_none()
-            && !self.recoveries.contains(&key)
-        {
+        if child.handovers.is_empty() && self.transfers.get(&key).is_none() {
             return;
         }
         let own = child.handovers.iter().filter(|handover| handover.member_id == *context.me);

@@ -60,9 +60,6 @@ impl Supervisor {
                 self.effects.push_back(Effect::delete(&earlier, DeletionReason::Ended));
             }
         }
-        if self.copies.get(&key).is_some_and(|of| child.lives.end_of(of.header.life).is_some()) {
-            self.copies.remove(key, &mut self.effects);
-        }
         for nested in self.children.nested(&key).collect::<Vec<ChildKey>>() {
             self.reconcile(context, nested);
         }

@@ -16,7 +16,6 @@
 mod child;
 mod children;
 mod contention;
-mod copies;
 mod failover_pace;
 mod handover;
 mod journal;
@@ -26,9 +25,7 @@ mod moves;
 mod nested;
 mod place;
 mod quarantine;
-mod recovery;
 mod runs;
-mod saves;
 mod transfers;
 
 use alloc::boxed::Box;
@@ -58,15 +55,12 @@ use crate::wire::message::ClaimKey;
 
 pub(crate) use crate::supervisor::child::Child;
 use crate::supervisor::children::Children;
-use crate::supervisor::copies::HeldCopies;
 use crate::supervisor::failover_pace::FailoverPace;
 use crate::supervisor::handover::KeptStates;
 pub(crate) use crate::supervisor::lives::{Creation, End, RecentSettings};
 use crate::supervisor::moves::Moves;
 pub(crate) use crate::supervisor::place::describe_candidates;
-use crate::supervisor::recovery::Recoveries;
 use crate::supervisor::runs::{AfterStop, Instance, InstanceIndex, RunPhase};
-use crate::supervisor::saves::Saves;
 use crate::supervisor::transfers::Transfers;
 pub(crate) use crate::types::ChildKey;
 
@@ -74,13 +68,9 @@ pub(crate) use crate::types::ChildKey;
 pub(crate) struct Context<'a> {
     pub(crate) now: Time,
     pub(crate) me: &'a MemberId,
-    /// Whether this node has copied the journals of the other members.
-    pub(crate) is_ready: bool,
     pub(crate) claim_index: &'a ClaimIndex,
     /// The members that children may be placed on.
     pub(crate) candidate_set: &'a CandidateSet,
-    /// The incarnations that are up. Placement ignores the claims of all other incarnations.
-    pub(crate) visible: &'a Set<MemberId>,
     pub(crate) membership: &'a Membership,
     pub(crate) leases: &'a LeaseHolder,
     pub(crate) quorums: &'a Quorums,
@@ -129,9 +119,6 @@ pub(crate) struct Supervisor {
     moves: Moves,
     kept: KeptStates,
     transfers: Transfers,
-    copies: HeldCopies,
-    saves: Saves,
-    recoveries: Recoveries,
     /// Processes left over from this node's earlier incarnations. They were told to stop, but may
     /// still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
@@ -174,9 +161,6 @@ impl Supervisor {
             moves: Moves::default(),
             kept: KeptStates::default(),
             transfers: Transfers::default(),
-            copies: HeldCopies::default(),
-            saves: Saves::default(),
-            recoveries: Recoveries::default(),
             previous_processes: Map::new(),
             replacement_runs: Map::new(),
             misplaced_since: None,
@@ -193,8 +177,6 @@ impl Supervisor {
         let states = instances.flat_map(|of| of.state.iter_mut().chain(&mut of.own_state));
         let kept = self.kept.states.values_mut().map(|state| &mut state.bytes);
         states.chain(kept).for_each(&mut visit);
-        self.copies.visit_payloads(&mut visit);
-        self.saves.visit_payloads(&mut visit);
         self.transfers.visit_payloads(visit);
     }
 
@@ -265,10 +247,6 @@ impl Supervisor {
         self.moves.abandon();
         self.transfers = Transfers::default();
         let instances = core::mem::take(&mut self.instances);
-        for instance in instances.values() {
-            self.recoveries.remove(&instance.key);
-            self.end_saves(instance.key);
-        }
         let living = instances.iter().filter(|(_, instance)| instance.phase.has_process());
         self.previous_processes.extend(living.map(|(&number, instance)| (instance.key, number)));
         instances.into_keys().collect()
@@ -296,35 +274,6 @@ impl Supervisor {
             && self.instance_index.starting.len() < self.starts_at_once
             && !self.is_leaving
             && candidate_set.cluster_health().is_informed
-    }
-
-    /// Returns whether `send_copies` has messages to send.
-    pub(crate) fn has_due_copies(&self) -> bool {
-        self.saves.is_due() || self.recoveries.is_due()
-    }
-
-    /// Offers saved child states to other members, and queries members for the states of children
-    /// that are about to start. The node defers this call to the end of an `Input`, to batch many
-    /// children into one query.
-    pub(crate) fn send_copies(&mut self, context: &mut Context<'_>) {
-        if self.recoveries.is_due() {
-            self.send_queries(context);
-        }
-        self.send_due_copies(context);
-    }
-
-    /// Schedules `send_copies` for each child that saves its state or waits for a saved state.
-    /// Called when members or sessions have changed.
-    pub(crate) fn recheck_copies(&mut self) {
-        self.saves.recheck();
-        self.recoveries.recheck();
-    }
-
-    /// Resends unanswered messages about copies of child states. Runs at every heartbeat.
-    pub(crate) fn check_copies(&mut self, context: &Context<'_>) {
-        self.check_held_copies(context);
-        self.check_saves(context);
-        self.recoveries.recheck();
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -459,7 +408,6 @@ impl Supervisor {
         (self.not_running()
             + self.pending_handovers()
             + self.previous_processes.len()
-            + self.saves.incomplete()
             + unplaced.count()) as u64
     }
 
@@ -482,9 +430,7 @@ impl Supervisor {
         let not_running = self.instances.values().filter(|own| is_not_running(own)).count();
         let fetching = self.instances.values().filter(|own| own.phase == RunPhase::Fetching);
         let starting = count(RunPhase::Starting) + count(RunPhase::Fetching);
-        let mut transfers = fetching
-            .filter(|own| !self.recoveries.contains(&own.key))
-            .map(|own| self.transfers.get(&own.key));
+        let mut transfers = fetching.map(|own| self.transfers.get(&own.key));
         let checks = [
             (transfers.all(|transfer| transfer.is_some()), "a child waits for no transfer"),
             (instance_index == *index, "the index of processes is wrong"),
@@ -521,8 +467,6 @@ impl Supervisor {
         let instance = self.instances.remove(&number)?;
         self.instance_index.set(number, &instance, false);
         self.transfers.remove(&instance.key, &mut self.effects);
-        self.recoveries.remove(&instance.key);
-        self.end_saves(instance.key);
         self.place_postponed();
         Some(*instance)
     }
@@ -584,8 +528,7 @@ impl Supervisor {
                 // This instance of the child has lost a conflict with another instance, but has no
                 // running process to stop. It may still hold the state for its next start. Pass
                 // that state to the winner of the conflict.
-                let (key, state) = (instance.key, instance.own_state.take());
-                self.recoveries.remove(&key);
+                let state = instance.own_state.take();
                 self.set_frozen(number, state);
             }
             // The process is already stopping, has stopped, or has not started yet.

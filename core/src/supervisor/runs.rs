@@ -186,10 +186,7 @@ impl Supervisor {
                 let reason = String::from("a nested child is in quarantine");
                 self.handle_run_end(context, number, Outcome::Failed { reason });
             }
-            (RunPhase::Stopping { then: AfterStop::Restarted }, event) => {
-                if let ProcessEvent::Stopped { state: Some(state), .. } = event {
-                    self.save_final_state(context, number, state);
-                }
+            (RunPhase::Stopping { then: AfterStop::Restarted }, _) => {
                 self.restart_now(number);
                 self.write_claim(number);
                 self.effects.push_back(Effect::Removed { number });
@@ -264,8 +261,7 @@ impl Supervisor {
                 None => (),
             }
         } else if reason == DeletionReason::LeaseExpired {
-            let has_copies = self.instances[&number].spec.copies.is_some();
-            if is_active && (!has_copies || self.is_leaving || self.moves.contains(&key)) {
+            if is_active {
                 self.report_loss(key, number, StateLoss::Interrupted);
             }
         } else if loss != Some(StateLoss::ChildEnded)
@@ -354,7 +350,6 @@ impl Supervisor {
         number: u64,
         until: Option<Time>,
     ) {
-        let copy_age = self.end_recovery(context, number);
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         let rank_inputs = instance.claim.rank_inputs.clone();
         let token = rank_inputs.ballot.map(FencingToken::from_u64);
@@ -369,8 +364,6 @@ impl Supervisor {
             args: instance.spec.args.clone(),
             reason: instance.reason,
             state: instance.state.take(),
-            copy_age,
-            copies: instance.spec.copies,
             timeout: context.config.start_timeout,
             lease: token.zip(until).map(|(token, until)| Lease { token, until }),
         };

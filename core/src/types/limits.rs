@@ -55,9 +55,6 @@ pub const JOURNAL_BYTES_MAX: usize = 1 << 30;
 /// The bytes that each entry or tombstone adds to the size of a journal, besides its key and value.
 /// A limit on the size of a journal therefore also limits the number of entries.
 pub const ENTRY_OVERHEAD_BYTES: usize = 64;
-/// Maximum total bytes of the state backups that a node keeps for unknown children. A child is
-/// unknown until its specification arrives. Each backup counts as its length plus 1 KiB.
-pub const UNKNOWN_COPIES_BYTES_MAX: usize = 2 * STATE_BYTES_MAX;
 /// Maximum number of process kinds that one node can register in `Config::kinds`.
 pub const KINDS_MAX: usize = 1_024;
 /// The limit on the states that members offer to the next node of one moving child. At the

@@ -28,7 +28,6 @@ use crate::types::{
     Address, Blob, ChildId, Incarnation, Labels, Life, MemberId, MemberKey, Name, NodeId,
     ProcessId, Role, Scope, Stamp, ThinList,
 };
-use crate::wire::copies::CopyVersion;
 
 /// The format version of the journal entries that this build writes.
 const FORMAT: u8 = 1;
@@ -82,9 +81,6 @@ pub(crate) enum SharedKey {
     /// The rollout of new code for one kind of child. The entry holds the percentage of these
     /// children that must run the new code.
     Rollout(Name),
-    /// A random id for the current run of the cluster. The run ends when all members have stopped.
-    /// Only nodes with a persistent store write the id.
-    ClusterRun,
 }
 
 impl SharedKey {
@@ -101,7 +97,6 @@ impl SharedKey {
             Self::MovesPaused(scope) => concat(12, &[&scope.to_bytes(), dot]),
             Self::Cordon(node) => concat(14, &[dot, node.as_str().as_bytes()]),
             Self::Rollout(kind) => concat(15, &[dot, kind.as_bytes()]),
-            Self::ClusterRun => concat(16, &[dot]),
         }
     }
 }
@@ -172,7 +167,6 @@ impl Key {
                 let dot = rest.dot()?;
                 Self::SharedEntry(SharedKey::Rollout(rest.name()?), dot)
             }
-            16 => Self::SharedEntry(SharedKey::ClusterRun, rest.dot()?),
             17 => Self::LostStates,
             _ => return None,
         };
@@ -182,7 +176,7 @@ impl Key {
     /// Returns whether `bytes` are the key of an entry that outlives the incarnation that wrote it.
     /// Reads only the first byte, which identifies the kind of entry.
     pub(crate) fn is_shared_key(bytes: &[u8]) -> bool {
-        matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14..=16))
+        matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14 | 15))
     }
 
     /// Returns whether `key` and `value` form a shared (cluster-wide) entry that is too new for
@@ -412,8 +406,6 @@ pub(crate) struct HandoverEntry {
     pub(crate) ballot: Option<u64>,
     /// The length of the child's state in bytes.
     pub(crate) bytes: u64,
-    /// The version of the state, if the child replicates its state to other members.
-    pub(crate) version: Option<CopyVersion>,
     /// The ids of earlier handovers (state transfers) that the child's process received before this
     /// move. This handover supersedes them.
     #[serde(deserialize_with = "includes")]

@@ -67,8 +67,7 @@ message_types! {
     Control: 2 Welcome, 3 Heartbeat, 7 Ack, 18 Excluded, 19 LeaseRequest, 20 LeaseReply,
         21 VoterSet, 22 Proposal, 23 Vote;
     Bulk: 4 Digest, 5 Need, 6 Delta, 8 ConflictNotice, 9 LoserState, 10 Forward, 11 Forwarded,
-        15 Probe, 16 Condition, 24 ChunkRequest, 25 StateChunk, 26 CopyOffer, 27 CopyHeld,
-        28 CopyRelease, 29 CopyQuery, 30 CopyList;
+        15 Probe, 16 Condition, 24 ChunkRequest, 25 StateChunk;
 }
 
 /// Decodes `frame`. Returns `None` if the message type is unknown and the sender has flagged the

@@ -16,7 +16,6 @@ use crate::types::{
 use crate::wire::greeting::ProtocolRange;
 
 pub use crate::spec::{Accepted, Ballot, VoterSet};
-pub use crate::wire::copies::{CopyHeader, CopyId, CopyList, CopyOffer, CopyQuery, CopyVersion};
 
 /// A message, with the incarnation and the heartbeat counter of its sender.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -86,17 +85,6 @@ pub enum Message {
     ChunkRequest(ChunkId),
     /// Answers [`Message::ChunkRequest`].
     StateChunk(StateChunk),
-    /// Asks the receiver to keep a copy of a child's saved state.
-    CopyOffer(CopyOffer),
-    /// Reports that the sender keeps a copy of a child's state. Answers [`Message::CopyOffer`].
-    CopyHeld(CopyId),
-    /// Allows the receiver to delete its copy of a child's state, because other members have
-    /// copies.
-    CopyRelease(CopyId),
-    /// Asks which copies of saved states the receiver keeps for the listed children.
-    CopyQuery(CopyQuery),
-    /// Answers [`Message::CopyQuery`].
-    CopyList(CopyList),
 }
 
 /// A greeting: the sender's clocks, and the settings that must be the same on all nodes.
@@ -339,8 +327,7 @@ pub struct ChunkId {
     pub scope: Scope,
     /// The moving child.
     pub child: ChildId,
-    /// The local id of the process that produced the child's state. If the highest bit is set, the
-    /// number identifies a saved copy of the state instead of a process.
+    /// The local id of the process that produced the child's state.
     pub number: u64,
     /// The position of the chunk in the state, counted from 0.
     pub index: u64,
@@ -509,10 +496,6 @@ pub enum CallFailure {
         /// The size of the reply in bytes.
         bytes: usize,
     },
-    /// The process handled the message, but could not save the [copies](crate::Copies) of its
-    /// state. A crash can undo the effect of the message.
-    #[error("handled the message, but could not save a copy of its state")]
-    NotCopied,
 }
 
 /// Asks the receiver for its [`Condition`]: a hash of its state and the number of its operations in

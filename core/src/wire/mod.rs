@@ -4,7 +4,6 @@
 //! to skip a frame of unknown type. In a `Hello` frame, the other flag bits encode a
 //! [`ProtocolRange`]. In all other frames, a receiver ignores those bits.
 
-mod copies;
 pub(crate) mod entry;
 mod frame;
 mod greeting;

@@ -255,7 +255,6 @@ impl Cluster {
             Output::Merge { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
-            | Output::Store { .. }
             | Output::Disconnect { .. }
             | Output::View(_)
             | Output::Event(_)

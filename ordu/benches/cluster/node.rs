@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use ordu::config::Credentials;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{Blob, Context, Copies, Node, NodeId, Process, ProcessId, Secret};
+use ordu::{Blob, Context, Node, NodeId, Process, ProcessId, Secret};
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
 use serde::{Deserialize, Serialize};
@@ -193,16 +193,6 @@ impl Bench {
             Request::StartNamed { count } => self.start_named(count).await?,
             Request::StartMovable { count } => self.start_movable(count).await?,
             Request::Rebalance { count } => return self.rebalance(count).await,
-            Request::CallStateful { count, has_copy } => {
-                let page = self.node.supervisor("default").start::<Page>(());
-                let page = page.copies(has_copy.then_some(Copies::BEFORE_EACH_REPLY));
-                let page = page.needs_node(self.node.id().clone()).await?;
-                run_concurrently(count, 1, move |number| {
-                    let call = page.write(number);
-                    async move { Ok(call.await?) }
-                })
-                .await?;
-            }
             Request::CallFor { to, duration } => return self.call_for(&to, duration).await,
             Request::Incarnation => return Ok(Answer::Count(self.incarnation().await)),
             Request::Leave => self.node.leave().await?,

@@ -66,8 +66,6 @@ pub(crate) enum Request {
     /// the cluster has converged. The answer has the moves per second, and the share of calls that
     /// failed or took more than a second.
     Rebalance { count: usize },
-    /// Start a child with 1 kB of state on this node, and change its state by `count` calls.
-    CallStateful { count: usize, has_copy: bool },
     /// Call a child on the node `to` every 5 ms. The answer has the number of calls, and the share
     /// that failed.
     CallFor { to: String, duration: Duration },

@@ -93,9 +93,10 @@ async fn count_effects(cluster: &Cluster, measurements: Measurements) -> Result<
     })
 }
 
-/// Kills a node process. Its children start on other nodes.
+/// Kills a node process. Its children start on other nodes, from their arguments.
 async fn kill(cluster: &mut Cluster) -> Result<Measurements, Failure> {
     let affected = cluster.running(KILLED).await?;
+    cluster.write_off(&affected).await?;
     let others = cluster.running_except(KILLED);
 
     let began = Instant::now();

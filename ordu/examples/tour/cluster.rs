@@ -190,8 +190,18 @@ impl Cluster {
     /// Returns the number of answered calls so far, and the sum of the counters of all children.
     pub(crate) async fn calls_and_sum(&self) -> Result<(u64, u64), Failure> {
         let children: Vec<usize> = (0..self.names.len()).collect();
-        let replies = self.call(&self.running_except(NODES)[..1], &children, false).await?;
-        Ok((self.answered.get(), replies.iter().flatten().flatten().map(|of| of.calls).sum()))
+        Ok((self.answered.get(), self.sum(&children).await?))
+    }
+
+    /// Stops expecting the calls that `children` have counted, because they are about to crash.
+    pub(crate) async fn write_off(&self, children: &[usize]) -> Result<(), Failure> {
+        self.answered.set(self.answered.get() - self.sum(children).await?);
+        Ok(())
+    }
+
+    async fn sum(&self, children: &[usize]) -> Result<u64, Failure> {
+        let replies = self.call(&self.running_except(NODES)[..1], children, false).await?;
+        Ok(replies.iter().flatten().flatten().map(|of| of.calls).sum())
     }
 
     /// Calls `children` by name from each of `callers` until all have answered. Returns the

@@ -5,6 +5,8 @@
 //! is frozen for a while, the network is partitioned and heals, and a node leaves. After each act,
 //! every node calls every child by name, and every process counts the children that run in it.
 //! Each child counts its calls in its state, and the sum of all counters must match the calls.
+//! The children of the killed process start from their arguments, so their earlier calls are left
+//! out. All other acts keep each state, or merge it.
 //!
 //! The tour prints the address of a web page, on which the first node shows the cluster.
 //!

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ordu::config::FlightRecorder;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{Context, Copies, Node, NodeId};
+use ordu::{Context, Node, NodeId};
 use ordu_console::Console;
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Secret, Tcp, TokioNet};
@@ -49,7 +49,7 @@ struct Child {
     instance: Option<Instance>,
 }
 
-#[ordu::process(kind = "tour/child", env = Instances, copies = Copies::BEFORE_EACH_REPLY)]
+#[ordu::process(kind = "tour/child", env = Instances)]
 impl Child {
     fn new(place: u32) -> Self {
         Self { place, calls: BTreeSet::new(), instance: None }

@@ -17,7 +17,7 @@ pub(crate) struct Act {
     pub double: usize,
     /// Children that ran more than once temporarily.
     pub resolved: usize,
-    /// The answered calls since the start of the tour.
+    /// The answered calls since the start of the tour, except those to children that then crashed.
     pub calls: u64,
     /// The sum of the counters in the states of all children. It must equal `calls`.
     pub sum: u64,

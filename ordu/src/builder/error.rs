@@ -4,7 +4,6 @@ use std::error::Error;
 
 use ordu_core::ConfigError;
 
-use crate::disk::CopiesFileError;
 use crate::store::StoreError;
 
 /// The error of [`NodeBuilder::start`](crate::NodeBuilder::start). After this error, no part of the
@@ -44,12 +43,6 @@ pub enum StartNodeError {
     Store {
         /// What is wrong, and what to do.
         source: StoreError,
-    },
-    /// The file for copies cannot be opened.
-    #[error("cannot open the file for copies")]
-    CopiesFile {
-        /// Why the file cannot be opened.
-        source: CopiesFileError,
     },
     /// [`OnLeaseExpiry::Abort`](crate::config::OnLeaseExpiry::Abort) is set for a supervisor that
     /// is not exclusive, and therefore has no leases. Make the supervisor exclusive.

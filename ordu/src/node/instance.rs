@@ -52,8 +52,6 @@ pub(crate) struct Instance {
     /// unsupervised.
     pub(crate) start: Option<Start>,
     pub(crate) kind: Arc<Kind>,
-    /// The state that the process has last saved in its copies.
-    pub(crate) last_copy: tokio::sync::Mutex<Option<Blob>>,
     state: Mutex<InstanceState>,
     /// Whether the process may have a deadline or a lease. Changes only while `state` is locked. If
     /// not set, the lease guard does not lock the state for each poll.
@@ -173,7 +171,6 @@ impl Instance {
             process,
             start,
             kind,
-            last_copy: tokio::sync::Mutex::default(),
             state: Mutex::new(state),
             is_limited,
             polls: RwLock::default(),
@@ -323,9 +320,7 @@ impl Instance {
             assert!(is_first, "a process starts once, and before it ends");
             (state.phase, state.saved_state) = (ProcessPhase::Running, None);
             self.is_limited.store(state.has_limit(), Ordering::Release);
-            // An earlier process has already received the messages in a copy.
-            let is_copy = self.start.as_ref().is_some_and(|start| start.copy_age.is_some());
-            let moved = state.luggage.take_messages(&self.kind).into_iter().filter(|_| !is_copy);
+            let moved = state.luggage.take_messages(&self.kind).into_iter();
             for message in moved.rev() {
                 match message {
                     Ok(delivery) => state.messages.push_front(delivery.since(self.runtime().now())),
@@ -339,15 +334,6 @@ impl Instance {
         if self.start.is_some() {
             self.report(ProcessEvent::Started).await;
             self.node.shared.processes.insert_name(self);
-        }
-    }
-
-    /// Replaces the state that the process hands over, so that it is not older than a copy.
-    pub(crate) fn record_copy(&self, copy: &Blob) {
-        let mut state = lock(&self.state);
-        // During the start, the saved state also contains the messages that have moved.
-        if state.phase == ProcessPhase::Running {
-            state.saved_state.iter_mut().for_each(|saved| saved.clone_from(copy));
         }
     }
 

@@ -10,20 +10,18 @@ use futures_util::future::{AbortHandle, abortable, select};
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{
-    Blob, CallError, ChildId, CopyError, FencingToken, Name, ProcessId, RequestError, StartReason,
-    StopReason, Time, WallTime,
+    Blob, CallError, ChildId, FencingToken, Name, ProcessId, StartReason, StopReason, Time,
+    WallTime,
 };
 
 use crate::call::Call;
 use crate::call::route::Route;
-use crate::copies::SAVE_TIMEOUT;
 use crate::current::{current_call, current_gate};
 use crate::encoding::unknown::Unknown;
 use crate::encoding::{Data, EncodingError};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::instance::Instance;
-use crate::operation::Operation;
 use crate::panics::catch_future;
 use crate::process::Process;
 use crate::process::durable::{Durable, DurableTimer, TurnEnd};
@@ -132,23 +130,6 @@ impl<P: Process> Context<P> {
     /// Shows in the node's health that the process cannot decode `what`. Returns that text.
     pub(crate) fn report_undecodable(&self, what: &str, error: &EncodingError) -> String {
         self.node().record_undecodable(format!("{what} of {}: {error}", self.describe()))
-    }
-
-    /// Saves `state`, which is `self` in a method, in the [copies](crate::Copies) of the child.
-    /// Returns the number of other members that have stored it. An unchanged state is not sent
-    /// again. Default timeout: 10 s.
-    pub fn save_copy(&mut self, state: &P) -> Operation<Result<usize, CopyError>> {
-        let (instance, state) = (Arc::clone(&self.instance), self.pack(state, true));
-        Operation::new((), SAVE_TIMEOUT, |(), timeout| async move {
-            instance.save_copy(state.map_err(RequestError::from)?, timeout).await
-        })
-    }
-
-    /// Returns the age of the copy from which this process has started, by the wall clocks. Returns
-    /// `None` if there was no copy, or if the previous process has passed on its final state.
-    /// [`Context::start_reason`] distinguishes these cases.
-    pub fn copy_age(&self) -> Option<Duration> {
-        self.instance.start.as_ref()?.copy_age
     }
 
     /// Encodes `state` for other processes. With `must_decode`, an unreadable result is an error.

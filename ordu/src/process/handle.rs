@@ -82,7 +82,7 @@ impl<P> Handle<P> {
         self.started.as_ref().map(|started| started.token.clone()).unwrap_or_default()
     }
 
-    /// Restarts the child from its arguments or its copies, and resets its restart budget. Returns
+    /// Restarts the child from its arguments, and resets its restart budget. Returns
     /// the id of the new process. Default timeout: 10 s.
     pub fn restart(&self) -> Operation<Result<ProcessId, ChildError>> {
         self.request(|(scope, child)| Command::Restart { scope, child })

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::Either;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, CopyTrigger, ProcessEvent, StopReason, Time};
+use ordu_core::{Blob, CallFailure, ProcessEvent, StopReason};
 use tokio::select;
 use tracing::Instrument as _;
 
-use crate::copies::SAVE_TIMEOUT;
 use crate::current::{Caller, run_as};
 use crate::encoding::EncodingError;
 use crate::kind::Kind;
@@ -77,7 +75,6 @@ struct Runner<'a, P> {
     /// A panic in a method drops the process while the panic unwinds.
     process: Contained<P>,
     cx: Context<P>,
-    trigger: Option<CopyTrigger>,
 }
 
 impl<'a, P: Process> Runner<'a, P> {
@@ -97,31 +94,15 @@ impl<'a, P: Process> Runner<'a, P> {
             }
         });
         process.start(&mut cx).await?;
-        let trigger = instance.start.as_ref().and_then(|start| start.copies).map(|of| of.trigger);
-        Ok(Self { instance, process, cx, trigger })
+        Ok(Self { instance, process, cx })
     }
 
     /// Fails if the state cannot be encoded when it must be passed on.
     async fn run(&mut self) -> Result<ProcessEvent, EncodingError> {
         let instance = self.instance;
-        // The time at which the state must be saved in its copies, if it may have changed.
-        let mut save_at = None;
         loop {
             self.cx.track_unknown(&self.process);
-            let next = match save_at {
-                None => instance.next().await,
-                Some(at) => {
-                    let Some(next) = Box::pin(next_before(instance, at)).await else {
-                        save_at = None;
-                        self.save_copy(Duration::ZERO).await;
-                        continue;
-                    };
-                    next
-                }
-            };
-            save_at =
-                save_at.or_else(|| save_delay(&next, self.trigger).map(|of| self.cx.now() + of));
-            match next {
+            match instance.next().await {
                 Ok(Incoming::Message(delivery)) => self.handle(delivery).await,
                 Ok(Incoming::Question(question)) => {
                     question.answer(shown_state(|| self.process.inspect()))
@@ -135,9 +116,6 @@ impl<'a, P: Process> Runner<'a, P> {
                 Err(end) => {
                     if instance.is_moving() {
                         self.save_state()?;
-                    }
-                    if save_at.is_some() && end == (ProcessEvent::Exited { failure: None }) {
-                        self.save_copy(Duration::ZERO).await;
                     }
                     return Ok(end);
                 }
@@ -166,12 +144,6 @@ impl<'a, P: Process> Runner<'a, P> {
                 };
             }
         };
-        if self.trigger == Some(CopyTrigger::BeforeEachReply)
-            && !self.save_copy(if reply.is_some() { SAVE_TIMEOUT } else { Duration::ZERO }).await
-            && let Some(cell) = reply.take()
-        {
-            cell.fail(CallFailure::NotCopied);
-        }
         let answer = move |value| {
             if let Some(cell) = reply {
                 cell.reply(value);
@@ -205,33 +177,6 @@ impl<'a, P: Process> Runner<'a, P> {
         self.instance.save_state(state.clone().unwrap_or_default());
         state.map(drop)
     }
-
-    /// Returns whether the copies have the state. With a timeout of zero, they are only sent.
-    async fn save_copy(&mut self, timeout: Duration) -> bool {
-        self.cx.save_copy(&self.process).timeout(timeout).await.is_ok()
-    }
-}
-
-/// Returns how long after `next` the state must be saved in its copies, if at all.
-fn save_delay(
-    next: &Result<Incoming, ProcessEvent>,
-    trigger: Option<CopyTrigger>,
-) -> Option<Duration> {
-    match (next, trigger?) {
-        (Ok(Incoming::Question(_)), _) => None,
-        (_, CopyTrigger::Every(interval)) => Some(interval),
-        // `handle` saves the state after a message.
-        (Ok(Incoming::Merge(_)), CopyTrigger::BeforeEachReply) => Some(Duration::ZERO),
-        (_, _) => None,
-    }
-}
-
-/// Waits for the next message or instruction. Returns `None` from the time `limit` on.
-async fn next_before(instance: &Instance, limit: Time) -> Option<Result<Incoming, ProcessEvent>> {
-    if limit <= instance.node.shared.runtime.now() {
-        return None;
-    }
-    instance.node.until(limit, instance.next()).await
 }
 
 /// Runs a process that is an `async fn(Context)`.

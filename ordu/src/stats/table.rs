@@ -181,10 +181,6 @@ const TABLE: &[Definition] = &[
     one("ordu_lost_states_total", "Final states that the node has discarded.", |of| {
         of.totals.lost_states as f64
     }),
-    one("ordu_copies", "Copies of states that the node keeps.", |of| of.machine.copies as f64),
-    one("ordu_children_lacking_copies", "Children on the node with too few copies.", |of| {
-        of.children_lacking_copies as f64
-    }),
     many("ordu_leases", &["state"], "Leases that the node holds or has requested.", |of| {
         let (held, requested) = (of.machine.leases_held, of.machine.leases_requested);
         labelled([("held", held as f64), ("requested", requested as f64)])

@@ -8,8 +8,8 @@ use ordu_core::limits::PRECEDENCE_BYTES_MAX;
 use ordu_core::placement::{Placement, Requirement};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
-    Blob, Budget, ChildId, ChildSpec, Command, Copies, Name, NameError, NodeId, Outcome,
-    Precedence, RequestError, Restart, StartChildError, StartedChild,
+    Blob, Budget, ChildId, ChildSpec, Command, Name, NameError, NodeId, Outcome, Precedence,
+    RequestError, Restart, StartChildError, StartedChild,
 };
 use serde::Serialize;
 
@@ -50,11 +50,6 @@ impl<H> StartChild<H> {
     /// Sets the maximum time to wait until the child runs.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
-    }
-
-    /// Sets the copies of the state. Default: [`Process::COPIES`](crate::Process::COPIES).
-    pub fn copies(self, copies: impl Into<Option<Copies>>) -> Self {
-        self.with(|spec| spec.copies = copies.into())
     }
 
     /// Sets the restart policy. Default: [`Restart::Permanent`], which always restarts the child.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ordu::config::{Quorum, Rule, SeedFile};
 use ordu::inspect::{Problem, SeedFailure};
-use ordu::{Budget, Copies, ExitReason, LeaveError, Node, NodeBuilder, Secret, SupervisorConfig};
+use ordu::{Budget, ExitReason, LeaveError, Node, NodeBuilder, Secret, SupervisorConfig};
 
 use crate::cluster::{started, wait_until};
 use crate::rotation::{Generations, NEW, OLD};
@@ -191,27 +191,22 @@ async fn clocks_are_reported_while_they_differ() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn split_lacks_quorums_and_copies() {
+async fn split_lacks_quorums() {
     let network = Network::new();
     let configure = |node: NodeBuilder| {
         let tills = SupervisorConfig::stopping("tills", Quorum::Voters);
         node.voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay")).supervisor(tills)
     };
     let [a, b] = network.pair(configure).await;
-    a.admin().cordon(b.id()).await.unwrap();
-    let start = a.supervisor("default").start::<Puppet>(());
-    start.copies(Copies::BEFORE_EACH_REPLY).stays().await.unwrap();
     assert_eq!(codes(&a).await, HEALTHY);
 
     network.hub.cut(a.id(), b.id());
     pass(10).await;
     let no_quorum = |name: &str| Problem::NoQuorum { supervisor: name.into(), up: 1, of: 2 };
-    let copies = Problem::CopiesMissing { count: 1, workers: 0 };
     let down = Problem::MembersDown { nodes: vec![b.id().clone()] };
-    let expected = [no_quorum("pay"), no_quorum("tills"), copies, down];
+    let expected = [no_quorum("pay"), no_quorum("tills"), down];
     assert_eq!(problems(&a).await, expected);
     assert!(a.health().await.is_alive, "liveness does not depend on the cluster");
-    assert_eq!(a.stats().children_lacking_copies, 1);
 
     network.hub.heal();
     pass(10).await;

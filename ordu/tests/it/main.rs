@@ -10,9 +10,6 @@
 mod authority;
 mod children;
 mod cluster;
-mod copies;
-#[cfg(feature = "store")]
-mod copies_file;
 mod credentials;
 mod entities;
 mod flight;

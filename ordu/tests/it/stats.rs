@@ -9,7 +9,7 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Recorder, SharedString, Unit};
 use ordu::inspect::Problem;
 use ordu::placement::{Candidate, Choice, Placement, PlacementStrategy};
-use ordu::{Copies, Node, NodeBuilder, SupervisorConfig};
+use ordu::{Node, NodeBuilder, SupervisorConfig};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tracing::field::Field;
@@ -78,7 +78,7 @@ async fn life_of_a_child_is_counted() {
     a.admin().cordon(a.id()).await.unwrap();
     pass(1).await;
     let start = a.supervisor("default").ensure::<Puppet>("p", ());
-    let child = start.copies(Copies::BEFORE_EACH_REPLY).stays().await.unwrap();
+    let child = start.stays().await.unwrap();
     child.fail().await.unwrap();
     pass(2).await;
     a.registry("default").register("alias", &child).await.unwrap();
@@ -87,7 +87,7 @@ async fn life_of_a_child_is_counted() {
         .await;
     check(&a, &[("ready", 1), ("members alive", 2), ("children puppet running", 1), ("names", 1)])
         .await;
-    check(&a, &[("copies", 1), ("journals", 2), ("starts_total first", 0)]).await;
+    check(&a, &[("journals", 2), ("starts_total first", 0)]).await;
     assert_eq!(value(&a, "journal_entries others").await, value(&b, "journal_entries self").await);
 
     // Both sides of a split run the child. The older process wins.

@@ -1,6 +1,6 @@
 //! Children that move between releases of their code, with callers of each release.
 
-use ordu::{CallError, CallFailure, Copies, Node, Process, Upgrade};
+use ordu::{CallError, CallFailure, Node, Process, Upgrade};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::started;
@@ -19,7 +19,7 @@ struct Old {
     status: Status,
 }
 
-#[ordu::process(kind = "order", copies = Copies::BEFORE_EACH_REPLY)]
+#[ordu::process(kind = "order")]
 impl Old {
     fn add(&mut self, euros: u64) -> u64 {
         self.euros += euros;

@@ -226,7 +226,6 @@ impl Pair {
                     | Output::HangUp { .. }
                     | Output::Renew { .. }
                     | Output::Persist { .. }
-                    | Output::Store { .. }
                     | Output::Disconnect { .. }
                     | Output::View(_)
                     | Output::Event(_)

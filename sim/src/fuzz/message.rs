@@ -57,7 +57,7 @@ const HEADER_BYTES: usize = 2;
 
 /// Returns whether there are messages of `kind`.
 const fn is_known(kind: u8) -> bool {
-    matches!(kind, 0..=11 | 15 | 16 | 18..=30)
+    matches!(kind, 0..=11 | 15 | 16 | 18..=25)
 }
 
 fn check_read(bytes: &[u8], envelope: Envelope) {
@@ -124,10 +124,5 @@ fn kind(message: &Message) -> u8 {
         Message::Vote(_) => 23,
         Message::ChunkRequest(_) => 24,
         Message::StateChunk(_) => 25,
-        Message::CopyOffer(_) => 26,
-        Message::CopyHeld(_) => 27,
-        Message::CopyRelease(_) => 28,
-        Message::CopyQuery(_) => 29,
-        Message::CopyList(_) => 30,
     }
 }

@@ -347,7 +347,7 @@ impl FuzzCluster {
                     *process = ProcessStatus::Stopping;
                 }
             }
-            Output::Renew { .. } | Output::Persist { .. } | Output::Store { .. } => (),
+            Output::Renew { .. } | Output::Persist { .. } => (),
             Output::Reply { request_id, reply } => {
                 let open = member.requests.remove(&request_id);
                 let Some(request) = open else { panic!("request {request_id} was answered twice") };

@@ -73,7 +73,6 @@ fn has_timed_out(reply: &Reply) -> bool {
         | Reply::Leave(_)
         | Reply::Converged(_)
         | Reply::AwaitMajority(_)
-        | Reply::SaveCopy(_)
         | Reply::ChangeVoters(_) => false,
         // These return at once.
         Reply::Release(_) | Reply::PauseMoves(_) => false,

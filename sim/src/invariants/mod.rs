@@ -244,7 +244,7 @@ pub fn promises() -> Vec<Promise> {
 }
 
 /// The promises that the world checks itself, while it carries out outputs.
-const CHECKED_BY_WORLD: [Promise; 20] = [
+const CHECKED_BY_WORLD: [Promise; 19] = [
     Promise {
         id: "S7",
         statement: "peers can decode every message of a node",
@@ -339,12 +339,6 @@ const CHECKED_BY_WORLD: [Promise; 20] = [
         id: "S47",
         statement: "no monitor reports the end of a process that runs on a visible node",
         documented_in: "ordu_core::messages::EndReason",
-        class: Class::Safety,
-    },
-    Promise {
-        id: "S49",
-        statement: "a child starts from its last confirmed copy, unless all its holders have ended",
-        documented_in: "ordu_core::Copies",
         class: Class::Safety,
     },
     Promise {

@@ -59,11 +59,8 @@ impl Invariant for StampsStayNearWallTime {
     }
 
     fn handle_step(&mut self, context: &NodeContext<'_>, _: &Input) -> CheckResult {
-        let readings = self.clocks.get_mut(&context.host);
-        // A node loads its store before it reads the wall clock.
-        let Some(readings) = readings.filter(|of| of.incarnation == context.incarnation) else {
-            return Ok(());
-        };
+        let readings =
+            self.clocks.get_mut(&context.host).expect("the first input is the wall time");
         let bound_ms = u64::try_from(HybridClock::AHEAD_MAX.as_millis()).unwrap_or(u64::MAX);
         let check_stamp = readings.check_stamp(context.node.last_stamp(), bound_ms);
         check_stamp.map_err(|wrong| format!("{}: {wrong}", context.host))

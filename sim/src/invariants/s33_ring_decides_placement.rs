@@ -72,10 +72,9 @@ impl Invariant for RingDecidesPlacement {
             self.assignments.extend(Host::of(next).map(|next| (next, *child)));
         }
         let Output::Start(start) = output else { return Ok(()) };
-        // The members can change while the node searches for copies or fetches a state. A node
+        // The members can change while the node fetches a state. A node
         // that takes a child back fetches the state from itself, without a message.
-        let has_waited = start.state.is_some() || start.copies.is_some();
-        if has_waited || self.assignments.contains(&(context.host, start.child)) {
+        if start.state.is_some() || self.assignments.contains(&(context.host, start.child)) {
             return Ok(());
         }
         let is_placed = matches!(

@@ -45,12 +45,11 @@ struct ProcessRecord {
 
 impl MovedStatesArrive {
     /// Returns whether the run has left a state that has not arrived, and is not reported as lost.
-    /// The state need not arrive if the child has ended, or if the node has it on its disk.
+    /// The state need not arrive if the child has ended.
     fn is_open(&self, context: &NodeContext<'_>, run: &ProcessRecord) -> bool {
         let is_needed = || {
             let mut lives = context.node.lives(run.child.0, run.child.1).into_iter();
-            let own = lives.find(|(life, _)| *life == run.life);
-            own.is_some_and(|(_, spec)| spec.copies.is_none() || !context.config.has_store)
+            lives.any(|(life, _)| life == run.life)
         };
         let is_due = |(hash, _)| !self.received.contains(&(run.child.1, hash));
         run.is_moving
@@ -118,12 +117,7 @@ impl Invariant for MovedStatesArrive {
 
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         let node = self.nodes.entry((context.host, context.incarnation)).or_default();
-        if let Input::Request { command: Command::SaveCopy { number, state: Some(state) }, .. } =
-            input
-            && let Some(run) = node.processes.get(number)
-        {
-            self.left.insert((run.child.1, hash64(state)));
-        } else if let Input::Request { command: Command::Leave, timeout, .. } = input {
+        if let Input::Request { command: Command::Leave, timeout, .. } = input {
             let ends = (context.now + *timeout, *timeout);
             node.leave_ends = Some(node.leave_ends.map_or(ends, |earlier| earlier.min(ends)));
         } else if let Input::Process { number, event } = input

@@ -89,8 +89,7 @@ impl Invariant for LivesStayApart {
                 .take_if(|kind| !is_plain || *kind != spec.kind);
         } else if let Input::Request { command: Command::Terminate { scope, child }, .. } = input {
             self.may_end.extend(lives(context, *scope, *child));
-        } else if let Input::Request { command: Command::SaveCopy { number, state }, .. }
-        | Input::Process { number, event: ProcessEvent::Stopped { state, .. } } = input
+        } else if let Input::Process { number, event: ProcessEvent::Stopped { state, .. } } = input
         {
             if let Some(((_, child, life), state)) =
                 self.process(context, *number).zip(state.as_ref())

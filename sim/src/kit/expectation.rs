@@ -187,8 +187,7 @@ pub fn eventually_one(name: &str) -> Expectation {
 /// Expects that some time after the last fault, the `M` under `name` has the effect of each message
 /// that it has answered. `contains` returns whether the model has the effect of one message.
 ///
-/// To meet the expectation after crashes, the model needs [copies](Model::COPIES) before each
-/// reply, and only one node may be down at a time.
+/// A crash breaks the expectation, because the child then starts from its arguments.
 pub fn no_answered_message_is_lost<M: Model>(
     name: &str,
     contains: impl Fn(&M, &M::Message) -> bool + 'static,

@@ -70,7 +70,7 @@
 //!
 //! The memory of a process is lost with its machine. After a planned leave, a child continues with
 //! its state, if another node is reachable. Expect [`no_answered_message_is_lost`] during
-//! partitions and freezes. It holds after crashes only with [copies](crate::Model::COPIES).
+//! partitions and freezes. It does not hold after a crash.
 //!
 //! The conflict rule of the cluster selects the winner of a conflict. By default the oldest process
 //! wins; see [`Simulation::conflict_rule`]. The winner merges the loser's state by

@@ -58,7 +58,6 @@ fn explains_failures(traced: &TraceEvent) -> bool {
             | Output::HangUp { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
-            | Output::Store { .. }
             | Output::Disconnect { .. }
             | Output::Reply { .. }
             | Output::View(_) => false,
@@ -99,8 +98,7 @@ fn start_children(simulation: &Simulation, plan: &Plan, run: &mut PlanRun<'_>) {
         let host = Host::new(u16::try_from(host).expect("machine numbers fit into u16"));
         let args = Blob::from(&child.args[..]);
         let precedence = child.precedence.clone();
-        let spec =
-            ChildSpec { args, precedence, copies: child.copies, ..named(&child.kind, &child.name) };
+        let spec = ChildSpec { args, precedence, ..named(&child.kind, &child.name) };
         let request_id = run.world.request(host, Command::Start { scope: scope(), spec });
         let Reply::Start(Ok(_)) = run.world.answer(request_id) else {
             let reply = run.world.reply(request_id);

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use ordu_core::wire::{decode, encode};
-use ordu_core::{Copies, Precedence, Random, Rule};
+use ordu_core::{Precedence, Random, Rule};
 
 use crate::behaviour::Behaviour;
 use crate::builder::WorldBuilder;
@@ -55,7 +55,6 @@ pub(super) struct Child {
     pub(super) kind: String,
     pub(super) args: Vec<u8>,
     pub(super) precedence: Precedence,
-    pub(super) copies: Option<Copies>,
 }
 
 /// A client that calls a name at random intervals, from random machines.
@@ -149,13 +148,7 @@ impl Simulation {
         // Model defaults come first, so that `kind` can override them.
         self.configure.insert(0, Box::new(WorldBuilder::model::<M>));
         let (kind, args) = (M::KIND.to_owned(), encode(args));
-        self.children.push(Child {
-            name: name.to_owned(),
-            kind,
-            args,
-            precedence,
-            copies: M::COPIES,
-        });
+        self.children.push(Child { name: name.to_owned(), kind, args, precedence });
         self
     }
 

@@ -5,7 +5,7 @@
 //! Source: Groce et al., "Swarm Testing", ISSTA 2012.
 
 use ordu_core::placement::Placement;
-use ordu_core::{Copies, Quorum, Random, Replicas, Restart};
+use ordu_core::{Quorum, Random, Replicas, Restart};
 
 use crate::host::Host;
 use crate::network::{Network, happens};
@@ -71,11 +71,6 @@ pub(super) fn draw(seed: u64, profile: Option<Profile>) -> Plan {
     setup.tuning = setup.tuning.with_random_limits(seed);
     if profile == Profile::Leases {
         setup.tuning.leases = Some(draw_leases(hosts, &mut random));
-    }
-    if profile == Profile::Copies {
-        setup.tuning.copies =
-            Some(Copies::BEFORE_EACH_REPLY.on(1 + u8::from(happens(250, &mut random))));
-        setup.tuning.leases = happens(500, &mut random).then(|| draw_leases(hosts, &mut random));
     }
     if profile == Profile::Minorities {
         setup.tuning.quorum = Some(draw_quorum(&mut random));
@@ -184,7 +179,6 @@ fn draw_tuning(profile: Profile, random: &mut Random) -> Tuning {
         | Profile::EdgeTiming
         | Profile::Leases
         | Profile::Minorities
-        | Profile::Copies
         | Profile::Directed(_) => [500, 1_000, 1_000, 5_000][random.below(4) as usize],
     };
     Tuning {
@@ -341,8 +335,7 @@ impl PlanBuilder {
         }
         let fates = [Fate::Heal, Fate::Crash, Fate::Cut, Fate::Flap];
         let mut others = fates[self.random.below(4) as usize];
-        let needs_others =
-            matches!(self.profile, Profile::Leases | Profile::Minorities | Profile::Copies);
+        let needs_others = matches!(self.profile, Profile::Leases | Profile::Minorities);
         if needs_others && others == Fate::Flap {
             // A flapping link makes leases expire, and quorums fail, if a majority depends on it.
             others = Fate::Heal;

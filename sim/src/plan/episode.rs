@@ -96,7 +96,6 @@ impl Episodes {
             | Profile::EdgeTiming
             | Profile::Leases
             | Profile::Minorities
-            | Profile::Copies
             | Profile::Directed(_) => &ALL,
         }
     }

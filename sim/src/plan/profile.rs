@@ -26,8 +26,6 @@ pub enum Profile {
     Leases,
     /// Faults of every kind, with nodes that stop children in a minority.
     Minorities,
-    /// Faults of every kind, with children that have copies of their state.
-    Copies,
 }
 
 impl Profile {
@@ -41,7 +39,6 @@ impl Profile {
             Self::EdgeTiming,
             Self::Leases,
             Self::Minorities,
-            Self::Copies,
         ];
         random.into_iter().chain(Aim::ALL.map(Self::Directed))
     }
@@ -57,7 +54,6 @@ impl Profile {
             Self::Directed(aim) => aim.about(),
             Self::Leases => "faults of every kind, with children under leases",
             Self::Minorities => "faults of every kind, with children that stop in a minority",
-            Self::Copies => "faults of every kind, with copies of all states",
         }
     }
 }
@@ -73,7 +69,6 @@ impl fmt::Display for Profile {
             Self::Directed(aim) => aim.name(),
             Self::Leases => "leases",
             Self::Minorities => "minorities",
-            Self::Copies => "copies",
         })
     }
 }

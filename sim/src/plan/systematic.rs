@@ -5,7 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ordu_core::{Copies, Replicas, Restart};
+use ordu_core::{Replicas, Restart};
 
 use crate::host::{Host, N1, N2, N3};
 use crate::network::Network;
@@ -53,15 +53,11 @@ pub enum Protocol {
     Move,
     /// Like `Move`, with a single child, so that all pairs of faults take only minutes.
     OneMove,
-    /// A child saves a copy of its state, fails, starts from the copy, and saves the next one.
-    Copy,
-    /// Like `Copy`, with a child under a lease.
-    LeasedCopy,
 }
 
 impl Protocol {
     /// Every protocol.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 10] = [
         Self::Start,
         Self::Register,
         Self::Terminate,
@@ -72,8 +68,6 @@ impl Protocol {
         Self::Voters,
         Self::Move,
         Self::OneMove,
-        Self::Copy,
-        Self::LeasedCopy,
     ];
 
     /// Returns the plan of the protocol without any fault.
@@ -93,11 +87,6 @@ impl Protocol {
             Self::OneMove => {
                 let leave = client_request(OWNER, ClientRequest::Leave);
                 (7_000, vec![(6_000, once), (6_500, call(N1)), (7_000, leave)])
-            }
-            Self::Copy | Self::LeasedCopy => {
-                let crash = Action::Fault(Fault::CrashChild(child));
-                let steps = [(6_000, once), (6_500, call(N1)), (7_000, call(N2)), (7_100, crash)];
-                (7_000, steps.into_iter().chain([(7_400, call(N3))]).collect())
             }
             Self::Start => (
                 0,
@@ -184,24 +173,17 @@ impl Protocol {
             | Self::Rejoin
             | Self::Voters
             | Self::Move
-            | Self::OneMove
-            | Self::Copy
-            | Self::LeasedCopy => WINDOW_MS,
+            | Self::OneMove => WINDOW_MS,
         };
-        let leases = matches!(
-            self,
-            Self::Lease | Self::Voters | Self::Move | Self::OneMove | Self::LeasedCopy
-        )
-        .then(Leases::usual);
-        let copies =
-            matches!(self, Self::Copy | Self::LeasedCopy).then_some(Copies::BEFORE_EACH_REPLY);
+        let leases = matches!(self, Self::Lease | Self::Voters | Self::Move | Self::OneMove)
+            .then(Leases::usual);
         let ends_ms = steps.last().map_or(0, |step| step.at_ms) + window_ms;
         let hosts = 3;
         let setup = Setup {
             hosts,
             network: Network::lan(),
             gains_ppm: Vec::new(),
-            tuning: Tuning { leases, copies, ..Tuning::usual() },
+            tuning: Tuning { leases, ..Tuning::usual() },
             unsupported: Vec::new(),
         };
         let core = (1..=hosts).map(Host::new).collect();
@@ -244,8 +226,6 @@ impl fmt::Display for Protocol {
             Self::Voters => "voters",
             Self::Move => "move",
             Self::OneMove => "one-move",
-            Self::Copy => "copy",
-            Self::LeasedCopy => "leased-copy",
         })
     }
 }

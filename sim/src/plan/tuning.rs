@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ordu_core::limits::{DELTA_BYTES_MAX, DELTA_ENTRIES_MAX};
 use ordu_core::placement::Rebalance;
-use ordu_core::{Config, Copies, Mode, Quorum, Random, VoterStore, Voters};
+use ordu_core::{Config, Mode, Quorum, Random, VoterStore, Voters};
 use serde::{Deserialize, Serialize};
 
 use crate::host::Host;
@@ -52,12 +52,6 @@ pub struct Tuning {
     /// are the voters, or all if there are fewer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<Quorum>,
-    /// The copies of the state of every child, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub copies: Option<Copies>,
-    /// [`Config::has_store`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_store: bool,
 }
 
 /// The leases that the children of a run need.
@@ -126,8 +120,6 @@ impl Tuning {
             moves: None,
             leases: None,
             quorum: None,
-            copies: None,
-            has_store: false,
         }
     }
 
@@ -201,7 +193,6 @@ impl Tuning {
         config.delta_bytes_max = self.delta_bytes_max;
         config.push_to_all_max = self.push_to_all_max;
         config.max_children = self.max_children;
-        config.has_store = self.has_store;
         config.rebalance = self.rebalance();
         config.moves_at_once = self.moves.map_or(config.moves_at_once, |(at_once, _)| at_once);
         if let Some(leases) = self.leases {

@@ -1,9 +1,9 @@
-//! What one model process does: it starts, handles messages, saves its state, and ends.
+//! What one model process does: it starts, handles messages, and ends.
 
 use std::time::Duration;
 
 use ordu_core::CallFailure;
-use ordu_core::{Blob, CallId, CopyTrigger, Random};
+use ordu_core::{Blob, CallId, Random};
 
 use crate::behaviour::Replies;
 use crate::event::Event;
@@ -30,44 +30,16 @@ impl Process {
     ) -> PlannedSteps {
         let Some(user_model) = &mut self.user_model else {
             let result = self.reply(payload);
-            return self.answer_after_save(number, call, result, random);
+            return answer(call, result, random);
         };
         match user_model.handle(payload) {
-            Ok(result) => self.answer_after_save(number, call, result, random),
+            Ok(result) => answer(call, result, random),
             Err(Panicked(text)) => {
                 let mut plans = answer(call, Err(CallFailure::Ended), random);
                 plans.push(self.fail(number, round, text));
                 plans
             }
         }
-    }
-
-    fn trigger(&self) -> Option<CopyTrigger> {
-        Some(self.start.as_ref()?.copies?.trigger)
-    }
-
-    /// Plans to save the changed state in the copies of the child, if there are any.
-    pub(super) fn plan_save(&self, number: u64) -> PlannedSteps {
-        let delay = match self.trigger() {
-            Some(CopyTrigger::BeforeEachReply) => Duration::ZERO,
-            Some(CopyTrigger::Every(interval)) => interval,
-            Some(CopyTrigger::OnRequest) | None => return Vec::new(),
-        };
-        vec![(delay, Event::Save { number, reply: None })]
-    }
-
-    fn answer_after_save(
-        &self,
-        number: u64,
-        call: Option<CallId>,
-        result: Result<Blob, CallFailure>,
-        random: &mut Random,
-    ) -> PlannedSteps {
-        if self.trigger() == Some(CopyTrigger::BeforeEachReply) {
-            let reply = call.map(|call| (call, result));
-            return vec![(Duration::ZERO, Event::Save { number, reply })];
-        }
-        [answer(call, result, random), self.plan_save(number)].concat()
     }
 
     /// Returns the state for the next process of the child.

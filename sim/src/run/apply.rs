@@ -140,10 +140,7 @@ impl PlanRun<'_> {
         None
     }
 
-    fn start(&mut self, host: Host, child: u32, mut command: Command) {
-        if let Command::Start { spec, .. } = &mut command {
-            spec.copies = self.plan.setup.tuning.copies;
-        }
+    fn start(&mut self, host: Host, child: u32, command: Command) {
         let request_id = self.world.request(host, command);
         self.starts.push((child, request_id));
     }

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use ordu_core::Copies;
 use ordu_sim::kit::{
     Expectation, RandomFault, Simulation, at_most_one, at_most_one_per_side, eventually,
     eventually_one, no_answered_message_is_lost,
 };
 use ordu_sim::plan::Fault;
-use ordu_sim::{Mark, Model, N1, N2, N3};
+use ordu_sim::{Host, Mark, Model, N1, N2, N3};
 
 use crate::cart::Items;
 
@@ -19,7 +18,6 @@ struct Cart(Items);
 
 impl Model for Cart {
     const KIND: &'static str = "cart";
-    const COPIES: Option<Copies> = Some(Copies::BEFORE_EACH_REPLY);
     type Args = ();
     type Message = u64;
     type Reply = usize;
@@ -153,16 +151,16 @@ fn cart_survives_repeated_crashes() {
 }
 
 #[test]
-fn only_a_cart_with_copies_keeps_its_orders_through_crashes() {
-    fn check<C: HasItems>() -> bool {
-        let mut simulation = cart_simulation::<C>().seeds(4).shrink_runs(0);
+fn cart_keeps_its_orders_through_freezes_but_not_through_crashes() {
+    let keeps_orders = |begin: fn(Host) -> Fault, end: fn(Host) -> Fault| {
+        let mut simulation = cart_simulation::<Cart>().seeds(4).shrink_runs(0);
         for (host, at) in [(N1, 10), (N2, 25), (N3, 40)] {
-            simulation = simulation.at(Duration::from_secs(at), Fault::CrashSilently(host));
-            simulation = simulation.at(Duration::from_secs(at + 8), Fault::Boot(host));
+            simulation = simulation.at(Duration::from_secs(at), begin(host));
+            simulation = simulation.at(Duration::from_secs(at + 8), end(host));
         }
-        let contains = |cart: &C, order: &u64| cart.items().0.contains(order);
+        let contains = |cart: &Cart, order: &u64| cart.items().0.contains(order);
         simulation.expect(no_answered_message_is_lost(NAME, contains)).check().is_ok()
-    }
-    assert!(check::<Cart>());
-    assert!(!check::<LossyCart>());
+    };
+    assert!(keeps_orders(Fault::Pause, Fault::Thaw));
+    assert!(!keeps_orders(Fault::CrashSilently, Fault::Boot));
 }

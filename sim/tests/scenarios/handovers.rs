@@ -8,8 +8,8 @@ use ordu_core::placement::{Cordon, Rebalance};
 use ordu_core::wire::encode;
 use ordu_core::wire::message::Message;
 use ordu_core::{
-    Blob, ChildId, ChildSpec, Command, Copies, Delay, Event, LeaveError, Mode, Quorum, Reply,
-    StartReason, StateLoss,
+    Blob, ChildId, ChildSpec, Command, Delay, Event, LeaveError, Mode, Quorum, Reply, StartReason,
+    StateLoss,
 };
 use ordu_sim::{
     Behaviour, Host, Model, N1, N2, N3, Starting, World, WorldBuilder, name, named, scope, seeds,
@@ -24,18 +24,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts `count` counters of `kind`. The counter with the name `n` has the total `n + 1`.
 pub(crate) fn start_counters(world: &mut World, kind: &str, count: u64) -> Vec<ChildId> {
-    start_with_copies(world, kind, count, None)
-}
-
-/// Like [`start_counters`], with these copies of their states.
-pub(crate) fn start_with_copies(
-    world: &mut World,
-    kind: &str,
-    count: u64,
-    copies: Option<Copies>,
-) -> Vec<ChildId> {
     let start = |number: u64| {
-        let spec = ChildSpec { copies, ..named(kind, &number.to_string()) };
+        let spec = named(kind, &number.to_string());
         world.start_child(N1, spec).expect("the name is free").child
     };
     let children = (0..count).map(start).collect();
@@ -527,5 +517,31 @@ fn states_move_in_chunks_up_to_the_limit() {
         for child in children {
             assert_eq!(world.runs_of(child)[1].reason, Some(StartReason::Moved));
         }
+    }
+}
+
+#[test]
+fn state_survives_a_move_and_a_merge_but_not_a_crash() {
+    for seed in seeds(4) {
+        let mut world = World::new(seed, 4);
+        let spec = ChildSpec { args: "100".into(), ..named("counter", "cart") };
+        let child = world.start_child(N1, spec).unwrap().child;
+        assert_eq!(world.count(N1, "cart", 1), Ok(101));
+
+        assert_eq!(world.leave(home(&world, child)), Ok(()), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
+        let (alone, rest) = (home(&world, child), others(&world, home(&world, child)));
+        assert_eq!(world.count(alone, "cart", 0), Ok(101), "seed {seed}");
+
+        world.partition(&[alone], &rest);
+        world.run_for(LONG);
+        assert_eq!(world.count(rest[0], "cart", 10), Ok(110), "seed {seed}");
+        world.heal();
+        world.run_for(LONG);
+        assert_eq!(world.count(alone, "cart", 0), Ok(101 + 110), "seed {seed}");
+
+        world.kill(home(&world, child));
+        world.run_for(LONG);
+        assert_eq!(world.count(world.up()[0], "cart", 0), Ok(100), "seed {seed}");
     }
 }

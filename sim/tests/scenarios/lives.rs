@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use ordu_core::placement::Requirement;
-use ordu_core::{
-    ChildSpec, Command, Copies, Event, Reply, StartChildError, StartReason, StateLoss,
-};
+use ordu_core::{ChildSpec, Command, Event, Reply, StartChildError, StartReason, StateLoss};
 use ordu_sim::{Behaviour, Host, N1, N2, N3, N4, N5, World, named, scope, seeds, spec};
 
 use crate::drift::run_until_voters_grant;
@@ -30,9 +28,9 @@ fn next_life_starts_at_once_from_its_own_arguments() {
         world.set_wall_offset_ms(N1, YEAR_MS);
         world.set_wall_offset_ms(N2, -YEAR_MS);
         for (round, host) in (0..9_u64).zip([N1, N2, N3].into_iter().cycle()) {
-            let (args, copies) = (round.to_string().into(), Some(Copies::BEFORE_EACH_REPLY));
+            let args = round.to_string().into();
             let began = world.now();
-            let started = world.start_child(host, ChildSpec { args, copies, ..cart() }).unwrap();
+            let started = world.start_child(host, ChildSpec { args, ..cart() }).unwrap();
             assert!(!started.found && world.now().since(began) < SHORT, "seed {seed}");
             assert_eq!(world.count(host, "cart", 100), Ok(100 + round), "seed {seed}");
             assert_eq!(world.terminate(host, started.child), Ok(()), "seed {seed}");
@@ -50,15 +48,14 @@ fn next_life_starts_at_once_from_its_own_arguments() {
 fn earlier_life_behind_a_split_is_not_merged() {
     for seed in seeds(16) {
         let mut world = World::new(seed, 3);
-        let copied = ChildSpec { copies: Some(Copies::BEFORE_EACH_REPLY), ..cart() };
-        let child = world.start_child(N1, copied.clone()).unwrap().child;
+        let child = world.start_child(N1, cart()).unwrap().child;
         assert_eq!(world.count(N1, "cart", 100), Ok(100));
         let (alone, rest) = (home(&world, child), others(&world, home(&world, child)));
         world.partition(&[alone], &rest);
         world.run_for(LONG);
 
         assert_eq!(world.terminate(rest[0], child), Ok(()), "seed {seed}");
-        let next = world.start_child(rest[0], copied).unwrap();
+        let next = world.start_child(rest[0], cart()).unwrap();
         assert_eq!(world.count(rest[0], "cart", 1), Ok(1), "seed {seed}");
 
         heal(&mut world);

@@ -6,7 +6,6 @@
 mod bootstrap;
 mod byzantine;
 mod churn;
-mod copies;
 mod discovery;
 mod drift;
 mod dropped_messages;
@@ -46,7 +45,6 @@ mod simulator;
 mod soak_regressions;
 mod splits;
 mod starts;
-mod stores;
 mod strategies;
 mod tokens;
 mod toy;

@@ -149,8 +149,6 @@ impl Toy {
                     args: spec.args,
                     reason: StartReason::Fresh,
                     state: None,
-                    copy_age: None,
-                    copies: None,
                     timeout: self.config.start_timeout,
                     lease: None,
                 };
@@ -184,7 +182,6 @@ impl Toy {
             | Command::WriteMeta { .. }
             | Command::SetMembers { .. }
             | Command::Evict { .. }
-            | Command::SaveCopy { .. }
             | Command::SetCordon { .. }
             | Command::SetRollout { .. }
             | Command::Leave => panic!("a toy does not support this command"),
@@ -294,7 +291,7 @@ impl Machine for Toy {
                 self.heartbeat += OUTSIDE.fetch_add(1, Ordering::Relaxed);
                 self.send_heartbeats(now);
             }
-            Input::Persisted { .. } | Input::Load { .. } | Input::Stored { .. } => (),
+            Input::Persisted { .. } => (),
             Input::Tick => self.send_heartbeats(now),
             Input::Refused { .. }
             | Input::Rejected { .. }

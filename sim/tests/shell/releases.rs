@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ordu::{Budget, Copies};
+use ordu::Budget;
 use ordu_sim::shell::{Cluster, Log, Medium, simulate};
 use ordu_sim::{N1, N2, N3, seeds};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ struct Good {
     total: u64,
 }
 
-#[ordu::process(kind = "counter", copies = Copies::BEFORE_EACH_REPLY)]
+#[ordu::process(kind = "counter")]
 impl Good {
     fn add(&mut self, more: u64) -> u64 {
         self.total += more;
@@ -35,7 +35,7 @@ struct Bad {
     unit: String,
 }
 
-#[ordu::process(kind = "counter", copies = Copies::BEFORE_EACH_REPLY)]
+#[ordu::process(kind = "counter")]
 impl Bad {
     fn add(&mut self, more: u64) -> u64 {
         self.total += more;

@@ -132,7 +132,7 @@ fn node_restarts_at_another_address() {
     let holder = before.host;
     cluster.network.change_ip(holder);
     cluster.kill_node(holder);
-    // The cart has no copies, so its items are lost if it ran on this node.
+    // The cart is a child, so its items are lost if it ran on this node.
     cluster.confirmed.clear();
 
     cluster.start_node(holder, &others(holder)[..1]);

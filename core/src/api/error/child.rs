@@ -165,23 +165,3 @@ fn nodes_with_reasons(given_up: &[GivenUp]) -> String {
     let lines = given_up.iter().map(|by| format!("{} ({})", by.node, by.reason));
     lines.collect::<Vec<_>>().join(", ")
 }
-
-/// Why the [copies](crate::Copies) of a child's state were not saved.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
-#[non_exhaustive]
-pub enum CopyError {
-    /// The process is unsupervised, or it runs a child that is not configured to keep copies of its
-    /// state.
-    #[error("the process runs no child with copies; request them in the specification")]
-    NoCopies,
-    /// The process has ended, or its lease has expired. It is unknown whether the state was saved.
-    #[error("the process has ended, or has lost its lease")]
-    Ended,
-    /// By the deadline, a member or the disk had not confirmed that it stores the child's state.
-    /// The node keeps trying to save the state.
-    #[error("the deadline passed before all copies were stored")]
-    TimedOut,
-    /// The request failed with an error that is common to most requests.
-    #[error(transparent)]
-    Request(#[from] RequestError),
-}

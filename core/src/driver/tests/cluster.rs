@@ -200,8 +200,7 @@ impl Cluster {
         self.marked == self.state()
     }
 
-    /// Encodes the journals, members, names, voters and saved child states of the attacked node
-    /// `a`.
+    /// Encodes the journals, members, names and voters of the attacked node `a`.
     fn state(&self) -> Vec<u8> {
         let node = self.node("a");
         let mut state = encode(&node.voter_set());
@@ -210,7 +209,6 @@ impl Cluster {
         }
         node.members().for_each(|member| encode_onto(&member, &mut state));
         node.names().for_each(|name| encode_onto(&name, &mut state));
-        node.held_copies().for_each(|key| encode_onto(&key, &mut state));
         state
     }
 

@@ -1,9 +1,7 @@
 //! Deltas and digests that try to corrupt journals, or to fill memory.
 
 use super::*;
-use crate::api::{Config, ExitReason, Input, Output};
-use crate::node::Node;
-use crate::types::{Address, Time};
+use crate::api::Config;
 use crate::wire::encode_frame;
 
 const FORGERIES: &[Row] = &[
@@ -290,33 +288,4 @@ fn down_member_does_not_keep_a_journal_full_of_end_records() {
     assert_eq!((ends(&c), c.status("x")), (0, None));
     assert!(c.seen.refusals[0].contains("forgets it"), "{:?}", c.seen.refusals);
     assert!(matches!(c.request("a", c.register("last", bytes(0))), Reply::Write(Ok(_))));
-}
-
-#[test]
-fn restore_that_does_not_fit_names_the_required_setting() {
-    let mut c = Cluster::new(|_| ());
-    (0..6).for_each(|key| c.write_spec(&format!("{key}"), ChildSpec::new("other", bytes(200_000))));
-    let entries = c.journal.entries_after(0).filter(|(_, key, _)| Key::is_shared_key(key));
-    let records: Vec<(Blob, Blob)> = entries
-        .filter_map(|(_, key, written)| Some((key.clone(), written.value()?.clone())))
-        .collect();
-    let start = |journal_bytes_max| {
-        let config = Config::new(id("c"), Address::new("c").unwrap());
-        let config = Config { journal_bytes_max, has_store: true, ..config };
-        let mut node = Node::new(config, 1, Time::ZERO);
-        for (key, entry) in records.iter().cloned() {
-            let value = crate::api::StoredValue { entry, state: Blob::default() };
-            node.handle(Time::ZERO, Input::Load { key, value });
-        }
-        node.handle(Time::ZERO, Input::Flush);
-        let outputs: Vec<Output> = core::iter::from_fn(|| node.poll_output()).collect();
-        (node.children().count(), outputs)
-    };
-    let (children, outputs) = start(LIMIT);
-    let Some(&Output::Exit(ExitReason::RestoreTooLarge { bytes, max: LIMIT })) =
-        outputs.iter().find(|output| matches!(output, Output::Exit(_) | Output::Store { .. }))
-    else {
-        panic!("the node must stop before it changes its store")
-    };
-    assert_eq!((children, start(bytes).0), (0, 6));
 }

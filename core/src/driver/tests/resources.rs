@@ -1,42 +1,13 @@
 //! Tests in which an attacker floods a node to exhaust its memory, bandwidth, timers or log.
 
-use alloc::collections::BTreeSet;
-
 use super::*;
 use crate::types::WallTime;
-
-/// Asks the attacked node `a` to store `length` bytes of saved state for a child.
-fn offer(c: &mut Cluster, number: u64, length: usize, state: Option<Blob>) {
-    let version = CopyVersion { ballot: None, epoch: 1, writer: c.x.key(), sequence: 1 };
-    let (life, saved_at, bytes) = (Life::default(), WallTime::default(), length as u64);
-    let header = CopyHeader { version, life, saved_at, number, bytes };
-    let child = child(&format!("{number}"));
-    c.send(Message::CopyOffer(CopyOffer { scope: scope(), child, header, state }));
-}
-
-/// Returns the `number` field of each `ChunkRequest` that the attacked node has sent. The field
-/// identifies the `CopyOffer` that caused the request.
-fn fetched(c: &Cluster) -> BTreeSet<u64> {
-    let number =
-        |of: &Message| if let Message::ChunkRequest(id) = of { Some(id.number) } else { None };
-    c.seen.messages.iter().filter_map(number).collect()
-}
 
 const FLOODS: &[Row] = &[
     ("R-5", "names for a process of the victim", Bounded, |c| {
         (0..80).for_each(|id| c.forward_name(id, bytes(VALUE_BYTES_MAX)));
         assert!((LIMIT..2 * LIMIT).contains(&c.copy(&c.a).size()), "{}", c.copy(&c.a).size());
         assert!(c.node("b").journal(&c.a) == Some(c.copy(&c.a)));
-    }),
-    ("R-5", "copies of states of unknown children", Bounded, |c| {
-        (0..80).for_each(|number| offer(c, number, LIMIT / 2, Some(bytes(LIMIT / 2))));
-        let held = c.node("a").held_copies().count() * LIMIT / 2;
-        assert!((STATE_BYTES_MAX..=UNKNOWN_COPIES_BYTES_MAX).contains(&held), "{held}");
-
-        // `UNKNOWN_COPIES_BYTES_MAX` does not apply once the node has the child's specification.
-        c.write_spec("100", ChildSpec::new("cart", ""));
-        offer(c, 100, LIMIT / 2, Some(bytes(LIMIT / 2)));
-        assert!(c.node("a").held_copies().any(|key| key == (scope(), child("100"))));
     }),
     ("R-6", "requests for journals that do not exist", Ignored, |c| {
         for counter in 1..500 {
@@ -60,26 +31,11 @@ const FLOODS: &[Row] = &[
         }
         assert_eq!((c.node("a").groups().count(), c.copy(&c.a).head()), (1, head + 1));
     }),
-    ("R-11", "chunks out of order", Ignored, |c| {
-        offer(c, 1, 2 * CHUNK_BYTES_MAX, None);
-        for index in 1..20 {
-            let id = ChunkId { scope: scope(), child: child("1"), number: 1, index };
-            c.send(Message::StateChunk(StateChunk { id, bytes: bytes(CHUNK_BYTES_MAX) }));
-        }
-        assert_eq!(c.received(|message| matches!(message, Message::ChunkRequest(_))), 1);
-    }),
     ("R-11", "a transfer of a journal that never ends", Reported("size limit"), |c| {
         for from in 1..20 {
             let part = delta(&c.x, from, from + 1, vec![entry(1, "~", bytes(LIMIT / 4))]);
             c.send(Message::Delta(Delta { until: u64::MAX, ..part }));
         }
-    }),
-    ("W-15", "states that are offered but never sent", Ignored, |c| {
-        (0..100).for_each(|number| offer(c, number, STATE_BYTES_MAX, None));
-        assert_eq!(fetched(c), [0].into());
-        c.run_for(4 * SECOND);
-        offer(c, 100, STATE_BYTES_MAX, None);
-        assert_eq!(fetched(c), [0, 100].into(), "the stalled transfer has freed its room");
     }),
     ("R-13", "invalid messages without end", Reported("a journal that ends at"), |c| {
         c.send(Message::Ack(Ack { heads: vec![(c.a.key(), u64::MAX); 50_000] }));

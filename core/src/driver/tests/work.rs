@@ -37,7 +37,6 @@ fn handover(includes: u64) -> HandoverEntry {
         stamp: Stamp::default(),
         ballot: None,
         bytes: 1,
-        version: None,
         includes,
     }
 }

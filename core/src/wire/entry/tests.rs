@@ -6,7 +6,7 @@ use alloc::{format, vec};
 use super::*;
 use crate::crdt::Write;
 use crate::placement::Cordon;
-use crate::spec::{Budget, Copies, Placement, Requirement};
+use crate::spec::{Budget, Placement, Requirement};
 use crate::types::WallTime;
 use crate::wire::{PROTOCOL_MAX, PROTOCOL_MIN};
 
@@ -64,9 +64,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         failure: Some("x".into()),
         includes: includes.clone(),
     };
-    let version = Some(CopyVersion { ballot: None, epoch: 2, writer: MemberKey(9), sequence: 3 });
-    let handover =
-        HandoverEntry { life: LIFE, stamp: STAMP, ballot: Some(1), bytes: 6, version, includes };
+    let handover = HandoverEntry { life: LIFE, stamp: STAMP, ballot: Some(1), bytes: 6, includes };
     vec![
         sample(Key::Member, member),
         sample(Key::Group(scope(), name(), 4), value.clone()),
@@ -92,7 +90,6 @@ fn shared_entries() -> Vec<(Key, Blob)> {
         parent: Some(CHILD),
         escalates: false,
         precedence: Precedence::new("p").unwrap(),
-        copies: Some(Copies::BEFORE_EACH_REPLY),
         ..ChildSpec::new("cart", "40")
     };
     let outcome = Outcome::ParentEnded { parent: CHILD };
@@ -118,7 +115,6 @@ fn shared_entries() -> Vec<(Key, Blob)> {
         write(SharedKey::MovesPaused(scope()), Blob::default()),
         write(SharedKey::Cordon(node()), Cordon::Drained.encode()),
         write(SharedKey::Rollout(name()), 5_u8.encode()),
-        write(SharedKey::ClusterRun, Blob::from([1; 8])),
     ]
 }
 

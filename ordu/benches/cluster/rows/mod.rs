@@ -50,7 +50,6 @@ pub(crate) fn measure(groups: &[String], mut report: impl FnMut(Row)) {
     }
     if is_chosen("states") {
         states::moves(&mut report);
-        states::copies(&mut report);
     }
     if is_chosen("rebalancing") {
         states::rebalancing(&mut report);

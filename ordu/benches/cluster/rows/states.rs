@@ -1,8 +1,8 @@
-//! Measures moves of children with their states, and the cost of copies.
+//! Measures moves of children with their states.
 
 use crate::process::Cluster;
 use crate::protocol::{Answer, Request};
-use crate::rows::{COUNT, ReportRow, Row, mean_micros, traffic};
+use crate::rows::{COUNT, ReportRow, Row, traffic};
 
 fn row(work: &'static str, value: f64, unit: &'static str) -> Row {
     Row { work, value, unit, target: "none", peers: "" }
@@ -34,19 +34,4 @@ pub(super) fn rebalancing(report: ReportRow<'_>) {
     report(Row { target: "≥ 2,000", ..row(work, value, "children/s") });
     let work = "… calls that fail or take more than 1 s";
     report(Row { target: "0", ..row(work, lost * 1e6, "per million") });
-}
-
-/// Measures local calls that change a state, without a copy and with a copy before each reply.
-pub(super) fn copies(report: ReportRow<'_>) {
-    let mut cluster = Cluster::start_observed(2);
-    let mut measure = |has_copy| {
-        let before = traffic(&mut cluster);
-        let nanos =
-            cluster.nodes[0].call(&Request::CallStateful { count: COUNT, has_copy }).nanos();
-        (mean_micros(nanos, COUNT), (traffic(&mut cluster) - before) as f64 / COUNT as f64)
-    };
-    let ((plain, _), (copied, bytes)) = (measure(false), measure(true));
-    report(row("local call that changes 1 kB of state, without copies", plain, "µs"));
-    report(row("… with a copy on another node before each reply", copied, "µs"));
-    report(row("… traffic for each call with a copy, in both directions", bytes, "bytes"));
 }
