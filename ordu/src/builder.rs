@@ -180,7 +180,8 @@ impl NodeBuilder {
     }
 
     /// Sets where entities keep their records. All nodes that run entities need the same store.
-    /// [`start`](Self::start) fails if it cannot use the store within 30 s.
+    /// [`start`](Self::start) fails if it cannot use the store within 30 s. It does not wait for a
+    /// store that runs [inside the nodes](crate::store::Embedded).
     pub fn store(mut self, store: impl Store) -> Self {
         self.entities.set_store(store);
         self
@@ -502,6 +503,7 @@ impl NodeBuilder {
                 call_ids: CallIds::default(),
                 shards: AtomicU32::new(1),
                 entities: EntityGauges::default(),
+                embedded_store: self.entities.embedded_store(),
             }),
         };
         self.entities.start(&node);
@@ -535,7 +537,7 @@ impl NodeBuilder {
             Some(runtime) => Arc::clone(runtime),
             None => tcp::runtime()?,
         };
-        let prepared = self.entities.prepare(&self.tcp.cluster, &*runtime).await;
+        let prepared = self.entities.prepare(&self.tcp.cluster, &self.config.id, &runtime).await;
         prepared.map_err(|source| StartNodeError::Store { source })
     }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select};
+use futures_util::future::{OptionFuture, join, join_all, select};
 use ordu_core::placement::Placement;
 use ordu_core::transport::Runtime;
 use ordu_core::{NodeId, WallTime};
@@ -32,7 +32,7 @@ use crate::node::instance::inspection::NoState;
 use crate::process::Process;
 use crate::process::method::Handler;
 use crate::process::runner::ProcessFn;
-use crate::store::{Manifest, Shard, Store, StoreError, refuse_unfinished_copy};
+use crate::store::{Embedded, Manifest, Peers, Shard, Store, StoreError, refuse_unfinished_copy};
 
 /// How long the start of a node waits for its store.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,7 +64,6 @@ pub(crate) struct EntitySettings {
     pub(crate) shards: u32,
     pub(crate) sleep_after: Duration,
     pub(crate) awake_bytes_max: usize,
-    store_id: u64,
 }
 
 /// The entities of a node that has not started yet.
@@ -77,7 +76,7 @@ pub(crate) struct EntitySetup {
 impl EntitySetup {
     pub(crate) fn new() -> Self {
         let (sleep_after, awake_bytes_max) = (Duration::from_secs(60), 256 << 20);
-        let settings = EntitySettings { shards: 64, sleep_after, awake_bytes_max, store_id: 0 };
+        let settings = EntitySettings { shards: 64, sleep_after, awake_bytes_max };
         Self { settings, store: None, sites: Vec::new() }
     }
 
@@ -106,41 +105,48 @@ impl EntitySetup {
         Ok((Kind::new(&shard_kind(P::KIND), vec![SHARD_METHOD], env), Arc::new(code)))
     }
 
-    /// Checks that the store is there, and belongs to this cluster.
+    pub(crate) fn embedded_store(&self) -> Option<Arc<dyn Embedded>> {
+        self.store.as_ref()?.embedded()
+    }
+
+    /// Checks that the store is there, and belongs to this cluster. Of an embedded store, it checks
+    /// only the files of this node.
     pub(crate) async fn prepare(
         &mut self,
         cluster: &str,
-        runtime: &dyn Runtime,
+        node: &NodeId,
+        runtime: &Arc<dyn Runtime>,
     ) -> Result<(), StoreError> {
         let refuse = |reason: &str| Err(StoreError::new(reason));
         let Some(store) = &self.store else {
             let advice = "there is none; add `.store(..)` to the builder";
             return if self.sites.is_empty() { Ok(()) } else { refuse(advice) };
         };
+        let proposed = self.propose(cluster, &**runtime);
+        if let Some(embedded) = store.embedded() {
+            return embedded.mount(node, &proposed, runtime).await;
+        }
+        tokio::select! {
+            biased;
+            admitted = self.admit(&**store, &proposed) => admitted,
+            () = runtime.sleep_until(runtime.now() + PREPARE_TIMEOUT) => {
+                refuse("it does not answer; check its address and its load")
+            }
+        }
+    }
+
+    fn propose(&self, cluster: &str, runtime: &dyn Runtime) -> Manifest {
         let (mut id, shards) = ([0; 8], self.settings.shards);
         runtime.fill_random(&mut id);
-        let proposed = Manifest { cluster: cluster.to_owned(), shards, id: u64::from_le_bytes(id) };
-        let prepared = async {
-            let found = store.prepare(&proposed).await?;
-            refuse_unfinished_copy(&**store, found.shards).await.map(|()| found)
-        };
-        let found = tokio::select! {
-            biased;
-            found = prepared => found?,
-            () = runtime.sleep_until(runtime.now() + PREPARE_TIMEOUT) => {
-                return refuse("it does not answer; check its address and its load");
-            }
-        };
-        let Manifest { cluster: owner, shards: count, id } = found;
-        if owner != cluster {
-            return refuse(&format!(
-                "it belongs to cluster {owner:?}; give {cluster:?} its own store"
-            ));
-        }
-        if count != shards {
-            return refuse(&format!("it has {count} shards, not {shards}; set `.shards({count})`"));
-        }
-        self.settings.store_id = id;
+        Manifest { cluster: cluster.to_owned(), shards, id: u64::from_le_bytes(id) }
+    }
+
+    /// Lets the shards of this node use the store, if it fits.
+    async fn admit(&self, store: &dyn Store, proposed: &Manifest) -> Result<(), StoreError> {
+        let found = store.prepare(proposed).await?;
+        found.admit(proposed)?;
+        refuse_unfinished_copy(store, found.shards).await?;
+        self.sites.iter().for_each(|site| drop(site.store_id().set(found.id)));
         Ok(())
     }
 
@@ -150,21 +156,32 @@ impl EntitySetup {
         node.shared.shards.store(self.settings.shards, Ordering::Relaxed);
         let (lanes, node) = (Lanes::start(node, store), node.clone());
         self.sites.iter().for_each(|site| site.start(&lanes, self.settings));
+            let embedded = node.shared.embedded_store.clone();
+            let run_store = embedded.map(|store| store.run(Peers::new(node.clone())));
         Arc::clone(&node.shared.runtime).spawn(Box::pin(async move {
-            select(pin!(node.stopped()), pin!(self.ensure_shards(&node))).await;
+            let run_shards = async {
+                if node.shared.embedded_store.is_some() && !self.sites.is_empty() {
+                    let proposed = self.propose(node.cluster(), &*node.shared.runtime);
+                    lanes.persist(|store| self.admit(store, &proposed)).await;
+                }
+                self.ensure_shards(&node).await;
+            };
+            let run = join(OptionFuture::from(run_store), run_shards);
+            select(pin!(node.stopped()), pin!(run)).await;
         }));
     }
 
     /// Keeps all shards running. A shard without callers must still fire its timers.
     async fn ensure_shards(&self, node: &Node) {
         let (supervisor, runtime) = (node.supervisor(SHARDS), &node.shared.runtime);
-        let EntitySettings { shards, store_id, .. } = self.settings;
+        let shards = self.settings.shards;
         loop {
             while node.ready_by(runtime.now() + ENSURE_PERIOD).await.is_none() {
                 runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
             }
             let mut starts = Vec::new();
-            for kind in self.sites.iter().map(|site| site.methods().name()) {
+            for site in &self.sites {
+                let (kind, store_id) = (site.methods().name(), *site.store_id().wait().await);
                 for number in 0..shards {
                     let name = Shard::new(kind, number, shards).to_string();
                     if supervisor.lookup(name.as_str()).is_none() {

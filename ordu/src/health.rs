@@ -61,10 +61,14 @@ impl Node {
         problems.extend(self.shared.symptoms.problems(now, wall, &self.connected_members()));
         problems.extend(found);
         problems.extend(self.shared.entities.problems(now));
+        let store = self.shared.embedded_store.as_ref();
+        let degradation = store.and_then(|store| store.problem().or_else(|| store.delay()));
+        problems.extend(degradation.map(|reason| Problem::StoreDegraded { reason }));
         let down = self.members().into_iter().filter(|member| member.status == MemberStatus::Down);
         let nodes: Vec<_> = down.map(|member| member.node).collect();
         problems.extend((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));
         let is_ready = is_alive && matches!(phase, Phase::Ready { .. }) && !self.is_leaving();
+        let is_ready = is_ready && self.store_delay().is_none();
         Health { is_alive, is_ready, problems, strangers: self.shared.symptoms.strangers(now) }
     }
 

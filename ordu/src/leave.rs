@@ -57,6 +57,9 @@ impl Node {
         let shared = &self.shared;
         let deadline = until + until.since(shared.runtime.now()) / 2;
         self.until(until, shared.open_calls.ended()).await;
+        if let Some(store) = &shared.embedded_store {
+            self.until(deadline, store.hand_over()).await;
+        }
         let farewells = shared.links.all().into_iter().map(|link| async move {
             (!self.close_link(&link, deadline).await).then(|| link.node.clone())
         });

@@ -8,6 +8,7 @@ use std::fmt;
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::time::Duration;
 
 use ordu_core::CallFailure;
 use ordu_core::messages::{
@@ -28,6 +29,9 @@ use crate::message::Answer;
 
 /// No further answer waits behind a bundle once the waiting frames have this size.
 const HELD_BYTES_MAX: usize = 1 << 20;
+
+/// Calls to this process, which never exists, go to the [embedded](crate::store::Embedded) store.
+pub(crate) const STORE_NUMBER: u64 = farewell::NUMBER - 1;
 
 /// The links to all members, and to all nodes with a session.
 pub(crate) struct Links {
@@ -309,6 +313,19 @@ impl Link {
         drop(state);
         let open = Open { link: Arc::clone(self), key, result };
         Ok(sent?.map(|()| open))
+    }
+
+    /// Calls the store on the peer, even if the view shows the peer as down. Needs a session.
+    pub(crate) fn call_store(
+        self: &Arc<Self>,
+        request: &[u8],
+        remaining: Duration,
+    ) -> Sent<Open<Answer>> {
+        let member = Some(lock(&self.state)).filter(|state| state.peer.is_connected());
+        let (incarnation, _) = member.and_then(|of| of.member).ok_or_else(|| self.unreachable())?;
+        let member_id = MemberId::new(self.node.clone(), incarnation);
+        let info = CallInfo { remaining, ..CallInfo::default() };
+        self.call(&ProcessId { member_id, number: STORE_NUMBER }, &info, AnswerWhen::Handled, request)
     }
 
     pub(crate) fn credit(&self, process: &ProcessId) -> Arc<Credit> {

@@ -41,6 +41,7 @@ use crate::publications::Publications;
 use crate::request::RequestResult;
 use crate::scopes::{Domains, Scopes};
 use crate::spans;
+use crate::store::Embedded;
 use crate::symptoms::Symptoms;
 use crate::timeouts::Timeouts;
 use crate::view::View;
@@ -93,6 +94,7 @@ pub(crate) struct Shared {
     /// The number of shards of each kind. A node without a store learns it from the first shard.
     pub(crate) shards: AtomicU32,
     pub(crate) entities: EntityGauges,
+    pub(crate) embedded_store: Option<Arc<dyn Embedded>>,
 }
 
 /// How often a caller looks for an answer that another thread is about to give. This takes a few

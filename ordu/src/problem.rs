@@ -247,6 +247,12 @@ pub enum Problem {
         /// The last error.
         reason: String,
     },
+    /// The [embedded store](crate::store::Embedded) lacks a replica, or this node's disk fails.
+    #[error("the store is degraded: {reason}")]
+    StoreDegraded {
+        /// What is missing, and what to do.
+        reason: String,
+    },
     /// Timers of entities on this node keep failing, or are more than 10 s late.
     #[error("entities have overdue timers ({count} in all): {reason}; remove the cause")]
     TimersOverdue {
@@ -312,6 +318,7 @@ impl Problem {
             Self::Undecodable { .. } => "undecodable",
             Self::UnknownFields { .. } => "unknown-fields",
             Self::StoreUnavailable { .. } => "store-unavailable",
+            Self::StoreDegraded { .. } => "store-degraded",
             Self::TimersOverdue { .. } => "timers-overdue",
             Self::ClocksApart { .. } => "clocks-apart",
             Self::JournalFull { .. } => "journal-full",

@@ -6,6 +6,7 @@
 
 pub mod conformance;
 mod copy;
+mod embedded;
 mod memory;
 
 use std::fmt;
@@ -14,9 +15,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ordu_core::{Blob, WallTime, hash64};
+use serde::{Deserialize, Serialize};
 
 pub(crate) use crate::store::copy::refuse_unfinished_copy;
 pub use crate::store::copy::{Copied, CopyError, copy};
+pub use crate::store::embedded::{Embedded, Peers};
 pub use crate::store::memory::{Fault, MemoryStore};
 
 /// Durable records, which only the latest owner of their shard can change.
@@ -73,22 +76,56 @@ pub trait Store: Send + Sync + 'static {
         after: Option<&(String, Key)>,
         limit: usize,
     ) -> Result<Vec<(String, Key, Record)>, StoreError>;
+
+    /// Returns the part that runs inside the node, for a store without a server. Default: `None`.
+    fn embedded(&self) -> Option<Arc<dyn Embedded>> {
+        None
+    }
 }
 
 /// An operation of a [`Store`] has failed, and may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{0}")]
-pub struct StoreError(String);
+#[error("{reason}")]
+pub struct StoreError {
+    kind: StoreErrorKind,
+    reason: String,
+}
+
+/// The class of a [`StoreError`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum StoreErrorKind {
+    /// The data belongs to another cluster or node, or has another number of shards or format.
+    Mismatch,
+    /// A file is damaged.
+    Damaged,
+    /// Another program has opened the file.
+    InUse,
+    /// The disk has no room.
+    Full,
+    /// Any other failure, such as a store that does not answer.
+    Other,
+}
 
 impl StoreError {
     /// `reason` says what is wrong and what to do. Callers and health reports show it.
     pub fn new(reason: impl Into<String>) -> Self {
-        Self(reason.into())
+        Self::of(StoreErrorKind::Other, reason)
+    }
+
+    /// Like [`StoreError::new`], for an error that a program can tell apart.
+    pub fn of(kind: StoreErrorKind, reason: impl Into<String>) -> Self {
+        Self { kind, reason: reason.into() }
+    }
+
+    /// Returns the class of the error.
+    pub fn kind(&self) -> StoreErrorKind {
+        self.kind
     }
 }
 
 /// What all users of a store must agree on.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The name of the cluster.
     pub cluster: String,
@@ -98,8 +135,27 @@ pub struct Manifest {
     pub id: u64,
 }
 
+impl Manifest {
+    /// Checks that a node which proposes `own` can use the store of this manifest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster or the number of shards differs.
+    pub fn admit(&self, own: &Self) -> Result<(), StoreError> {
+        let Self { cluster, shards, .. } = self;
+        let reason = if *cluster != own.cluster {
+            format!("it belongs to cluster {cluster:?}; give {:?} its own store", own.cluster)
+        } else if *shards != own.shards {
+            format!("it has {shards} shards, not {}; set `.shards({shards})`", own.shards)
+        } else {
+            return Ok(());
+        };
+        Err(StoreError::of(StoreErrorKind::Mismatch, reason))
+    }
+}
+
 /// The entities of one kind within a range of hashes.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Shard {
     kind: Arc<str>,
     number: u32,
@@ -147,7 +203,7 @@ impl fmt::Display for Shard {
 }
 
 /// Identifies a record within its kind. Keys are ordered by their hash, and then by their bytes.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Key {
     hash: u32,
     bytes: Blob,
@@ -181,7 +237,7 @@ impl Key {
 }
 
 /// What a store keeps of one entity.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     /// The state, the timers and the recent calls: up to 5 MiB.
     pub bytes: Blob,
@@ -192,7 +248,7 @@ pub struct Record {
 }
 
 /// The changes of some turns in one shard. Without writes, it only checks the epoch.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Commit {
     /// The shard of all keys.
     pub shard: Shard,

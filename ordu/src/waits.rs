@@ -23,12 +23,24 @@ impl Node {
     /// A node that has met a member creates no cluster. It waits for the state however long the
     /// copy takes, even if all members seem down ([`WaitError::Bootstrapping`]).
     ///
+    /// With an [embedded store](crate::store::Embedded), the node is ready only when the store
+    /// answers, and counts the replica of this node.
+    ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
     /// of a peer.
     pub fn wait_ready(&self) -> Operation<Result<(), WaitError>> {
         let node = self.clone();
         Operation::new((), Duration::from_secs(60), |(), timeout| async move {
-            match node.joined_by(node.shared.runtime.now() + timeout).await {
+            let (runtime, deadline) = (&node.shared.runtime, node.shared.runtime.now() + timeout);
+            while let Phase::Ready { .. } = node.joined_by(deadline).await
+                && let Some(reason) = node.store_delay()
+            {
+                if deadline <= runtime.now() {
+                    return Err(WaitError::NotConverged { reason });
+                }
+                runtime.sleep_until(runtime.now() + Duration::from_millis(10)).await;
+            }
+            match node.joined_by(deadline).await {
                 Phase::Ready { .. } => Ok(()),
                 Phase::Stopped(reason) => Err(WaitError::Stopped { reason }),
                 Phase::Joining => Err(match node.shared.lifecycle.progress() {
@@ -37,6 +49,11 @@ impl Node {
                 }),
             }
         })
+    }
+
+    /// Returns why the embedded store keeps this node from being ready.
+    pub(crate) fn store_delay(&self) -> Option<String> {
+        self.shared.embedded_store.as_ref()?.delay()
     }
 
     /// Waits until the whole cluster has converged: every member that is not down reports twice in

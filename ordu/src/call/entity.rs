@@ -168,7 +168,8 @@ fn final_error(
             if let CallError::Discarded { reason } = error { reason } else { error.to_string() };
         CallError::InDoubt { reason: format!("its repetition has failed: {last}") }
     } else if error == CallError::NotFound {
-        CallError::NoShard { kind: kind.to_owned() }
+        let no_shard = CallError::NoShard { kind: kind.to_owned() };
+        node.store_delay().map_or(no_shard, |reason| CallError::StoreUnavailable { reason })
     } else {
         error
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::select;
 use ordu_core::{CallError, CallFailure, Name, ProcessEvent, Time, WallTime};
 use tokio::select;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 
 use crate::call::entity::{Action, ShardRequest, Verdict};
 use crate::encoding::decode;
@@ -53,6 +53,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(480);
 /// An owner that has kept its shard for this long had no rival.
 const UNDISPUTED: Duration = Duration::from_secs(10);
 
+const OTHER_STORE: &str = "the shard belongs to another store; give all nodes the same one";
+
 /// What the shards of one kind share on a node.
 pub(super) struct Site {
     methods: Arc<Kind>,
@@ -61,6 +63,8 @@ pub(super) struct Site {
     wakes: Arc<Semaphore>,
     scans: Semaphore,
     started: OnceLock<(Weak<Lanes>, EntitySettings)>,
+    /// Known from the start of the node, unless the store is embedded.
+    store_id: SetOnce<u64>,
 }
 
 impl Site {
@@ -71,11 +75,16 @@ impl Site {
             wakes: Semaphore::new(WAKES_MAX).into(),
             scans: Semaphore::new(SCANS_MAX),
             started: OnceLock::new(),
+            store_id: SetOnce::new(),
         }
     }
 
     pub(super) fn start(&self, lanes: &Arc<Lanes>, settings: EntitySettings) {
         self.started.get_or_init(|| (Arc::downgrade(lanes), settings));
+    }
+
+    pub(super) fn store_id(&self) -> &SetOnce<u64> {
+        &self.store_id
     }
 
     pub(super) fn methods(&self) -> &Kind {
@@ -101,9 +110,11 @@ pub(super) async fn run<P: Process<Args = ()>>(
     else {
         return refuse("the node has stopped");
     };
-    let is_ours = |(number, id): &(u32, u64)| *number < settings.shards && *id == settings.store_id;
-    let Some((number, _)) = decode(&instance.args()).ok().filter(is_ours) else {
-        return refuse("the shard belongs to another store; give all nodes the same one");
+    let is_ours = |(number, id): &(u32, u64)| {
+        *number < settings.shards && site.store_id.get().is_none_or(|own| own == id)
+    };
+    let Some((number, store_id)) = decode(&instance.args()).ok().filter(is_ours) else {
+        return refuse(OTHER_STORE);
     };
     instance.report_started().await;
     let (shared, mut backoff) = (&instance.node.shared, Duration::ZERO);
@@ -114,6 +125,7 @@ pub(super) async fn run<P: Process<Args = ()>>(
             site: Arc::clone(&site),
             lanes: Arc::clone(&lanes),
             settings,
+            store_id,
             roster: Mutex::new(Roster::new()),
             bytes_max: AtomicUsize::new(settings.awake_bytes_max / settings.shards as usize),
         }));
@@ -141,6 +153,8 @@ struct Owner<P> {
     site: Arc<Site>,
     lanes: Arc<Lanes>,
     settings: EntitySettings,
+    /// The store for which the shard was created.
+    store_id: u64,
     roster: Mutex<Roster<Box<Entity<P>>, Job>>,
     /// This shard's part of the node's budget.
     bytes_max: AtomicUsize,
@@ -312,6 +326,9 @@ impl<P: Process<Args = ()>> Owner<P> {
     async fn fire_timers(self: Arc<Self>, opens_at: Time) {
         let (tenure, instance) = (&self.tenure, self.tenure.instance());
         instance.node.shared.runtime.sleep_until(opens_at).await;
+        if *self.site.store_id.wait().await != self.store_id {
+            return instance.end(Some(OTHER_STORE.into()));
+        }
         if let Err(error) = tenure.open().await {
             return instance.end(Some(format!("cannot read the record of the shard: {error}")));
         }

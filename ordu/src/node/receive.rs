@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ordu_core::CallFailure;
-use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Payload};
+use ordu_core::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Payload, RemoteCall};
 use ordu_core::wire::WireError;
 use ordu_core::{Blob, MemberKey, NodeId};
 
 use crate::current::Waiting;
-use crate::links::Waiter;
+use crate::links::{Link, STORE_NUMBER, Waiter};
 use crate::message::Message;
 use crate::node::Node;
 use crate::node::instance::Instance;
@@ -28,6 +29,9 @@ impl Node {
         let mut is_filling = false;
         let me = MemberKey(self.shared.me.load(Ordering::Acquire));
         match link.handle_frame(me, frame)? {
+            Arrival::Message { number: STORE_NUMBER, payload, call: Some((call, info, _)) } => {
+                self.answer_for_store(link, call, payload, info.remaining);
+            }
             Arrival::Message { number, payload, call } => {
                 let Some((call, info, when)) = call else {
                     self.receive_one_way([(number, payload)]);
@@ -88,6 +92,17 @@ impl Node {
             Arrival::Refuse(_) | Arrival::Nothing => (),
         }
         Ok(is_filling)
+    }
+
+    fn answer_for_store(&self, link: Arc<Link>, call: RemoteCall, request: Payload, time: Duration) {
+        let Some(store) = self.shared.embedded_store.clone() else {
+            return link.reply(call, Err(CallFailure::NoProcess));
+        };
+        let (node, deadline) = (self.clone(), self.shared.runtime.now() + time);
+        self.shared.runtime.spawn(Box::pin(async move {
+            let answer = node.shared.timeouts.limit(deadline, store.answer(&link.node, &request));
+            link.reply(call, answer.await.as_deref().ok_or(CallFailure::Ended));
+        }));
     }
 
     fn receive_one_way(&self, messages: impl IntoIterator<Item = (u64, Payload)>) {

@@ -1,0 +1,216 @@
+//! Brings operations to the leader, and keeps what this node knows of the store.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use ordu::NodeId;
+use ordu::config::Runtime;
+use ordu::store::StoreError;
+
+use crate::host::{Host, PROBE_TIMEOUT};
+use crate::lock;
+use crate::protocol::{Answer, Holding, Names, Operation, ReplicaState, Request, Status, list};
+use crate::runtime::sleep;
+use crate::wire::Wire;
+
+/// How long an operation waits for a leader. The node repeats it, and shows the error meanwhile.
+const PATIENCE: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// After this time, an attempt also looks whether another node leads.
+const DOUBT: Duration = Duration::from_millis(250);
+
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// How often a node asks for the status, before and after it is ready.
+const JOINING_PERIOD: Duration = Duration::from_millis(50);
+const STATUS_PERIOD: Duration = Duration::from_secs(1);
+
+pub(crate) struct Client {
+    host: Arc<Host>,
+    wire: Arc<Wire>,
+    runtime: Arc<dyn Runtime>,
+    view: Mutex<View>,
+}
+
+#[derive(Default)]
+struct View {
+    /// The first store that this node has met. It never uses another.
+    lineage: Option<u64>,
+    leader: Option<NodeId>,
+    /// The nodes that had a replica in the last status, and those that had one at the last search.
+    replicas: Names,
+    present: Names,
+    /// The last status, or why there is none.
+    status: Option<Result<Status, StoreError>>,
+    is_ready: bool,
+}
+
+impl Client {
+    pub(crate) fn new(host: Arc<Host>, wire: Arc<Wire>, runtime: Arc<dyn Runtime>) -> Self {
+        Self { host, wire, runtime, view: Mutex::default() }
+    }
+
+    pub(crate) fn wire(&self) -> &Arc<Wire> {
+        &self.wire
+    }
+
+    pub(crate) fn runtime(&self) -> &dyn Runtime {
+        &*self.runtime
+    }
+
+    pub(crate) async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
+        let (deadline, mut pause) = (self.runtime.now() + PATIENCE, PAUSE_MIN);
+        loop {
+            let known = lock(&self.view).leader.clone();
+            let leader = if known.is_some() { known } else { self.find_leader().await };
+            if let Some(leader) = leader {
+                match self.attempt(&leader, operation.clone()).await {
+                    Answer::Refused(reason) => return Err(StoreError::new(reason)),
+                    Answer::Unavailable => {
+                        lock(&self.view).leader.take_if(|known| *known == leader);
+                    }
+                    answer => return Ok(answer),
+                }
+            }
+            if deadline <= self.runtime.now() {
+                return Err(StoreError::new(self.explain_silence()));
+            }
+            sleep(&*self.runtime, pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    /// A frozen or isolated leader never answers, so the attempt ends when another node leads, or
+    /// when none has led for long.
+    async fn attempt(&self, leader: &NodeId, operation: Operation) -> Answer {
+        let lineage = lock(&self.view).lineage.unwrap_or_default();
+        let request = Request::Lead(lineage, operation);
+        let replaced = async {
+            let mut confirmed = self.runtime.now();
+            while self.runtime.now() < confirmed + PATIENCE {
+                sleep(&*self.runtime, DOUBT).await;
+                match self.find_leader().await {
+                    Some(found) if found == *leader => confirmed = self.runtime.now(),
+                    Some(_) => return,
+                    None => (),
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = self.host.ask(&self.wire, leader, request, ATTEMPT_TIMEOUT) => answer,
+            () = replaced => Answer::Unavailable,
+        }
+    }
+
+    /// Asks all members, because the replicas can have changed.
+    async fn find_leader(&self) -> Option<NodeId> {
+        let nodes = &Names::from_iter(self.wire.members().unwrap_or_default()) | &self.replicas();
+        let probe = async |node| {
+            (self.host.ask(&self.wire, &node, Request::Probe, PROBE_TIMEOUT).await, node)
+        };
+        let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(probe));
+        let mut present = Names::new();
+        while let Some((answer, node)) = answers.next().await {
+            let Answer::Presence(found) = answer else { continue };
+            let (own, mut view) = (self.host.lineage(), lock(&self.view));
+            let lineage = own.or(view.lineage);
+            let Holding::Replica(identity) = found.holding else { continue };
+            if lineage.is_some_and(|lineage| lineage != identity.lineage) {
+                continue;
+            }
+            if found.leads && *view.lineage.get_or_insert(identity.lineage) == identity.lineage {
+                return Some(view.leader.insert(node).clone());
+            }
+            present.insert(node);
+        }
+        lock(&self.view).present = present;
+        None
+    }
+
+    fn replicas(&self) -> Names {
+        let voters = self.host.replica().map(|replica| {
+            let nodes = replica.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
+            let voters = nodes.voter_ids().filter_map(|id| nodes.get_node(&id));
+            voters.flat_map(|node| NodeId::new(&*node.addr)).collect()
+        });
+        let known = [lock(&self.view).replicas.clone(), voters.unwrap_or_default()];
+        known.into_iter().find(|of| !of.is_empty()).unwrap_or_else(|| self.host.named().clone())
+    }
+
+    fn explain_silence(&self) -> String {
+        let (replicas, view) = (self.replicas(), lock(&self.view));
+        let missing = &replicas - &view.present;
+        if let Some(obstacle) = self.host.obstacle() {
+            obstacle
+        } else if let Some(Ok(status @ Status { is_formed: false, .. })) = &view.status {
+            degradation(status).unwrap_or_else(|| "it is still forming".into())
+        } else if replicas.is_empty() {
+            "no member has a replica; start them, and check the seeds".into()
+        } else if missing.is_empty() {
+            format!("{} have no leader; check their links and their disks", list(&replicas))
+        } else {
+            format!("it needs a majority of {}, and misses {}", list(&replicas), list(&missing))
+        }
+    }
+
+    pub(crate) async fn status(&self) -> Result<Status, StoreError> {
+        let Answer::Status(status) = self.call(Operation::Status).await? else {
+            return Err(crate::confusion());
+        };
+        Ok(status)
+    }
+
+    /// Follows the status. The node is ready once its replica votes, and has all that was committed
+    /// at the first status.
+    pub(crate) async fn watch(&self) {
+        let mut goal = None;
+        loop {
+            let (status, replica) = (self.status().await, self.host.replica());
+            let period = {
+                let mut view = lock(&self.view);
+                if let Ok(status @ Status { is_formed: true, .. }) = &status {
+                    let goal = *goal.get_or_insert(status.committed);
+                    let own = status.replicas.iter().find(|of| of.node == *self.host.node());
+                    view.is_ready |= own.is_none_or(|own| {
+                        let Some(replica) = &replica else { return false };
+                        let applied = replica.machine().with_head(|head| head.applied);
+                        matches!(own.state, ReplicaState::Voting | ReplicaState::Retiring)
+                            && own.id == Some(replica.identity().replica)
+                            && applied.is_some_and(|applied| goal <= applied.index)
+                    });
+                    view.replicas = status.replicas.iter().map(|of| of.node.clone()).collect();
+                }
+                view.status = Some(status);
+                if view.is_ready { STATUS_PERIOD } else { JOINING_PERIOD }
+            };
+            self.wire.expire();
+            sleep(&*self.runtime, period).await;
+        }
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        lock(&self.view).is_ready
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        match lock(&self.view).status.as_ref()? {
+            Ok(status) => degradation(status),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+}
+
+fn degradation(status: &Status) -> Option<String> {
+    let with = |state| list(status.replicas.iter().filter(|of| of.state == state).map(|of| &of.node));
+    let (missing, behind) = (with(ReplicaState::Missing), with(ReplicaState::CatchingUp));
+    if !missing.is_empty() {
+        Some(format!("it misses the replicas of {missing}; start them, or look at their health"))
+    } else {
+        (!behind.is_empty()).then(|| format!("the replicas of {behind} are catching up"))
+    }
+}

@@ -1,0 +1,262 @@
+//! Keeps the [entities](ordu::Node::entity) of a cluster on the disks of its nodes.
+//!
+//! ```
+//! # fn with_store(builder: ordu::NodeBuilder) -> ordu::NodeBuilder {
+//! builder.store(ordu_store_raft::Raft::new("data").replicas(["a", "b", "c"]))
+//! # }
+//! ```
+//!
+//! Consensus is Raft (Ongaro and Ousterhout, USENIX ATC 2014), by openraft. Storage is redb.
+
+mod backup;
+mod client;
+mod disk;
+mod host;
+mod log;
+mod machine;
+mod network;
+mod protocol;
+mod replica;
+mod roster;
+mod runtime;
+mod steward;
+mod store;
+mod tables;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::join;
+use ordu::NodeId;
+use ordu::config::Runtime;
+use ordu::store::{Embedded, Manifest, Peers, StoreError};
+
+pub use crate::backup::{Backup, Recovery};
+use crate::client::Client;
+use crate::disk::Place;
+pub use crate::disk::SimulatedDisk;
+use crate::host::Host;
+use crate::protocol::{Answer, Command, Names, Operation};
+pub use crate::protocol::{ReplicaState, ReplicaStatus, Status};
+use crate::runtime::sleep;
+use crate::wire::Wire;
+
+/// A [`Store`](ordu::store::Store) on the disks of one, three or five nodes. It answers while a
+/// majority of them does, and waits otherwise.
+///
+/// A value serves one node. Keep a clone to operate the store through that node.
+#[derive(Clone)]
+pub struct Raft {
+    place: Option<Place>,
+    named: Option<Vec<String>>,
+    parts: Arc<Mutex<Parts>>,
+}
+
+/// Empty unless the node runs.
+#[derive(Clone, Default)]
+struct Parts {
+    host: Option<(Arc<Host>, Arc<dyn Runtime>)>,
+    client: Option<Arc<Client>>,
+}
+
+impl Raft {
+    /// Keeps a replica in `directory`, which is created if it is missing. Without
+    /// [`replicas`](Self::replicas), the store has only this one.
+    pub fn new(directory: impl AsRef<Path>) -> Self {
+        Self::at(Some(Place::File(Place::file_in(directory.as_ref()))))
+    }
+
+    /// Uses the store of the other members. Such a node can run entities.
+    pub fn without_disk() -> Self {
+        Self::at(None).replicas::<String>([])
+    }
+
+    /// Like [`Raft::new`], for a simulation.
+    pub fn simulated(disk: &SimulatedDisk) -> Self {
+        Self::at(Some(Place::Simulated(disk.clone())))
+    }
+
+    fn at(place: Option<Place>) -> Self {
+        Self { place, named: None, parts: Arc::default() }
+    }
+
+    /// Names the nodes on which a new store forms, once all of them are present and empty. Give all
+    /// nodes the same names. Afterwards, only [`add_replica`](Self::add_replica) and
+    /// [`remove_replica`](Self::remove_replica) change the replicas.
+    #[must_use]
+    pub fn replicas<S: Into<String>>(self, nodes: impl IntoIterator<Item = S>) -> Self {
+        Self { named: Some(nodes.into_iter().map(Into::into).collect()), ..self }
+    }
+
+    /// Asks the leader for the state of each replica.
+    ///
+    /// # Errors
+    ///
+    /// Fails after about 2 s without a majority, and names the missing nodes. So do the other
+    /// operations.
+    pub async fn status(&self) -> Result<Status, StoreError> {
+        self.client()?.status().await
+    }
+
+    /// Gives a replica to `node`, which must run with a directory. Returns once the replica has
+    /// caught up and votes. That goes on if the future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is no member, or is missing for 10 s. In that case it stays on the list.
+    pub async fn add_replica(&self, node: &str) -> Result<(), StoreError> {
+        let (client, node) = (self.client()?, name(node)?);
+        if !client.wire().members().unwrap_or_default().contains(&node) {
+            return Err(StoreError::new(format!("{node} is no member; start it first")));
+        }
+        client.call(Operation::Write(Command::Add(node.clone()))).await?;
+        wait_for_state(&client, &node, Some(ReplicaState::Voting)).await
+    }
+
+    /// Takes the replica from `node`, which need not run. Returns once the store does not count it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has no replica or the last one, or if the others have no majority.
+    pub async fn remove_replica(&self, node: &str) -> Result<(), StoreError> {
+        let (client, node) = (self.client()?, name(node)?);
+        if client.status().await?.replicas.iter().all(|replica| replica.node != node) {
+            return Err(StoreError::new(format!("{node} has no replica; see the status")));
+        }
+        client.call(Operation::Write(Command::Remove(node.clone()))).await?;
+        wait_for_state(&client, &node, None).await
+    }
+
+    /// Writes a [`Backup`] to `path` on this machine, while calls are answered. It has all writes
+    /// that were answered before. Returns the number of records.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` exists, or the leader changes. No file has that name then.
+    pub async fn backup(&self, path: impl AsRef<Path>) -> Result<u64, StoreError> {
+        Backup::download(&*self.client()?, path.as_ref()).await
+    }
+
+    async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
+        self.client()?.call(operation).await
+    }
+
+    fn client(&self) -> Result<Arc<Client>, StoreError> {
+        let advice = "it runs on no node; pass it to `store`, and wait until that node is ready";
+        lock(&self.parts).client.clone().ok_or_else(|| StoreError::new(advice))
+    }
+
+    fn host(&self) -> Option<Arc<Host>> {
+        lock(&self.parts).host.clone().map(|(host, _)| host)
+    }
+}
+
+async fn wait_for_state(
+    client: &Client,
+    node: &NodeId,
+    goal: Option<ReplicaState>,
+) -> Result<(), StoreError> {
+    let mut active = client.runtime().now();
+    loop {
+        let (replicas, now) = (client.status().await?.replicas, client.runtime().now());
+        let state = replicas.iter().find(|of| of.node == *node).map(|of| of.state);
+        if state == goal {
+            return Ok(());
+        } else if replicas.iter().any(|of| of.state == ReplicaState::CatchingUp) {
+            active = now;
+        } else if active + Duration::from_secs(10) < now {
+            let advice = "the change waits for a missing replica; start it with a directory";
+            return Err(StoreError::new(format!("{advice}, or remove it")));
+        }
+        sleep(client.runtime(), Duration::from_millis(100)).await;
+    }
+}
+
+#[async_trait]
+impl Embedded for Raft {
+    async fn mount(
+        &self,
+        node: &NodeId,
+        proposed: &Manifest,
+        runtime: &Arc<dyn Runtime>,
+    ) -> Result<(), StoreError> {
+        if self.client().is_ok() {
+            return Err(StoreError::new("this value serves another node; create one for each"));
+        }
+        *lock(&self.parts) = Parts::default();
+        let named: Names = match &self.named {
+            Some(nodes) => nodes.iter().map(|node| name(node)).collect::<Result<_, _>>()?,
+            None => [node.clone()].into(),
+        };
+        let host = Host::mount((node, proposed), self.place.clone(), named, Arc::clone(runtime));
+        let host = Arc::new(host.await?);
+        lock(&self.parts).host = Some((host, Arc::clone(runtime)));
+        Ok(())
+    }
+
+    fn run(self: Arc<Self>, peers: Peers) -> ordu::config::BoxFuture<()> {
+        /// The parts refer to the node, which refers to them.
+        struct Running(Arc<Raft>);
+
+        impl Drop for Running {
+            fn drop(&mut self) {
+                *lock(&self.0.parts) = Parts::default();
+            }
+        }
+
+        let (host, runtime) = lock(&self.parts).host.clone().expect("`mount` has succeeded");
+        let wire = Arc::new(Wire::new(peers, Arc::clone(&runtime)));
+        let client = Arc::new(Client::new(Arc::clone(&host), wire, runtime));
+        lock(&self.parts).client = Some(Arc::clone(&client));
+        let running = Running(self);
+        Box::pin(async move {
+            let _running = running;
+            join(host.run(client.wire()), client.watch()).await;
+        })
+    }
+
+    async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8> {
+        let (Some(host), Ok(client)) = (self.host(), self.client()) else { return Vec::new() };
+        client.wire().answer(from, request, |request| host.answer(request)).await
+    }
+
+    fn delay(&self) -> Option<String> {
+        let waiting = || self.problem().unwrap_or_else(|| "this node has not caught up yet".into());
+        (!self.client().is_ok_and(|client| client.is_ready())).then(waiting)
+    }
+
+    fn problem(&self) -> Option<String> {
+        let host = self.host()?;
+        host.trouble().or_else(|| host.obstacle()).or_else(|| self.client().ok()?.problem())
+    }
+
+    async fn hand_over(&self) {
+        if let Some(replica) = self.host().and_then(|host| host.replica()) {
+            replica.hand_over().await;
+        }
+    }
+}
+
+impl fmt::Debug for Raft {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Raft").field("place", &self.place).finish_non_exhaustive()
+    }
+}
+
+fn name(node: &str) -> Result<NodeId, StoreError> {
+    NodeId::new(node).map_err(|error| StoreError::new(format!("replica {node:?}: {error}")))
+}
+
+fn confusion() -> StoreError {
+    StoreError::new("its leader has given a wrong answer; run the same release on all nodes")
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,320 @@
+//! The state machine of Raft: epochs and records.
+//!
+//! The log makes a command durable. So changed records wait in memory for a checkpoint, and a
+//! restart applies the rest of the log again.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use futures_util::{Stream, TryStreamExt};
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
+use ordu::Blob;
+use ordu::store::{Commit, Key, Record, Shard, StoreError};
+use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
+
+use crate::disk::{Disk, DiskResult, read, write};
+use crate::lock;
+use crate::protocol::{Answer, Command, Entry, Head, LogId, Membership, Query, Row, Types, weight};
+use crate::tables::{self, CURRENT, STAGED};
+
+/// A larger checkpoint would delay the writes of the log behind it.
+const CHECKPOINT_BYTES: u64 = 2 << 20;
+
+/// A load takes no further record above this size.
+const LOAD_BYTES: usize = 512 << 10;
+
+#[derive(Clone)]
+pub(crate) struct Machine {
+    disk: Disk,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    head: Head,
+    /// What the tables lack. Only a job of the disk removes from it.
+    changes: BTreeMap<String, BTreeMap<Key, Option<Record>>>,
+    /// The size of the entries that this run has applied, now and at the last checkpoint.
+    applied_bytes: u64,
+    saved_bytes: u64,
+}
+
+/// The store at one moment.
+pub(crate) struct Image {
+    head: Head,
+    /// `None` if the records are in the staged tables.
+    records: Option<(Disk, Arc<ReadTransaction>)>,
+}
+
+impl Machine {
+    pub(crate) async fn open(disk: Disk) -> Result<Self, StoreError> {
+        disk.transact(|to| STAGED.delete(to).and_then(|()| CURRENT.write(to, 1, []))).await?;
+        let head = disk.run(|database| read(database, "head")).await?.unwrap_or_default();
+        Ok(Self { disk, state: Arc::new(Mutex::new(State { head, ..State::default() })) })
+    }
+
+    pub(crate) fn with_head<T>(&self, read: impl FnOnce(&Head) -> T) -> T {
+        read(&lock(&self.state).head)
+    }
+
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        lock(&self.state).applied_bytes
+    }
+
+    /// Applies a command that no log contains. It is durable when this returns.
+    pub(crate) async fn execute(&self, command: Command) -> Result<Answer, StoreError> {
+        let answer = lock(&self.state).execute(command);
+        self.image().await?;
+        self.disk.transact(|_| Ok(answer)).await
+    }
+
+    pub(crate) async fn apply_entry(&self, entry: Entry) -> Result<Answer, StoreError> {
+        let (answer, is_due) = {
+            let state = &mut *lock(&self.state);
+            let (was_blank, answer) = (state.head.manifest.is_none(), state.apply(entry));
+            // The next start checks the manifest before it applies the log.
+            let is_prepared = was_blank && state.head.manifest.is_some();
+            (answer, is_prepared || state.saved_bytes + CHECKPOINT_BYTES <= state.applied_bytes)
+        };
+        if is_due {
+            self.image().await?;
+        }
+        Ok(answer)
+    }
+
+    /// Reads what has been applied so far.
+    pub(crate) async fn query(&self, query: Query) -> Result<Answer, StoreError> {
+        let shared = Arc::clone(&self.state);
+        match query {
+            Query::Check(commits) => Ok(lock(&self.state).execute(Command::Commit(commits))),
+            Query::Load(keys) => self.disk.run(move |from| load(from, &shared, &keys)).await,
+            Query::Due { shard, after, until, limit } => {
+                let find = move |from: &_| tables::due(from, &shard, after.as_ref(), until, limit);
+                self.read(find).await.map(Answer::Due)
+            }
+            Query::Scan { kind, after, limit } => {
+                let find = move |from: &_| tables::scan(from, &kind, after.as_ref(), limit);
+                self.read(find).await.map(Answer::Keys)
+            }
+            Query::Export { after, limit } => {
+                let find = move |from: &_| tables::page(from, after.as_ref(), limit);
+                self.read(find).await.map(Answer::Rows)
+            }
+        }
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        find: impl FnOnce(&ReadTransaction) -> DiskResult<T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let state = Arc::clone(&self.state);
+        let run = move |database: &Database| {
+            if !lock(&state).changes.is_empty() {
+                checkpoint(database, &state)?;
+            }
+            find(&database.begin_read()?)
+        };
+        self.disk.run(run).await
+    }
+
+    /// Makes a checkpoint. The file reuses no page while the image exists.
+    pub(crate) async fn image(&self) -> Result<Image, StoreError> {
+        let state = Arc::clone(&self.state);
+        let run = move |from: &Database| Ok((checkpoint(from, &state)?, from.begin_read()?));
+        let (head, records) = self.disk.run(run).await?;
+        Ok(Image { head, records: Some((self.disk.clone(), Arc::new(records))) })
+    }
+
+    /// Stores a page of a snapshot. The first page discards those of earlier attempts.
+    pub(crate) async fn stage(
+        &self,
+        is_first: bool,
+        shards: u32,
+        rows: Vec<Row>,
+    ) -> Result<(), StoreError> {
+        let stage = move |to: &WriteTransaction| {
+            if is_first {
+                STAGED.delete(to)?;
+            }
+            STAGED.write(to, shards, rows.iter().map(|(kind, key, of)| (&**kind, key, Some(of))))
+        };
+        self.disk.transact(stage).await
+    }
+
+    /// Replaces the whole state by `head` and the staged pages.
+    pub(crate) async fn install(&self, head: Head) -> Result<(), StoreError> {
+        let state = Arc::clone(&self.state);
+        let replace = move |database: &Database| {
+            let transaction = database.begin_write()?;
+            CURRENT.replace_by(STAGED, &transaction)?;
+            write(&transaction, "head", &head)?;
+            transaction.commit()?;
+            let state = &mut *lock(&state);
+            (state.head, state.changes) = (head, BTreeMap::new());
+            Ok(())
+        };
+        self.disk.run(replace).await
+    }
+}
+
+/// Moves the changes into the tables. The next durable transaction, such as the one that shortens
+/// the log, makes them durable too.
+fn checkpoint(database: &Database, state: &Mutex<State>) -> DiskResult<Head> {
+    let (head, changes) = {
+        let state = &mut *lock(state);
+        state.saved_bytes = state.applied_bytes;
+        (state.head.clone(), std::mem::take(&mut state.changes))
+    };
+    let mut transaction = database.begin_write()?;
+    transaction.set_durability(Durability::None)?;
+    for (kind, records) in &changes {
+        let writes = records.iter().map(|(key, record)| (&**kind, key, record.as_ref()));
+        CURRENT.write(&transaction, head.shard_count(), writes)?;
+    }
+    write(&transaction, "head", &head)?;
+    transaction.commit()?;
+    Ok(head)
+}
+
+/// The tables change only between jobs, so the epoch and the record are of one moment.
+fn load(database: &Database, state: &Mutex<State>, keys: &[(Shard, Key)]) -> DiskResult<Answer> {
+    let (transaction, mut found, mut sum) = (database.begin_read()?, Vec::new(), 0);
+    for (shard, key) in keys {
+        let (epoch, change) = {
+            let State { head, changes, .. } = &*lock(state);
+            let change = changes.get(shard.kind()).and_then(|records| records.get(key)).cloned();
+            (head.shards.get(shard).map_or(0, |(epoch, _)| *epoch), change)
+        };
+        let bytes: Option<Blob> = match change {
+            Some(record) => record.map(|record| record.bytes),
+            None => tables::get(&transaction, shard.kind(), key)?,
+        };
+        sum += bytes.as_ref().map_or(0, |bytes| bytes.len());
+        found.push((epoch, bytes));
+        if LOAD_BYTES <= sum {
+            break;
+        }
+    }
+    Ok(Answer::Loaded(found))
+}
+
+impl State {
+    fn apply(&mut self, entry: Entry) -> Answer {
+        self.head.applied = Some(entry.log_id);
+        self.applied_bytes += weight(&entry) as u64;
+        match entry.payload {
+            EntryPayload::Normal(command) => return self.execute(command),
+            EntryPayload::Membership(voters) => {
+                self.head.membership = Membership::new(Some(entry.log_id), voters);
+            }
+            EntryPayload::Blank => (),
+        }
+        Answer::Done
+    }
+
+    fn execute(&mut self, command: Command) -> Answer {
+        let head = &mut self.head;
+        match command {
+            Command::Form(names) if head.wanted.is_empty() => head.wanted = names,
+            Command::Form(_) => (),
+            Command::Add(node) => drop(head.wanted.insert(node)),
+            Command::Remove(node) if head.wanted.iter().eq([&node]) => {
+                return Answer::Refused(format!("{node} is its last replica; add another first"));
+            }
+            Command::Remove(node) => drop(head.wanted.remove(&node)),
+            Command::Prepare(proposed) => {
+                return Answer::Manifest(head.manifest.get_or_insert(proposed).clone());
+            }
+            Command::Open(shard) => {
+                let row = head.shards.entry(shard).or_default();
+                *row = (row.0 + 1, 0);
+                return Answer::Epoch(row.0);
+            }
+            Command::Commit(commits) => {
+                return Answer::Accepted(commits.into_iter().map(|of| self.commit(of)).collect());
+            }
+        }
+        Answer::Done
+    }
+
+    fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
+        let current = self.head.shards.get_mut(&shard).filter(|(current, _)| *current == epoch);
+        let Some((_, last)) = current else { return false };
+        if *last < sequence && !writes.is_empty() {
+            *last = sequence;
+            self.changes.entry(shard.kind().to_owned()).or_default().extend(writes);
+        }
+        true
+    }
+}
+
+impl Image {
+    pub(crate) fn staged(head: Head) -> Self {
+        Self { head, records: None }
+    }
+
+    pub(crate) fn head(&self) -> &Head {
+        &self.head
+    }
+
+    pub(crate) async fn page(&self, after: Option<(String, Key)>) -> Result<Vec<Row>, StoreError> {
+        let (disk, records) = self.records.clone().expect("only `install` gets a staged image");
+        disk.run(move |_| tables::page(&records, after.as_ref(), usize::MAX)).await
+    }
+
+    pub(crate) fn into_snapshot(self) -> SnapshotOf<Types, Self> {
+        let (last_log_id, last_membership) = (self.head.applied, self.head.membership.clone());
+        Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: self }
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = Image;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
+        Ok(self.with_head(|head| (head.applied, head.membership.clone())))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let answer = self.apply_entry(entry).await.map_err(io::Error::other)?;
+            responder.into_iter().zip([answer]).for_each(|(to, answer)| to.send(answer));
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, image: Image) -> io::Result<()> {
+        let (mut after, mut is_whole) = (None, image.records.is_none());
+        while !is_whole {
+            let (is_first, shards) = (after.is_none(), image.head.shard_count());
+            let rows = image.page(after).await.map_err(io::Error::other)?;
+            (after, is_whole) = (tables::cursor(&rows), rows.is_empty());
+            self.stage(is_first, shards, rows).await.map_err(io::Error::other)?;
+        }
+        self.install(image.head).await.map_err(io::Error::other)
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Image>>> {
+        let snapshot = self.build_snapshot().await?;
+        Ok(snapshot.meta.last_log_id.is_some().then_some(snapshot))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Machine {
+    type SnapshotData = Image;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Image>> {
+        self.image().await.map(Image::into_snapshot).map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,142 @@
+//! The way from openraft to the other replicas.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use openraft::type_config::alias::SnapshotOf;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use ordu::NodeId;
+use rand_core::Rng;
+
+use crate::machine::Image;
+use crate::protocol::{Answer, Progress, Request, Rpc, Types, Vote};
+use crate::runtime::Random;
+use crate::tables::cursor;
+use crate::wire::Wire;
+
+/// A lost request ends with its session. These times cover a dropped answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone)]
+pub(crate) struct Network {
+    wire: Arc<Wire>,
+    is_muted: Arc<AtomicBool>,
+}
+
+impl Network {
+    pub(crate) fn new(wire: Arc<Wire>) -> Self {
+        Self { wire, is_muted: Arc::default() }
+    }
+
+    /// A leader with a hanging disk must fall silent, so that the others elect a new one.
+    pub(crate) fn set_muted(&self, is_muted: bool) {
+        self.is_muted.store(is_muted, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_muted(&self) -> bool {
+        self.is_muted.load(Ordering::Relaxed)
+    }
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Route;
+
+    async fn new_client(&mut self, replica: u64, node: &BasicNode) -> Route {
+        Route { network: self.clone(), replica, node: NodeId::new(&*node.addr).ok() }
+    }
+}
+
+pub(crate) struct Route {
+    network: Network,
+    replica: u64,
+    node: Option<NodeId>,
+}
+
+impl Route {
+    async fn call(&self, rpc: Rpc, timeout: Duration) -> Answer {
+        let Some(node) = self.node.as_ref().filter(|_| !self.network.is_muted()) else {
+            return Answer::Unavailable;
+        };
+        self.network.wire.call(node, &Request::Replica(self.replica, rpc), timeout).await
+    }
+
+    async fn send(&self, vote: Vote, image: Image) -> Option<SnapshotResponse<Types>> {
+        let (mut progress, mut after) = (Progress { transfer: Random.next_u64(), pages: 0 }, None);
+        // The first page is empty, so that an absent replica costs no read.
+        let mut rows = Vec::new();
+        while progress.pages == 0 || !rows.is_empty() {
+            let stage = Rpc::Stage(progress, image.head().shard_count(), rows);
+            let Answer::Done = self.call(stage, SNAPSHOT_TIMEOUT).await else { return None };
+            rows = image.page(after).await.ok()?;
+            (after, progress.pages) = (cursor(&rows), progress.pages + 1);
+        }
+        let install = Rpc::Install(progress, vote, Box::new(image.head().clone()));
+        let Answer::Installed(done) = self.call(install, SNAPSHOT_TIMEOUT).await else { return None };
+        Some(done)
+    }
+}
+
+fn silence() -> Unreachable<Types> {
+    Unreachable::new(&AnyError::error("the replica does not answer"))
+}
+
+type Reply<T> = Result<T, RPCError<Types>>;
+
+impl RaftNetworkV2<Types> for Route {
+    type SnapshotData = Image;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Reply<AppendEntriesResponse<Types>> {
+        let answer = self.call(Rpc::Append(request), TIMEOUT).await;
+        if let Answer::Appended(reply) = answer { Ok(reply) } else { Err(silence().into()) }
+    }
+
+    async fn vote(&mut self, of: VoteRequest<Types>, _: RPCOption) -> Reply<VoteResponse<Types>> {
+        let answer = self.call(Rpc::Vote(of), TIMEOUT).await;
+        if let Answer::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Reply<VoteResponse<Types>> {
+        let answer = self.call(Rpc::PreVote(request), TIMEOUT).await;
+        if let Answer::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Reply<TransferLeaderResponse<Types>> {
+        let answer = self.call(Rpc::Transfer(request), TIMEOUT).await;
+        if let Answer::Transferred(reply) = answer { Ok(reply) } else { Err(silence().into()) }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<Types, Image>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        match select(pin!(cancel), pin!(self.send(vote, snapshot.snapshot))).await {
+            Either::Left((closed, _)) => Err(closed.into()),
+            Either::Right((response, _)) => response.ok_or_else(|| silence().into()),
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! What the nodes tell each other, and what the log contains.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{BasicNode, EntryPayload};
+use ordu::store::{Commit, Key, Manifest, Record, Shard};
+use ordu::{Blob, NodeId, WallTime};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::NodeRuntime;
+
+openraft::declare_raft_types!(
+    /// A replica has a random id for the life of its file. Its address is the name of its node.
+    pub(crate) Types: D = Command, R = Answer, Node = BasicNode, AsyncRuntime = NodeRuntime,
+);
+
+pub(crate) type Entry = EntryOf<Types>;
+pub(crate) type LogId = LogIdOf<Types>;
+pub(crate) type Membership = StoredMembershipOf<Types>;
+pub(crate) type Vote = VoteOf<Types>;
+pub(crate) type Names = BTreeSet<NodeId>;
+
+/// A record with its kind and its key.
+pub(crate) type Row = (String, Key, Record);
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec(value).expect("encoding into memory does not fail")
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    rmp_serde::from_slice(bytes).ok()
+}
+
+/// A change of the store. Each can be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// Begins the service, once these nodes vote.
+    Form(Names),
+    Add(NodeId),
+    Remove(NodeId),
+    Prepare(Manifest),
+    Open(Shard),
+    Commit(Vec<Commit>),
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a command")
+    }
+}
+
+/// Estimates the size of an entry.
+pub(crate) fn weight(entry: &Entry) -> usize {
+    let EntryPayload::Normal(Command::Commit(commits)) = &entry.payload else { return 256 };
+    let size = |(key, record): &(Key, Option<Record>)| {
+        64 + key.bytes().len() + record.as_ref().map_or(0, |record| record.bytes.len())
+    };
+    256 + commits.iter().flat_map(|commit| &commit.writes).map(size).sum::<usize>()
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Query {
+    /// Commits without writes.
+    Check(Vec<Commit>),
+    /// The answer may cover only the first keys.
+    Load(Vec<(Shard, Key)>),
+    Due { shard: Shard, after: Option<(WallTime, Key)>, until: WallTime, limit: usize },
+    Scan { kind: String, after: Option<Key>, limit: usize },
+    Export { after: Option<(String, Key)>, limit: usize },
+}
+
+/// What the leader does for any node.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Operation {
+    Write(Command),
+    Read(Query),
+    Status,
+    /// Keeps an image of this moment under the number.
+    BeginBackup(u64),
+    BackupPage(u64, Option<(String, Key)>),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Request {
+    Probe,
+    /// Makes an empty disk a replica of this lineage.
+    Enroll(u64),
+    /// For the leader of this lineage.
+    Lead(u64, Operation),
+    /// For the replica with this id.
+    Replica(u64, Rpc),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Rpc {
+    Append(AppendEntriesRequest<Types>),
+    Vote(VoteRequest<Types>),
+    PreVote(VoteRequest<Types>),
+    Transfer(TransferLeaderRequest<Types>),
+    /// A page of a snapshot, after the number of shards.
+    Stage(Progress, u32, Vec<Row>),
+    Install(Progress, Vote, Box<Head>),
+}
+
+/// How many pages of a snapshot precede a message.
+#[derive(Clone, Copy, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(crate) transfer: u64,
+    pub(crate) pages: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// Another node, or a later attempt, may answer.
+    Unavailable,
+    /// No node will answer, for this reason.
+    Refused(String),
+    Done,
+    Presence(Presence),
+    Manifest(Manifest),
+    Epoch(u64),
+    Accepted(Vec<bool>),
+    Loaded(Vec<(u64, Option<Blob>)>),
+    Due(Vec<(WallTime, Key)>),
+    Keys(Vec<Key>),
+    Rows(Vec<Row>),
+    Head(Box<Head>),
+    Status(Status),
+    Appended(AppendEntriesResponse<Types>),
+    Voted(VoteResponse<Types>),
+    Transferred(TransferLeaderResponse<Types>),
+    Installed(SnapshotResponse<Types>),
+}
+
+/// What makes a file a replica.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    /// The id of the founder. Replicas of different lineages never talk.
+    pub(crate) lineage: u64,
+    pub(crate) replica: u64,
+}
+
+/// What a node says about itself.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Presence {
+    pub(crate) holding: Holding,
+    /// The replicas of a new store, by the settings of this node.
+    pub(crate) named: Names,
+    /// Whether a majority has just confirmed this node as the leader.
+    pub(crate) leads: bool,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Holding {
+    /// The node has no disk, or its disk fails.
+    Nothing,
+    Empty,
+    /// A restored backup, with which a new store begins.
+    Seed,
+    Replica(Identity),
+}
+
+/// All state of the store but its records.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub(crate) applied: Option<LogId>,
+    pub(crate) membership: Membership,
+    /// The nodes that should have a replica. Empty until the store has formed.
+    pub(crate) wanted: Names,
+    pub(crate) manifest: Option<Manifest>,
+    /// The epoch of each shard, and the last sequence in it.
+    pub(crate) shards: BTreeMap<Shard, (u64, u64)>,
+}
+
+impl Head {
+    pub(crate) fn shard_count(&self) -> u32 {
+        self.manifest.as_ref().map_or(1, |manifest| manifest.shards)
+    }
+}
+
+/// The store as its leader sees it, from [`Raft::status`](crate::Raft::status).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// The node that orders all writes.
+    pub leader: NodeId,
+    /// `false` until all nodes of a new store vote. It answers no call before that.
+    pub is_formed: bool,
+    /// The position of the last committed entry in the log.
+    pub committed: u64,
+    /// Each node that has or should have a replica, by name.
+    pub replicas: Vec<ReplicaStatus>,
+}
+
+/// One node in a [`Status`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReplicaStatus {
+    /// The name of the node.
+    pub node: NodeId,
+    /// What the leader knows of it.
+    pub state: ReplicaState,
+    /// The random id of its file; `None` if the leader has never reached it.
+    pub id: Option<u64>,
+    /// How many committed entries it lacks.
+    pub lag: u64,
+}
+
+/// The state of a replica.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum ReplicaState {
+    /// It answers, and counts for the majority.
+    Voting,
+    /// It receives the data, and votes afterwards.
+    CatchingUp,
+    /// It has not answered for 2 s.
+    Missing,
+    /// It was removed, and still votes.
+    Retiring,
+}
+
+pub(crate) fn list<'a>(names: impl IntoIterator<Item = &'a NodeId>) -> String {
+    names.into_iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,157 @@
+//! The channels of tokio, as openraft takes them. They need no runtime.
+
+use std::sync::Arc;
+
+use openraft::async_runtime as rt;
+use tokio::sync::{Mutex, MutexGuard, Notify, mpsc, oneshot, watch};
+
+pub(crate) struct Channels;
+
+/// Lets this crate implement the traits of openraft for a type of tokio.
+#[derive(Clone)]
+pub(crate) struct End<T>(T);
+
+impl rt::Mpsc for Channels {
+    type Sender<T: Send> = End<mpsc::Sender<T>>;
+    type Receiver<T: Send> = End<mpsc::Receiver<T>>;
+    type WeakSender<T: Send> = End<mpsc::WeakSender<T>>;
+
+    fn channel<T: Send>(buffer: usize) -> (Self::Sender<T>, Self::Receiver<T>) {
+        let (sender, receiver) = mpsc::channel(buffer);
+        (End(sender), End(receiver))
+    }
+}
+
+impl<T: Send> rt::MpscSender<Channels, T> for End<mpsc::Sender<T>> {
+    async fn send(&self, message: T) -> Result<(), rt::SendError<T>> {
+        self.0.send(message).await.map_err(|error| rt::SendError(error.0))
+    }
+
+    fn downgrade(&self) -> End<mpsc::WeakSender<T>> {
+        End(self.0.downgrade())
+    }
+}
+
+impl<T: Send> rt::MpscWeakSender<Channels, T> for End<mpsc::WeakSender<T>> {
+    fn upgrade(&self) -> Option<End<mpsc::Sender<T>>> {
+        self.0.upgrade().map(End)
+    }
+}
+
+impl<T: Send> rt::MpscReceiver<T> for End<mpsc::Receiver<T>> {
+    fn recv(&mut self) -> impl Future<Output = Option<T>> + Send {
+        self.0.recv()
+    }
+
+    fn try_recv(&mut self) -> Result<T, rt::TryRecvError> {
+        self.0.try_recv().map_err(|error| match error {
+            mpsc::error::TryRecvError::Empty => rt::TryRecvError::Empty,
+            mpsc::error::TryRecvError::Disconnected => rt::TryRecvError::Disconnected,
+        })
+    }
+}
+
+impl rt::Oneshot for Channels {
+    type Sender<T: Send> = End<oneshot::Sender<T>>;
+    type Receiver<T: Send> = oneshot::Receiver<T>;
+    type ReceiverError = oneshot::error::RecvError;
+
+    fn channel<T: Send>() -> (Self::Sender<T>, Self::Receiver<T>) {
+        let (sender, receiver) = oneshot::channel();
+        (End(sender), receiver)
+    }
+}
+
+impl<T: Send> rt::OneshotSender<T> for End<oneshot::Sender<T>> {
+    fn send(self, value: T) -> Result<(), T> {
+        self.0.send(value)
+    }
+}
+
+pub(crate) type AsyncMutex<T> = End<Mutex<T>>;
+
+impl<T: Send + 'static> rt::Mutex<T> for AsyncMutex<T> {
+    type Guard<'a> = MutexGuard<'a, T>;
+
+    fn new(value: T) -> Self {
+        Self(Mutex::new(value))
+    }
+
+    fn lock(&self) -> impl Future<Output = Self::Guard<'_>> + Send {
+        self.0.lock()
+    }
+}
+
+/// An end of a watch channel. That of tokio wakes its receivers in a random order, which would make
+/// simulations irreproducible. So they wait on a `Notify`.
+#[derive(Clone)]
+pub(crate) struct Watched<T>(T, Bell);
+
+/// Rings when it is dropped, so that the receivers notice the end of the last sender.
+#[derive(Clone, Default)]
+struct Bell(Arc<Notify>);
+
+impl Drop for Bell {
+    fn drop(&mut self) {
+        self.0.notify_waiters();
+    }
+}
+
+impl rt::Watch for Channels {
+    type Sender<T: Send + Sync> = Watched<watch::Sender<T>>;
+    type Receiver<T: Send + Sync> = Watched<watch::Receiver<T>>;
+    type Ref<'a, T: Send + 'a> = watch::Ref<'a, T>;
+
+    fn channel<T: Send + Sync>(first: T) -> (Self::Sender<T>, Self::Receiver<T>) {
+        let ((sender, receiver), bell) = (watch::channel(first), Bell::default());
+        (Watched(sender, bell.clone()), Watched(receiver, bell))
+    }
+}
+
+impl<T: Send + Sync> rt::WatchSender<Channels, T> for Watched<watch::Sender<T>> {
+    fn send(&self, value: T) -> Result<(), rt::watch::SendError<T>> {
+        self.0.send(value).map_err(|error| rt::watch::SendError(error.0))?;
+        self.1.0.notify_waiters();
+        Ok(())
+    }
+
+    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        let is_modified = self.0.send_if_modified(modify);
+        if is_modified {
+            self.1.0.notify_waiters();
+        }
+        is_modified
+    }
+
+    fn borrow_watched(&self) -> watch::Ref<'_, T> {
+        self.0.borrow()
+    }
+
+    fn subscribe(&self) -> Watched<watch::Receiver<T>> {
+        Watched(self.0.subscribe(), self.1.clone())
+    }
+}
+
+impl<T: Send + Sync> rt::WatchReceiver<Channels, T> for Watched<watch::Receiver<T>> {
+    async fn changed(&mut self) -> Result<(), rt::RecvError> {
+        loop {
+            let rung = self.1.0.notified();
+            let is_closed = self.0.has_changed().is_err();
+            if self.0.borrow_and_update().has_changed() {
+                return Ok(());
+            }
+            if is_closed {
+                return Err(rt::RecvError(()));
+            }
+            rung.await;
+        }
+    }
+
+    fn borrow_watched(&self) -> watch::Ref<'_, T> {
+        self.0.borrow()
+    }
+
+    fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
+        self.0.borrow_and_update()
+    }
+}

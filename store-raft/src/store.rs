@@ -1,0 +1,91 @@
+//! [`Store`] as operations, for a cluster and for a backup.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use ordu::store::{Commit, Embedded, Key, Manifest, Record, Shard, Store, StoreError};
+use ordu::{Blob, WallTime};
+
+use crate::protocol::Operation::{Read, Write};
+use crate::protocol::{Answer, Command, Query};
+use crate::{Backup, Raft, confusion};
+
+macro_rules! ask {
+    ($store:expr, $operation:expr, $answer:ident) => {
+        if let Answer::$answer(value) = $store.call($operation).await? {
+            Ok(value)
+        } else {
+            Err(confusion())
+        }
+    };
+}
+
+macro_rules! impl_store {
+    ($type:ty, $embedded:expr) => {
+        #[async_trait]
+        impl Store for $type {
+            async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
+                ask!(self, Write(Command::Prepare(proposed.clone())), Manifest)
+            }
+
+            async fn open(&self, shard: &Shard) -> Result<u64, StoreError> {
+                ask!(self, Write(Command::Open(shard.clone())), Epoch)
+            }
+
+            async fn load(
+                &self,
+                keys: &[(Shard, Key)],
+            ) -> Result<Vec<(u64, Option<Blob>)>, StoreError> {
+                let mut found = Vec::new();
+                while found.len() < keys.len() {
+                    let rest = keys[found.len()..].to_vec();
+                    found.extend(ask!(self, Read(Query::Load(rest)), Loaded)?);
+                }
+                Ok(found)
+            }
+
+            async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+                if commits.iter().all(|commit| commit.writes.is_empty()) {
+                    return ask!(self, Read(Query::Check(commits.to_vec())), Accepted);
+                }
+                ask!(self, Write(Command::Commit(commits.to_vec())), Accepted)
+            }
+
+            async fn due(
+                &self,
+                shard: &Shard,
+                after: Option<&(WallTime, Key)>,
+                until: WallTime,
+                limit: usize,
+            ) -> Result<Vec<(WallTime, Key)>, StoreError> {
+                let (shard, after) = (shard.clone(), after.cloned());
+                ask!(self, Read(Query::Due { shard, after, until, limit }), Due)
+            }
+
+            async fn scan(
+                &self,
+                kind: &str,
+                after: Option<&Key>,
+                limit: usize,
+            ) -> Result<Vec<Key>, StoreError> {
+                let (kind, after) = (kind.to_owned(), after.cloned());
+                ask!(self, Read(Query::Scan { kind, after, limit }), Keys)
+            }
+
+            async fn export(
+                &self,
+                after: Option<&(String, Key)>,
+                limit: usize,
+            ) -> Result<Vec<(String, Key, Record)>, StoreError> {
+                ask!(self, Read(Query::Export { after: after.cloned(), limit }), Rows)
+            }
+
+            fn embedded(&self) -> Option<Arc<dyn Embedded>> {
+                ($embedded)(self)
+            }
+        }
+    };
+}
+
+impl_store!(Raft, |raft: &Raft| Some(Arc::new(raft.clone()) as _));
+impl_store!(Backup, |_| None);

@@ -1,0 +1,107 @@
+//! Requests and answers of any size, over the sessions of the node.
+//!
+//! A message that exceeds a frame stays parked at its sender, and the receiver fetches its parts.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ordu::config::Runtime;
+use ordu::store::Peers;
+use ordu::{NodeId, Time};
+
+use crate::lock;
+use crate::protocol::{Answer, Request, decode, encode};
+use crate::runtime::random;
+
+/// The first byte of a frame says what follows: a message, the number and the length of a parked
+/// one, or the number and the offset of a part to fetch.
+const WHOLE: u8 = 0;
+const PARKED: u8 = 1;
+const FETCH: u8 = 2;
+
+/// How long a parked message waits for its receiver.
+const PARKING_TIME: Duration = Duration::from_secs(10);
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
+const PARKED_BYTES_MAX: usize = 256 << 20;
+
+pub(crate) struct Wire {
+    peers: Peers,
+    runtime: Arc<dyn Runtime>,
+    parked: Mutex<BTreeMap<u64, (Time, Vec<u8>)>>,
+}
+
+impl Wire {
+    pub(crate) fn new(peers: Peers, runtime: Arc<dyn Runtime>) -> Self {
+        Self { peers, runtime, parked: Mutex::default() }
+    }
+
+    pub(crate) fn members(&self) -> Option<Vec<NodeId>> {
+        self.peers.members()
+    }
+
+    pub(crate) async fn call(&self, to: &NodeId, request: &Request, timeout: Duration) -> Answer {
+        let call = async {
+            let frame = self.peers.call(to, &self.pack(encode(request)), timeout).await?;
+            self.unpack(to, &frame).await
+        };
+        call.await.unwrap_or(Answer::Unavailable)
+    }
+
+    pub(crate) async fn answer<F: Future<Output = Answer>>(
+        &self,
+        from: &NodeId,
+        frame: &[u8],
+        handle: impl FnOnce(Request) -> F,
+    ) -> Vec<u8> {
+        if let [FETCH, place @ ..] = frame {
+            return decode(place).and_then(|(number, at)| self.part(number, at)).unwrap_or_default();
+        }
+        let Some(request) = self.unpack(from, frame).await else { return Vec::new() };
+        self.pack(encode(&handle(request).await))
+    }
+
+    /// Drops the messages that their receiver has not fetched in time.
+    pub(crate) fn expire(&self) {
+        let now = self.runtime.now();
+        lock(&self.parked).retain(|_, (until, _)| now < *until);
+    }
+
+    /// Returns an empty frame, which counts as a failure, if too much is parked.
+    fn pack(&self, message: Vec<u8>) -> Vec<u8> {
+        if message.len() < Peers::BYTES_MAX {
+            return [&[WHOLE], &*message].concat();
+        }
+        let (number, length, mut parked) = (random(&*self.runtime), message.len(), lock(&self.parked));
+        if PARKED_BYTES_MAX < parked.values().map(|(_, bytes)| bytes.len()).sum() {
+            return Vec::new();
+        }
+        parked.insert(number, (self.runtime.now() + PARKING_TIME, message));
+        [&[PARKED], &*encode(&(number, length))].concat()
+    }
+
+    async fn unpack<T: serde::de::DeserializeOwned>(&self, from: &NodeId, frame: &[u8]) -> Option<T> {
+        if let [WHOLE, message @ ..] = frame {
+            return decode(message);
+        }
+        let place = decode::<(u64, usize)>(frame.strip_prefix(&[PARKED])?);
+        let (number, length) = place.filter(|(_, length)| *length <= MESSAGE_BYTES_MAX)?;
+        let mut message = Vec::new();
+        while message.len() < length {
+            let fetch = [&[FETCH], &*encode(&(number, message.len()))].concat();
+            let part = self.peers.call(from, &fetch, PARKING_TIME).await;
+            message.extend_from_slice(&part.filter(|part| !part.is_empty())?);
+        }
+        decode(&message)
+    }
+
+    fn part(&self, number: u64, offset: usize) -> Option<Vec<u8>> {
+        let mut parked = lock(&self.parked);
+        let rest = parked.get(&number)?.1.get(offset..)?;
+        let part = rest[..rest.len().min(Peers::BYTES_MAX)].to_vec();
+        if part.len() == rest.len() {
+            parked.remove(&number);
+        }
+        Some(part)
+    }
+}

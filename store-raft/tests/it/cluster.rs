@@ -1,0 +1,182 @@
+//! Nodes with counters, on a network in memory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu::config::{BoxFuture, Runtime};
+use ordu::inspect::Problem;
+use ordu::store::Store;
+use ordu::{Address, Blob, CallError, Context, Node, NodeBuilder, NodeId, Time, WallTime};
+use ordu_store_raft::{Raft, SimulatedDisk};
+use ordu_transport_mem::{Config, Hub, Mem};
+use ordu_transport_tcp::TokioNet;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+pub(crate) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+pub(crate) const KEYS: u64 = 6;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Counter {
+    count: u64,
+    ballast: Blob,
+}
+
+#[ordu::process(kind = "counter")]
+impl Counter {
+    pub(crate) fn add(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+
+    pub(crate) fn add_later(&mut self, cx: &mut Context<Self>) {
+        cx.set_timer("add", Duration::from_secs(3_600), cx.handle().add());
+    }
+
+    pub(crate) fn grow(&mut self, bytes: usize) {
+        self.ballast = vec![7; bytes].into();
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+}
+
+/// Adds 1 to each counter, and checks that all have the value `expected` then.
+pub(crate) async fn add(node: &Node, expected: u64) {
+    for key in 0..KEYS {
+        let add = node.entity::<Counter>(key.to_string()).add().timeout(Duration::from_secs(60));
+        assert_eq!(add.await, Ok(expected), "counter {key} through {}", node.id());
+    }
+}
+
+/// Checks that a read fails, and returns the cause.
+pub(crate) async fn refusal(node: &Node) -> String {
+    match node.entity::<Counter>("0").count().timeout(Duration::from_secs(20)).await {
+        Err(CallError::StoreUnavailable { reason }) => reason,
+        other => panic!("the call must wait for the store: {other:?}"),
+    }
+}
+
+pub(crate) async fn degradation(node: &Node) -> String {
+    let reason = |of| if let Problem::StoreDegraded { reason } = of { Some(reason) } else { None };
+    node.health().await.problems.into_iter().find_map(reason).unwrap_or_default()
+}
+
+pub(crate) async fn pass(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}
+
+/// The clock of tokio, which a test can pause.
+struct Clock(Instant, u64, TokioNet);
+
+impl Runtime for Clock {
+    fn spawn(&self, task: BoxFuture<()>) {
+        tokio::spawn(task);
+    }
+
+    fn now(&self) -> Time {
+        Time::ZERO + self.0.elapsed()
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime::from_millis(self.1 + self.now().as_micros() / 1_000)
+    }
+
+    fn sleep_until(&self, at: Time) -> BoxFuture<()> {
+        Box::pin(sleep(at.since(self.now()).max(Duration::from_micros(1))))
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) {
+        self.2.fill_random(bytes);
+    }
+}
+
+pub(crate) struct Network {
+    pub(crate) hub: Hub,
+    runtime: Arc<dyn Runtime>,
+}
+
+impl Network {
+    /// The wall clock begins at `hours` after 1970.
+    pub(crate) fn at(hours: u64) -> Self {
+        let random = TokioNet::new(tokio::runtime::Handle::current());
+        Self { hub: Hub::new(1), runtime: Arc::new(Clock(Instant::now(), hours * 3_600_000, random)) }
+    }
+
+    pub(crate) fn builder(&self, name: &str, seeds: &[&str], store: impl Store) -> NodeBuilder {
+        let (node, address) = (NodeId::new(name).unwrap(), Address::new(name).unwrap());
+        self.hub.kill(&node);
+        let config = Config { cluster: "ordu".into(), node, address };
+        let transport = Mem::bind(&self.hub, Arc::clone(&self.runtime), config).unwrap();
+        Node::builder(name)
+            .runtime(Arc::clone(&self.runtime))
+            .transport(Arc::new(transport))
+            .seeds(seeds.iter().copied().filter(|seed| *seed != name))
+            .store(store)
+            .shards(4)
+    }
+}
+
+/// Five machines, of which the first `named` form the store.
+pub(crate) struct Cluster {
+    pub(crate) network: Network,
+    pub(crate) disks: [SimulatedDisk; 5],
+    named: usize,
+    running: [Option<(Node, Raft)>; 5],
+}
+
+impl Cluster {
+    pub(crate) fn new(named: usize) -> Self {
+        let (disks, running) = Default::default();
+        Self { network: Network::at(1), disks, named, running }
+    }
+
+    /// Returns a store of three whose counters are 1.
+    pub(crate) async fn formed() -> Self {
+        let mut cluster = Self::new(3);
+        cluster.start_ready(&[0, 1, 2]).await;
+        add(cluster.node(0), 1).await;
+        cluster
+    }
+
+    pub(crate) async fn start(&mut self, index: usize) {
+        let raft = Raft::simulated(&self.disks[index]).replicas(NAMES[..self.named].to_vec());
+        let builder = self.network.builder(NAMES[index], &NAMES[..3], raft.clone());
+        self.running[index] = Some((builder.entity::<Counter>(()).start().await.unwrap(), raft));
+    }
+
+    pub(crate) async fn start_ready(&mut self, indices: &[usize]) {
+        for index in indices {
+            self.start(*index).await;
+        }
+        for index in indices {
+            self.node(*index).wait_ready().await.unwrap();
+        }
+    }
+
+    pub(crate) async fn crash(&mut self, index: usize) {
+        self.disks[index].crash();
+        self.network.hub.kill(self.node(index).id());
+        self.node(index).abort().await;
+    }
+
+    pub(crate) fn node(&self, index: usize) -> &Node {
+        &self.running[index].as_ref().unwrap().0
+    }
+
+    pub(crate) fn raft(&self, index: usize) -> &Raft {
+        &self.running[index].as_ref().unwrap().1
+    }
+
+    /// Returns the three replicas, the leader first.
+    pub(crate) async fn roles(&self) -> [usize; 3] {
+        let leader = self.raft(0).status().await.unwrap().leader;
+        let first = NAMES.iter().position(|name| *name == leader.as_str()).unwrap();
+        [0, 1, 2].map(|offset| (first + offset) % 3)
+    }
+
+    pub(crate) fn cut(&self, a: usize, b: usize) {
+        self.network.hub.cut(self.node(a).id(), self.node(b).id());
+    }
+}

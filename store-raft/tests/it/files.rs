@@ -1,0 +1,127 @@
+//! Real files: wrong ones, backups and copies. Their threads need the real clock.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use ordu::store::{MemoryStore, StoreErrorKind, conformance, copy};
+use ordu::{Node, NodeBuilder, StartNodeError};
+use ordu_store_raft::{Backup, Raft};
+use tempfile::TempDir;
+
+use crate::cluster::{Counter, NAMES, Network, add};
+
+async fn ready(builder: NodeBuilder) -> Node {
+    let node = builder.entity::<Counter>(()).start().await.unwrap();
+    node.wait_ready().await.unwrap();
+    node
+}
+
+/// Starts a store of three in the directories `a`, `b` and `c` of `root`.
+async fn three(network: &Network, root: &Path) -> Vec<(Node, Raft)> {
+    let start = async |name| {
+        let raft = Raft::new(root.join(name)).replicas(NAMES[..3].to_vec());
+        (ready(network.builder(name, &["a"], raft.clone())).await, raft)
+    };
+    futures_util::future::join_all(NAMES[..3].iter().copied().map(start)).await
+}
+
+/// Waits for the timer of the counter `timed`.
+async fn timer_fires(node: &Node) {
+    let timed = node.entity::<Counter>("timed");
+    while timed.count().timeout(Duration::from_secs(60)).await.unwrap() != 1 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn wrong_file_stops_the_start() {
+    let (network, root) = (Network::at(1), TempDir::new().unwrap());
+    let (directory, file) = (root.path(), root.path().join("store.redb"));
+    let builder = |name| network.builder(name, &[], Raft::new(directory));
+    let failure = async |builder: NodeBuilder| match builder.start().await {
+        Err(StartNodeError::Store { source }) => source.kind(),
+        other => panic!("{other:?}"),
+    };
+    let node = ready(builder("a")).await;
+    add(&node, 1).await;
+    assert_eq!(failure(builder("b")).await, StoreErrorKind::InUse);
+    node.abort().await;
+    assert_eq!(failure(builder("b")).await, StoreErrorKind::Mismatch);
+    assert_eq!(failure(builder("a").cluster("other")).await, StoreErrorKind::Mismatch);
+    assert_eq!(failure(builder("a").shards(5)).await, StoreErrorKind::Mismatch);
+
+    let whole = fs::read(&file).unwrap();
+    let mut altered = whole.clone();
+    for (at, _) in whole.windows(7).enumerate().filter(|(_, bytes)| bytes == b"ballast") {
+        altered[at] ^= 1;
+    }
+    for damaged in [&altered[..], &whole[..whole.len() / 2], &[], b"no database"] {
+        fs::write(&file, damaged).unwrap();
+        assert_eq!(failure(builder("a")).await, StoreErrorKind::Damaged, "{}", damaged.len());
+    }
+    fs::write(&file, whole).unwrap();
+    add(&ready(builder("a")).await, 2).await;
+}
+
+#[tokio::test]
+async fn backup_keeps_states_and_timers_through_a_restore_and_a_copy() {
+    let (network, root) = (Network::at(1), TempDir::new().unwrap());
+    let path = |name: &str| root.path().join(name);
+    let old = three(&network, &path("old")).await;
+    add(&old[0].0, 1).await;
+    old[0].0.entity::<Counter>("timed").add_later().await.unwrap();
+    assert_eq!(old[2].1.backup(path("backup")).await, Ok(7));
+    assert!(old[2].1.backup(path("backup")).await.is_err(), "no file is replaced");
+    add(&old[0].0, 2).await;
+    for (node, _) in old {
+        node.abort().await;
+    }
+
+    // The node with the backup founds the store. The others get the records, and then keep them.
+    let network = Network::at(3);
+    Backup::restore(path("backup"), path("new/b")).await.unwrap();
+    let new = three(&network, &path("new")).await;
+    new[1].0.abort().await;
+    add(&new[0].0, 2).await;
+    timer_fires(&new[2].0).await;
+
+    let (backup, other) = (Backup::open(path("backup")).await.unwrap(), MemoryStore::new());
+    copy(&backup, &other, None, async |_| ()).await.unwrap();
+    let resharded = Backup::create(path("resharded")).await.unwrap();
+    assert_eq!(copy(&other, &resharded, Some(9), async |_| ()).await.unwrap().entities, 7);
+    resharded.close().await;
+    Backup::restore(path("resharded"), path("alone")).await.unwrap();
+    let node = ready(Network::at(3).builder("x", &[], Raft::new(path("alone"))).shards(9)).await;
+    add(&node, 2).await;
+    timer_fires(&node).await;
+}
+
+#[tokio::test]
+async fn recovery_from_a_minority_says_who_may_have_more() {
+    let (network, root) = (Network::at(1), TempDir::new().unwrap());
+    let path = |name: &str| root.path().join(name);
+    let nodes = three(&network, root.path()).await;
+    nodes[2].0.abort().await;
+    add(&nodes[0].0, 1).await;
+    nodes[0].0.abort().await;
+    nodes[1].0.abort().await;
+
+    let alone = Backup::of_stopped(&[path("b")], path("forced")).await.unwrap();
+    assert_eq!(Vec::from_iter(alone.unheard.iter().map(|node| node.as_str())), ["a", "c"]);
+    let majority = Backup::of_stopped(&[path("a"), path("c")], path("whole")).await.unwrap();
+    assert_eq!(majority.unheard, []);
+    assert!(Backup::open(path("a/store.redb")).await.is_err(), "a replica is no backup");
+    for name in ["forced", "whole"] {
+        let directory = path("restored").join(name);
+        Backup::restore(path(name), &directory).await.unwrap();
+        add(&ready(Network::at(1).builder("b", &[], Raft::new(directory))).await, 2).await;
+    }
+}
+
+#[tokio::test]
+async fn backup_conforms() {
+    let root = TempDir::new().unwrap();
+    let backup = Backup::create(root.path().join("backup")).await.unwrap();
+    conformance::check(&backup, &backup).await.unwrap();
+}

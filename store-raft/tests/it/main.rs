@@ -1,0 +1,7 @@
+//! The store with real nodes. Time is virtual, and so are the disks unless a test needs files.
+
+#![cfg(test)]
+
+mod cluster;
+mod faults;
+mod files;
