@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const KEYS: u64 = 4;
 
+/// How often a periodic timer fires before its last time.
+pub(super) const BEATS: usize = 2;
+
 /// A search takes milliseconds. One without a result counts as a violation.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -20,7 +23,11 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) enum Token {
     Plain(u64),
     Armed(u64),
+    /// A firing of a periodic timer, with its index. The last one is `Fired`.
+    Beat(u64, usize),
     Fired(u64),
+    /// A periodic timer has counted a period twice, or not at all. No history allows this.
+    Miscounted(u64),
     Sent(u64),
 }
 
@@ -37,7 +44,7 @@ pub(super) enum Action {
     Append,
     /// Several calls make this request.
     AppendWithId,
-    /// Appends, and sets a timer that appends again.
+    /// Appends, and sets a timer that appends again. An odd number makes it periodic.
     Arm,
     /// Appends, publishes the list, and sends it to an entity that also appends.
     Tell,
@@ -67,7 +74,10 @@ impl Request {
         match self.action {
             Action::Read | Action::Delete | Action::Panic => Vec::new(),
             Action::Append | Action::AppendWithId => vec![own],
-            Action::Arm => vec![own, (self.key, Token::Fired(self.number))],
+            Action::Arm => {
+                let beats = (0..BEATS).map(|index| (self.key, Token::Beat(self.number, index)));
+                beats.chain([own, (self.key, Token::Fired(self.number))]).collect()
+            }
             Action::Tell => vec![own, (self.receiver(), Token::Sent(self.number))],
         }
     }
@@ -192,7 +202,9 @@ impl History {
             for (_, token) in request.writes().into_iter().filter(|of| of.0 == key) {
                 if let Some((at, before)) = seen.remove(&token) {
                     steps.push((*began, (at, Step::Append(before.to_vec(), token))));
-                } else if !written.contains(&token) && !matches!(token, Token::Fired(_)) {
+                } else if !written.contains(&token)
+                    && !matches!(token, Token::Beat(..) | Token::Fired(_))
+                {
                     steps.push((*began, next_blind(true)));
                 }
                 written.push(token);
@@ -245,7 +257,9 @@ impl Model for Lists {
         let (mut blind, is) = (*blind, |other: &[Token]| list.as_deref() == Some(other));
         let (is_legal, list) = match step {
             Step::Read(read) => (is(read), list.clone()),
-            Step::Append(before, Token::Fired(of)) if !before.contains(&Token::Armed(*of)) => {
+            Step::Append(before, Token::Beat(of, _) | Token::Fired(of))
+                if !before.contains(&Token::Armed(*of)) =>
+            {
                 (false, None)
             }
             Step::Append(before, token) => (is(before), Some([before, &[*token][..]].concat())),

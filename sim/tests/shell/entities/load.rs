@@ -1,5 +1,6 @@
 //! Entities that list unique tokens, and callers that record what they observe.
 
+use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use ordu::{CallError, Context, Later, Node, NodeBuilder};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
 
-use super::history::{Action, Entry, Event, KEYS, Outcome, Request, Token};
+use super::history::{Action, BEATS, Entry, Event, KEYS, Outcome, Request, Token};
 
 /// Calls within one such period share their id, on all nodes.
 const ID_PERIOD: Duration = Duration::from_millis(700);
@@ -21,6 +22,8 @@ pub(super) const RECOVERY: Duration = Duration::from_secs(40);
 struct List {
     tokens: Vec<Token>,
     sleeps: u32,
+    /// How many periods each periodic timer has counted.
+    periods: BTreeMap<u64, u64>,
 }
 
 #[ordu::process(kind = "list", env = Arc<Load>)]
@@ -52,7 +55,11 @@ impl List {
     async fn append(&mut self, request: Request, cx: &mut Context<Self>) -> Outcome {
         let Request { key, number, action } = request;
         self.tokens.push(request.token());
-        if matches!(action, Action::Arm | Action::Panic) {
+        if matches!(action, Action::Arm | Action::Panic) && number % 2 == 1 {
+            let period_ms = 100 + number % 700;
+            let beat = cx.handle().beat(number, cx.wall_time().as_millis(), period_ms);
+            cx.set_periodic_timer(&number.to_string(), Duration::from_millis(period_ms), beat);
+        } else if matches!(action, Action::Arm | Action::Panic) {
             let ring = cx.handle().ring(number, cx.wall_time().as_millis() + 300);
             cx.set_timer(&number.to_string(), Duration::from_millis(number % 1_500), ring);
         }
@@ -79,6 +86,25 @@ impl List {
     fn ring(&mut self, number: u64, fails_until_ms: u64, cx: &Context<Self>) {
         self.tokens.push(Token::Fired(number));
         if cx.wall_time().as_millis() < fails_until_ms {
+            cx.fail("on demand");
+        }
+    }
+
+    fn beat(&mut self, number: u64, set_ms: u64, period_ms: u64, cx: &mut Context<Self>) {
+        let periods = self.periods.entry(number).or_default();
+        *periods += 1 + cx.missed_periods();
+        let (due, now) = (set_ms + *periods * period_ms, cx.wall_time().as_millis());
+        // On a real machine, any time can pass between the firing and this line.
+        if now < due || cx.env().runtime.is_simulated() && due + period_ms + 1 < now {
+            self.tokens.push(Token::Miscounted(number));
+        }
+        let is_new = |token: &Token| !self.tokens.contains(token);
+        let beat = (0..BEATS).map(|index| Token::Beat(number, index)).find(is_new);
+        self.tokens.push(beat.unwrap_or(Token::Fired(number)));
+        if beat.is_none() {
+            cx.cancel_timer(&number.to_string());
+        }
+        if now < set_ms + 300 {
             cx.fail("on demand");
         }
     }
