@@ -15,6 +15,7 @@ use ordu_transport_tcp::Credentials;
 pub use crate::admin::drain::DrainError;
 pub use crate::credentials::SetCredentialsError;
 use crate::credentials::replace_credentials;
+pub use crate::entity::copy::{Copied, CopyError, copy_store};
 #[cfg(feature = "flight")]
 pub use crate::flight::DumpFlightError;
 use crate::node::Node;

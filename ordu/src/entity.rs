@@ -3,9 +3,11 @@
 //! Each kind has its shards, which are children. No journal mentions an entity.
 
 mod agenda;
+pub(crate) mod copy;
 mod lanes;
 mod ledger;
-pub(crate) mod record;
+mod peers;
+mod record;
 mod roster;
 mod shard;
 mod tenure;
@@ -24,7 +26,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::call::entity::{SHARD_METHOD, SHARDS};
 use crate::encoding::EncodingError;
+use crate::entity::copy::refuse_unfinished_copy;
 use crate::entity::lanes::Lanes;
+use crate::entity::peers::NodePeers;
 use crate::entity::shard::Site;
 use crate::kind::Kind;
 use crate::node::Node;
@@ -32,7 +36,7 @@ use crate::node::instance::inspection::NoState;
 use crate::process::Process;
 use crate::process::method::Handler;
 use crate::process::runner::ProcessFn;
-use crate::store::{Embedded, Manifest, Peers, Shard, Store, StoreError, refuse_unfinished_copy};
+use crate::store::{Embedded, Manifest, Shard, Store, StoreError};
 
 /// How long the start of a node waits for its store.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -156,8 +160,8 @@ impl EntitySetup {
         node.shared.shards.store(self.settings.shards, Ordering::Relaxed);
         let (lanes, node) = (Lanes::start(node, store), node.clone());
         self.sites.iter().for_each(|site| site.start(&lanes, self.settings));
-            let embedded = node.shared.embedded_store.clone();
-            let run_store = embedded.map(|store| store.run(Peers::new(node.clone())));
+        let embedded = node.shared.embedded_store.clone();
+        let run_store = embedded.map(|store| store.run(Arc::new(NodePeers::new(node.clone()))));
         Arc::clone(&node.shared.runtime).spawn(Box::pin(async move {
             let run_shards = async {
                 if node.shared.embedded_store.is_some() && !self.sites.is_empty() {

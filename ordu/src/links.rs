@@ -325,7 +325,12 @@ impl Link {
         let (incarnation, _) = member.and_then(|of| of.member).ok_or_else(|| self.unreachable())?;
         let member_id = MemberId::new(self.node.clone(), incarnation);
         let info = CallInfo { remaining, ..CallInfo::default() };
-        self.call(&ProcessId { member_id, number: STORE_NUMBER }, &info, AnswerWhen::Handled, request)
+        self.call(
+            &ProcessId { member_id, number: STORE_NUMBER },
+            &info,
+            AnswerWhen::Handled,
+            request,
+        )
     }
 
     pub(crate) fn credit(&self, process: &ProcessId) -> Arc<Credit> {

@@ -5,7 +5,6 @@
 //! epoch, so safety needs no lease and no clock. Temporal fences its history shards in this way.
 
 pub mod conformance;
-mod copy;
 mod embedded;
 mod memory;
 
@@ -17,9 +16,7 @@ use async_trait::async_trait;
 use ordu_core::{Blob, WallTime, hash64};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use crate::store::copy::refuse_unfinished_copy;
-pub use crate::store::copy::{Copied, CopyError, copy};
-pub use crate::store::embedded::{Embedded, Peers};
+pub use crate::store::embedded::{Embedded, PEER_BYTES_MAX, Peers};
 pub use crate::store::memory::{Fault, MemoryStore};
 
 /// Durable records, which only the latest owner of their shard can change.

@@ -22,7 +22,7 @@ use crate::tables::cursor;
 
 /// A file with all records of a store at one moment.
 ///
-/// It is a [`Store`](ordu::store::Store) itself, so [`ordu::store::copy`] can read or fill it. The
+/// It is a [`Store`](ordu::store::Store) itself, so [`ordu::admin::copy_store`] can read or fill it. The
 /// functions that take paths block while they copy a file. They never replace one.
 pub struct Backup {
     disk: Disk,
@@ -119,7 +119,9 @@ impl Backup {
         let heard: BTreeSet<_> = found.iter().map(|(_, identity, _)| identity.replica).collect();
         let mut unheard = BTreeSet::new();
         for voters in [before, after].iter().map(Membership::membership) {
-            for set in voters.get_joint_config().iter().filter(|of| 2 * (*of & &heard).len() <= of.len()) {
+            for set in
+                voters.get_joint_config().iter().filter(|of| 2 * (*of & &heard).len() <= of.len())
+            {
                 let nodes = set.difference(&heard).filter_map(|id| voters.get_node(id));
                 unheard.extend(nodes.flat_map(|node| NodeId::new(&*node.addr)));
             }
@@ -137,7 +139,8 @@ impl Backup {
         };
         let (mut after, mut count) = (None, 0);
         loop {
-            let Answer::Rows(rows) = client.call(Operation::BackupPage(number, after)).await? else {
+            let Answer::Rows(rows) = client.call(Operation::BackupPage(number, after)).await?
+            else {
                 return Err(confusion());
             };
             let is_first = count == 0;

@@ -206,7 +206,8 @@ impl Client {
 }
 
 fn degradation(status: &Status) -> Option<String> {
-    let with = |state| list(status.replicas.iter().filter(|of| of.state == state).map(|of| &of.node));
+    let with =
+        |state| list(status.replicas.iter().filter(|of| of.state == state).map(|of| &of.node));
     let (missing, behind) = (with(ReplicaState::Missing), with(ReplicaState::CatchingUp));
     if !missing.is_empty() {
         Some(format!("it misses the replicas of {missing}; start them, or look at their health"))

@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use ordu::config::Runtime;
 use ordu::store::{StoreError, StoreErrorKind};
-use redb::{Database, ReadableDatabase, ReadableTable, StorageError, TableDefinition, WriteTransaction};
+use redb::{
+    Database, ReadableDatabase, ReadableTable, StorageError, TableDefinition, WriteTransaction,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};

@@ -98,7 +98,8 @@ impl Host {
             return Err(StoreError::of(StoreErrorKind::Mismatch, reason));
         }
         let (log, machine) = (Log::open(disk.clone()).await?, Machine::open(disk.clone()).await?);
-        machine.with_head(|head| head.manifest.iter().try_for_each(|of| of.admit(&self.proposed)))?;
+        machine
+            .with_head(|head| head.manifest.iter().try_for_each(|of| of.admit(&self.proposed)))?;
         disk.transact(move |to| write(to, "owner", &own)).await?;
         let file = Mounted { disk, log, machine, identity, invitation: SetOnce::new() };
         lock(&self.state).file = Some(Arc::new(file));
@@ -208,7 +209,8 @@ impl Host {
             let mut state = lock(&self.state);
             (state.replica, state.obstacle) = (Some(Arc::clone(&replica)), None);
         }
-        let upkeep = join(shorten_log(&replica, &**runtime), tend_voters(&replica, wire, &**runtime));
+        let upkeep =
+            join(shorten_log(&replica, &**runtime), tend_voters(&replica, wire, &**runtime));
         scope.enter(upkeep).await;
         Ok(())
     }
@@ -224,7 +226,9 @@ impl Host {
                     if let Answer::Presence(found) = answer { Some((node, found)) } else { None }
                 };
                 let nodes = &Names::from_iter(members) | &self.named;
-                let found = Vec::from_iter(join_all(nodes.into_iter().map(probe)).await.into_iter().flatten());
+                let found = Vec::from_iter(
+                    join_all(nodes.into_iter().map(probe)).await.into_iter().flatten(),
+                );
                 let Err(obstacle) = check_founder(&self.node, &self.named, &found) else { return };
                 lock(&self.state).obstacle = obstacle;
             }
@@ -273,7 +277,9 @@ impl Host {
             _ if self.trouble().is_some() => Holding::Nothing,
             (Some(identity), _) => Holding::Replica(identity),
             (None, Some(file)) if file.invitation.initialized() => Holding::Nothing,
-            (None, Some(file)) if file.machine.with_head(|of| of.manifest.is_some()) => Holding::Seed,
+            (None, Some(file)) if file.machine.with_head(|of| of.manifest.is_some()) => {
+                Holding::Seed
+            }
             (None, Some(_)) => Holding::Empty,
             (None, None) => Holding::Nothing,
         };

@@ -200,7 +200,7 @@ impl Embedded for Raft {
         Ok(())
     }
 
-    fn run(self: Arc<Self>, peers: Peers) -> ordu::config::BoxFuture<()> {
+    fn run(self: Arc<Self>, peers: Arc<dyn Peers>) -> ordu::config::BoxFuture<()> {
         /// The parts refer to the node, which refers to them.
         struct Running(Arc<Raft>);
 

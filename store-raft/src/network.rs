@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use openraft::type_config::alias::SnapshotOf;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use ordu::NodeId;
 use rand_core::Rng;
@@ -81,7 +81,9 @@ impl Route {
             (after, progress.pages) = (cursor(&rows), progress.pages + 1);
         }
         let install = Rpc::Install(progress, vote, Box::new(image.head().clone()));
-        let Answer::Installed(done) = self.call(install, SNAPSHOT_TIMEOUT).await else { return None };
+        let Answer::Installed(done) = self.call(install, SNAPSHOT_TIMEOUT).await else {
+            return None;
+        };
         Some(done)
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, EntryPayload};
 use ordu::store::{Commit, Key, Manifest, Record, Shard};
 use ordu::{Blob, NodeId, WallTime};
@@ -71,9 +71,21 @@ pub(crate) enum Query {
     Check(Vec<Commit>),
     /// The answer may cover only the first keys.
     Load(Vec<(Shard, Key)>),
-    Due { shard: Shard, after: Option<(WallTime, Key)>, until: WallTime, limit: usize },
-    Scan { kind: String, after: Option<Key>, limit: usize },
-    Export { after: Option<(String, Key)>, limit: usize },
+    Due {
+        shard: Shard,
+        after: Option<(WallTime, Key)>,
+        until: WallTime,
+        limit: usize,
+    },
+    Scan {
+        kind: String,
+        after: Option<Key>,
+        limit: usize,
+    },
+    Export {
+        after: Option<(String, Key)>,
+        limit: usize,
+    },
 }
 
 /// What the leader does for any node.
@@ -116,7 +128,7 @@ pub(crate) struct Progress {
     pub(crate) pages: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
     /// Another node, or a later attempt, may answer.
     Unavailable,
@@ -140,7 +152,7 @@ pub(crate) enum Answer {
 }
 
 /// What makes a file a replica.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// The id of the founder. Replicas of different lineages never talk.
     pub(crate) lineage: u64,
@@ -148,7 +160,7 @@ pub(crate) struct Identity {
 }
 
 /// What a node says about itself.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Presence {
     pub(crate) holding: Holding,
     /// The replicas of a new store, by the settings of this node.
@@ -157,7 +169,7 @@ pub(crate) struct Presence {
     pub(crate) leads: bool,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Holding {
     /// The node has no disk, or its disk fails.
     Nothing,
@@ -168,7 +180,7 @@ pub(crate) enum Holding {
 }
 
 /// All state of the store but its records.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: Membership,

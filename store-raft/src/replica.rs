@@ -72,7 +72,8 @@ impl Replica {
         let (network, config) = (Network::new(wire), Arc::new(config()));
         let failure = |error: &dyn ToString| StoreError::new(error.to_string());
         let start = async {
-            let engine = Engine::new(identity.replica, config, network.clone(), log, machine.clone());
+            let engine =
+                Engine::new(identity.replica, config, network.clone(), log, machine.clone());
             let engine = engine.await.map_err(|error| failure(&error))?;
             if identity.replica == identity.lineage && engine.is_initialized().await == Ok(false) {
                 let founder = BTreeMap::from([(identity.replica, BasicNode::new(node))]);
@@ -81,7 +82,17 @@ impl Replica {
             Ok::<_, StoreError>(engine)
         };
         let (engine, staged, backups) = (scope.enter(start).await?, None.into(), Mutex::default());
-        Ok(Arc::new(Self { identity, named, runtime, scope, engine, machine, network, staged, backups }))
+        Ok(Arc::new(Self {
+            identity,
+            named,
+            runtime,
+            scope,
+            engine,
+            machine,
+            network,
+            staged,
+            backups,
+        }))
     }
 
     pub(crate) fn identity(&self) -> Identity {

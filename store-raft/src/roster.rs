@@ -108,9 +108,8 @@ impl Roster {
         let retiring = ids(&|seat| seat.votes && !is_whole && !self.wanted.contains(&seat.node));
         let target = &target | &retiring;
         let has_majority = target.len() < 2 * (&target & &ids(&|seat| seat.is_present)).len();
-        let is_replaced = |seat: &Seat| {
-            self.of(&seat.node).any(|(_, other)| other.votes && other.is_present)
-        };
+        let is_replaced =
+            |seat: &Seat| self.of(&seat.node).any(|(_, other)| other.votes && other.is_present);
         let is_stale = |seat: &Seat| {
             let has_gone = !seat.is_present && is_replaced(seat);
             has_gone || !self.wanted.contains(&seat.node)

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu::config::Runtime;
-use ordu::store::Peers;
+use ordu::store::{PEER_BYTES_MAX, Peers};
 use ordu::{NodeId, Time};
 
 use crate::lock;
@@ -26,13 +26,13 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const PARKED_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct Wire {
-    peers: Peers,
+    peers: Arc<dyn Peers>,
     runtime: Arc<dyn Runtime>,
     parked: Mutex<BTreeMap<u64, (Time, Vec<u8>)>>,
 }
 
 impl Wire {
-    pub(crate) fn new(peers: Peers, runtime: Arc<dyn Runtime>) -> Self {
+    pub(crate) fn new(peers: Arc<dyn Peers>, runtime: Arc<dyn Runtime>) -> Self {
         Self { peers, runtime, parked: Mutex::default() }
     }
 
@@ -55,7 +55,9 @@ impl Wire {
         handle: impl FnOnce(Request) -> F,
     ) -> Vec<u8> {
         if let [FETCH, place @ ..] = frame {
-            return decode(place).and_then(|(number, at)| self.part(number, at)).unwrap_or_default();
+            return decode(place)
+                .and_then(|(number, at)| self.part(number, at))
+                .unwrap_or_default();
         }
         let Some(request) = self.unpack(from, frame).await else { return Vec::new() };
         self.pack(encode(&handle(request).await))
@@ -69,10 +71,11 @@ impl Wire {
 
     /// Returns an empty frame, which counts as a failure, if too much is parked.
     fn pack(&self, message: Vec<u8>) -> Vec<u8> {
-        if message.len() < Peers::BYTES_MAX {
+        if message.len() < PEER_BYTES_MAX {
             return [&[WHOLE], &*message].concat();
         }
-        let (number, length, mut parked) = (random(&*self.runtime), message.len(), lock(&self.parked));
+        let (number, length, mut parked) =
+            (random(&*self.runtime), message.len(), lock(&self.parked));
         if PARKED_BYTES_MAX < parked.values().map(|(_, bytes)| bytes.len()).sum() {
             return Vec::new();
         }
@@ -80,7 +83,11 @@ impl Wire {
         [&[PARKED], &*encode(&(number, length))].concat()
     }
 
-    async fn unpack<T: serde::de::DeserializeOwned>(&self, from: &NodeId, frame: &[u8]) -> Option<T> {
+    async fn unpack<T: serde::de::DeserializeOwned>(
+        &self,
+        from: &NodeId,
+        frame: &[u8],
+    ) -> Option<T> {
         if let [WHOLE, message @ ..] = frame {
             return decode(message);
         }
@@ -98,7 +105,7 @@ impl Wire {
     fn part(&self, number: u64, offset: usize) -> Option<Vec<u8>> {
         let mut parked = lock(&self.parked);
         let rest = parked.get(&number)?.1.get(offset..)?;
-        let part = rest[..rest.len().min(Peers::BYTES_MAX)].to_vec();
+        let part = rest[..rest.len().min(PEER_BYTES_MAX)].to_vec();
         if part.len() == rest.len() {
             parked.remove(&number);
         }

@@ -15,6 +15,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport-tcp", &["ordu-core"]),
     ("transport-mem", &["ordu-core"]),
     ("store-postgres", &["ordu"]),
+    ("store-raft", &["ordu", "ordu-store-postgres"]),
     ("macros", &[]),
     ("ordu", &["ordu-core", "ordu-macros", "ordu-transport-tcp"]),
     ("console", &["ordu", "ordu-core"]),

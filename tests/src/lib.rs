@@ -14,6 +14,9 @@ mod documents {
     #[doc = include_str!("../../docs/src/entities.md")]
     pub struct Entities;
 
+    #[doc = include_str!("../../docs/src/own-disks.md")]
+    pub struct OwnDisks;
+
     #[doc = include_str!("../../docs/src/postgres.md")]
     pub struct Postgres;
 

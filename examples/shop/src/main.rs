@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use ordu::Node;
 use ordu_console::Console;
 use ordu_store_postgres::Postgres;
+use ordu_store_raft::Raft;
 use tokio::net::TcpListener;
 
 use crate::cart::Cart;
@@ -23,18 +24,21 @@ async fn main() -> ExitCode {
 }
 
 async fn serve() -> Result<(), Box<dyn Error>> {
-    let url =
-        env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL to postgres://USER@HOST/DB")?;
     let setting = |name, default: &str| env::var(name).unwrap_or_else(|_| default.into());
     let listener = TcpListener::bind(setting("SHOP_HTTP", "127.0.0.1:8080")).await?;
-    let node = Node::builder(setting("SHOP_NODE", "a"))
+    let name = setting("SHOP_NODE", "a");
+    let builder = Node::builder(&name)
         .cluster("shop")
         .listen(setting("SHOP_LISTEN", "127.0.0.1:4000").parse::<SocketAddr>()?)
         .seeds(setting("SHOP_SEEDS", "").split_terminator(','))
-        .store(Postgres::new(url))
-        .entity::<Cart>(())
-        .start()
-        .await?;
+        .entity::<Cart>(());
+    let own_disk = Raft::new(setting("SHOP_DATA", &format!("shop-data/{name}")))
+        .replicas(setting("SHOP_REPLICAS", "a").split(','));
+    let builder = match env::var("DATABASE_URL") {
+        Ok(url) => builder.store(Postgres::new(url)),
+        Err(_) => builder.store(own_disk),
+    };
+    let node = builder.start().await?;
     let leave = node.leave_on_signal()?;
 
     let (address, mut app) = (listener.local_addr()?, routes::router(node.clone()));

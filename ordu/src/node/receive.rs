@@ -94,7 +94,13 @@ impl Node {
         Ok(is_filling)
     }
 
-    fn answer_for_store(&self, link: Arc<Link>, call: RemoteCall, request: Payload, time: Duration) {
+    fn answer_for_store(
+        &self,
+        link: Arc<Link>,
+        call: RemoteCall,
+        request: Payload,
+        time: Duration,
+    ) {
         let Some(store) = self.shared.embedded_store.clone() else {
             return link.reply(call, Err(CallFailure::NoProcess));
         };

@@ -1,6 +1,5 @@
 //! A store that runs inside the nodes, and talks over their sessions.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +8,12 @@ use ordu_core::messages::Payload;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{NodeId, limits};
 
-use crate::node::Node;
 use crate::store::{Manifest, StoreError};
 
 /// The part of a [`Store`](crate::store::Store) that runs inside each node.
 ///
 /// Such a store needs other nodes, so the start of a node does not wait for it. The node is not
-/// [ready](Node::wait_ready) until the store is.
+/// [ready](crate::Node::wait_ready) until the store is.
 #[async_trait]
 pub trait Embedded: Send + Sync + 'static {
     /// Opens the files of `node`, before it starts. An error stops the start.
@@ -27,9 +25,9 @@ pub trait Embedded: Send + Sync + 'static {
     ) -> Result<(), StoreError>;
 
     /// Returns the work of the store, as the node starts. The node drops it when it stops.
-    fn run(self: Arc<Self>, peers: Peers) -> BoxFuture<()>;
+    fn run(self: Arc<Self>, peers: Arc<dyn Peers>) -> BoxFuture<()>;
 
-    /// Answers a [`Peers::call`] with up to [`Peers::BYTES_MAX`] bytes. The node drops this future
+    /// Answers a [`Peers::call`] with up to [`PEER_BYTES_MAX`] bytes. The node drops this future
     /// at the deadline of the call.
     async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8>;
 
@@ -44,36 +42,15 @@ pub trait Embedded: Send + Sync + 'static {
 }
 
 /// The way from an [`Embedded`] store to the same store on other nodes.
-#[derive(Clone)]
-pub struct Peers(Node);
-
-impl Peers {
-    /// The largest request, and the largest answer.
-    pub const BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX;
-
-    pub(crate) fn new(node: Node) -> Self {
-        Self(node)
-    }
-
+#[async_trait]
+pub trait Peers: Send + Sync + 'static {
     /// Returns all members, or `None` while the node is still joining.
-    pub fn members(&self) -> Option<Vec<NodeId>> {
-        let members = || self.0.members().into_iter().map(|member| member.node).collect();
-        self.0.shared.lifecycle.is_ready().then(members)
-    }
+    fn members(&self) -> Option<Vec<NodeId>>;
 
     /// Returns the [answer](Embedded::answer) of another node. Returns `None` at once if there is
     /// no session or no store. After any other failure, the request may have taken effect.
-    pub async fn call(&self, to: &NodeId, request: &[u8], timeout: Duration) -> Option<Payload> {
-        let (shared, link) = (&self.0.shared, self.0.shared.links.get(to)?);
-        let deadline = shared.runtime.now() + timeout;
-        let send = || link.call_store(request, timeout);
-        let mut call = self.0.with_room(deadline, timeout, send).await.ok()?;
-        shared.timeouts.limit(deadline, &mut call.result).await?.ok()?.ok()
-    }
+    async fn call(&self, to: &NodeId, request: &[u8], timeout: Duration) -> Option<Payload>;
 }
 
-impl fmt::Debug for Peers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Peers").field(self.0.id()).finish()
-    }
-}
+/// The largest request to an [`Embedded`] store, and its largest answer.
+pub const PEER_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX;

@@ -4,24 +4,24 @@ mod history;
 mod load;
 
 use std::mem;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use madsim::rand::{Rng, thread_rng};
 use madsim::time::{TimeHandle, sleep};
-use ordu::Node;
 use ordu::config::{BoxFuture, Role, Runtime};
 use ordu::store::{Fault, MemoryStore};
+use ordu::{Node, NodeBuilder};
 use ordu_core::{Address, Time, WallTime};
-use ordu_sim::shell::{Lab, Log, MadsimRuntime, simulate};
+use ordu_sim::shell::{Lab, Log, MadsimRuntime, replay, simulate};
 use ordu_sim::{Host, seeds};
+use ordu_store_raft::{Raft, SimulatedDisk};
 use ordu_transport_mem::{Config, Hub, Mem};
 
 use crate::entities::history::{Action, Entry, Event, History, Outcome, Request, Token};
 use crate::entities::load::{Load, RECOVERY};
-
-const HOSTS: usize = 4;
-const CLIENT: usize = 3;
 
 /// Longer than an entity remembers a caller, or the store a deleted entity.
 const JUMP_MS_MAX: u64 = 30 * 60_000;
@@ -32,6 +32,7 @@ struct Machine {
     clock_ahead_ms: u64,
     /// How many of four operations of the store have a fault.
     store_faults: u64,
+    disk: SimulatedDisk,
 }
 
 struct World {
@@ -41,7 +42,11 @@ struct World {
     store_runtime: Arc<MadsimRuntime>,
     store_delay_ms: u64,
     shards: u32,
-    machines: [Mutex<Machine>; HOSTS],
+    /// How many hosts form a store on their disks; 0 for the store in memory.
+    replicas: usize,
+    is_formed: AtomicBool,
+    /// The last one is a client.
+    machines: Vec<Mutex<Machine>>,
     entries: Mutex<Vec<Entry>>,
     log: Log,
 }
@@ -63,6 +68,29 @@ impl World {
         self.machines[index].lock().expect("no holder panics")
     }
 
+    fn hosts(&self) -> Range<usize> {
+        0..self.machines.len()
+    }
+
+    fn add_store(self: &Arc<Self>, builder: NodeBuilder, index: usize) -> NodeBuilder {
+        let (world, disk) = (Arc::clone(self), self.machine(index).disk.clone());
+        if 0 < self.replicas {
+            disk.set_delay(up_to(self.store_delay_ms) / 5);
+            let names = (0..self.replicas).map(|index| host(index).id().to_string());
+            return builder.store(Raft::simulated(&disk).replicas(names));
+        }
+        let next_fault = move || Some(world.store_fault(index));
+        builder.store(self.store.with_faults(Arc::clone(&self.store_runtime) as _, next_fault))
+    }
+
+    /// Sets how many of four operations fail. A disk hangs for an even number, and is full else.
+    fn set_store_faults(&self, index: usize, faults: u64) {
+        let mut machine = self.machine(index);
+        machine.store_faults = faults;
+        machine.disk.set_hanging(0 < faults && faults.is_multiple_of(2));
+        machine.disk.set_full(faults % 2 == 1);
+    }
+
     fn store_fault(&self, index: usize) -> Fault {
         let delay = up_to([10, 300, 4_000][below(3) as usize]);
         let faults = [Fault::Refuse, Fault::LoseAnswer(delay), Fault::Delay(delay)];
@@ -75,6 +103,7 @@ impl World {
         let runtime: Arc<dyn Runtime> =
             Arc::new(Skewed(MadsimRuntime::current(), Arc::clone(&self), index));
         let (id, address) = (host(index).id(), |index| Lab::address(host(index)).to_string());
+        let client = self.machines.len() - 1;
         loop {
             self.hub.kill(&id);
             sleep(up_to(300)).await;
@@ -85,19 +114,19 @@ impl World {
             let config = Config { cluster: "ordu".into(), node: id.clone(), address: own };
             let mem = Mem::bind(&self.hub, Arc::clone(&runtime), config).expect("it is free");
             let builder = Node::builder(id.to_string())
-                .seeds((0..CLIENT).filter(|seed| *seed != index).map(address))
+                .seeds((0..client).filter(|seed| *seed != index).map(address))
                 .transport(Arc::new(mem))
                 .runtime(Arc::clone(&runtime));
-            let world = Arc::clone(&self);
-            let next_fault = move || Some(world.store_fault(index));
-            let store = self.store.with_faults(Arc::clone(&self.store_runtime) as _, next_fault);
-            let builder = match index {
-                CLIENT => builder.role(Role::Client),
-                _ => load.add_entities(builder).store(store).shards(self.shards),
+            let builder = match index == client {
+                true => builder.role(Role::Client),
+                false => self.add_store(load.add_entities(builder), index).shards(self.shards),
             };
             let Ok(node) = builder.start().await else { continue };
             self.machine(index).running = Some((node.clone(), Arc::clone(&load)));
             let stopped = async {
+                if index < self.replicas && node.wait_ready().await.is_ok() {
+                    self.is_formed.store(true, Ordering::Relaxed);
+                }
                 self.log.note(format!("host {index} stops: {:?}", node.wait_stopped().await));
                 self.machine(index).running = None;
                 load.stop();
@@ -107,14 +136,15 @@ impl World {
     }
 
     fn kill(&self, lab: &Lab, index: usize) {
+        self.machine(index).disk.crash();
         lab.kill(host(index));
         self.hub.kill(&host(index).id());
         self.machine(index).running = None;
     }
 
     fn delay_links(&self) {
-        for link in 0..HOSTS * HOSTS {
-            self.hub.delay(&host(link / HOSTS).id(), &host(link % HOSTS).id(), up_to(20));
+        for (from, to) in self.hosts().flat_map(|from| self.hosts().map(move |to| (from, to))) {
+            self.hub.delay(&host(from).id(), &host(to).id(), up_to(20));
         }
     }
 
@@ -125,13 +155,18 @@ impl World {
             self.log.note(format_args!("host {index}: {what} for {duration:?}"));
             sleep(duration)
         };
-        let hosts = if below(4) == 0 { 0..HOSTS } else { index..index + 1 };
-        let others = (0..HOSTS).filter(|other| *other != index).map(|other| host(other).id());
+        let hosts = if below(4) == 0 { self.hosts() } else { index..index + 1 };
+        let others = self.hosts().filter(|other| *other != index).map(|other| host(other).id());
         match below(10) {
             0..2 => {
                 hosts.clone().for_each(|index| self.kill(lab, index));
                 last(format!("crash of {hosts:?}")).await;
                 hosts.clone().for_each(|index| self.kill(lab, index));
+                // The promise ends if a majority loses its disks, so only the first host does.
+                if hosts.contains(&0) && self.is_formed.load(Ordering::Relaxed) && below(2) == 0 {
+                    self.log.note("host 0: an empty disk");
+                    self.machine(0).disk = SimulatedDisk::new();
+                }
                 hosts.for_each(|index| lab.restart(host(index)));
             }
             2 => {
@@ -160,9 +195,9 @@ impl World {
                 self.log.note(format_args!("host {index}: the clock is {ahead} ms ahead"));
             }
             _ => {
-                hosts.clone().for_each(|index| self.machine(index).store_faults = 1 + below(4));
+                hosts.clone().for_each(|index| self.set_store_faults(index, 1 + below(4)));
                 last(format!("faults of the store at {hosts:?}")).await;
-                hosts.for_each(|index| self.machine(index).store_faults = 0);
+                hosts.for_each(|index| self.set_store_faults(index, 0));
             }
         }
     }
@@ -170,17 +205,19 @@ impl World {
     /// Waits until the nodes form one cluster, and checks each of them.
     async fn check_recovery(&self) -> Result<(), String> {
         // A timer that a fast clock has set is due by that clock.
-        (0..HOSTS).for_each(|index| self.machine(index).clock_ahead_ms = JUMP_MS_MAX);
+        self.hosts().for_each(|index| self.machine(index).clock_ahead_ms = JUMP_MS_MAX);
         let is_whole = |(node, _): &(Node, _)| {
             let is_alive = |status| status == ordu::inspect::MemberStatus::Alive;
             node.is_ready()
-                && node.members().iter().filter(|of| is_alive(of.status)).count() == HOSTS
+                && node.members().iter().filter(|of| is_alive(of.status)).count()
+                    == self.machines.len()
         };
         for _ in 0..RECOVERY.as_secs() {
             sleep(Duration::from_secs(1)).await;
-            let all: Vec<_> = (0..HOSTS).flat_map(|of| self.machine(of).running.clone()).collect();
+            let all: Vec<_> =
+                self.hosts().flat_map(|of| self.machine(of).running.clone()).collect();
             all.iter().for_each(|(_, load)| load.stop());
-            if all.len() == HOSTS && all.iter().all(is_whole) {
+            if all.len() == self.machines.len() && all.iter().all(is_whole) {
                 for (node, load) in all {
                     load.check_recovery(&node).await?;
                 }
@@ -224,43 +261,72 @@ impl Runtime for Skewed {
     }
 }
 
-async fn run(log: Log) -> (History, Result<(), String>) {
+async fn run(log: Log, has_disks: bool) -> (History, Result<(), String>) {
+    let (workers, replicas) = [(3, 3), (3, 3), (5, 5), (5, 3)][below(4) as usize];
+    let (workers, replicas) = if has_disks { (workers, replicas) } else { (3, 0) };
     let world = Arc::new(World {
         hub: Hub::new(below(u64::MAX)),
         store: MemoryStore::new(),
         store_runtime: Arc::new(MadsimRuntime::current()),
         store_delay_ms: [2, 20, 100][below(3) as usize],
         shards: 1 + below(3) as u32,
-        machines: Default::default(),
+        replicas,
+        is_formed: AtomicBool::new(false),
+        machines: (0..=workers).map(|_| Mutex::default()).collect(),
         entries: Mutex::default(),
         log,
     });
     let mut lab = Lab::new();
     world.delay_links();
-    for index in 0..HOSTS {
+    for index in world.hosts() {
         let world = Arc::clone(&world);
         lab.boot(host(index), move || Arc::clone(&world).run_machine(index));
     }
+    // A new store needs all its nodes, so most runs let it form.
+    sleep(up_to(1 + 2_000 * replicas as u64)).await;
+    let end = TimeHandle::current().elapsed() + Duration::from_secs(12);
     let faults = async || {
-        while TimeHandle::current().elapsed() < Duration::from_secs(12) {
+        while TimeHandle::current().elapsed() < end {
             sleep(up_to(3_000)).await;
-            world.disturb(&lab, below(HOSTS as u64) as usize).await;
+            world.disturb(&lab, below(workers + 1) as usize).await;
         }
     };
     tokio::join!(faults(), faults(), faults());
     let recovery = world.check_recovery().await;
-    (0..HOSTS).for_each(|index| world.kill(&lab, index));
+    world.hosts().for_each(|index| world.kill(&lab, index));
     sleep(Duration::from_secs(10)).await;
     (History::new(mem::take(&mut world.entries.lock().expect("no holder panics"))), recovery)
 }
 
 #[test]
 fn entities_keep_their_promise_under_random_faults() {
+    check(100, false);
+}
+
+/// A crash loses what was not synced.
+#[test]
+fn entities_keep_their_promise_on_their_own_disks() {
+    check(20, true);
+}
+
+#[test]
+fn seed_decides_a_run_on_own_disks() {
+    for seed in seeds(1) {
+        replay(seed, async |log: Log| {
+            let (history, _) = run(log.clone(), true).await;
+            history.calls().iter().for_each(|call| log.note(format_args!("{call:?}")));
+        });
+    }
+}
+
+fn check(count: u64, has_disks: bool) {
     let (mut calls, mut answered) = (0, 0);
-    for seed in seeds(100) {
+    for seed in seeds(count) {
         // Porcupine needs threads, which a simulation forbids.
         let (sender, result) = std::sync::mpsc::channel();
-        simulate(seed, async move |log| drop(sender.send((run(log.clone()).await, log))));
+        simulate(seed, async move |log| {
+            drop(sender.send((run(log.clone(), has_disks).await, log)))
+        });
         let ((history, recovery), log) = result.recv().unwrap();
         let violations = [history.violations(), Vec::from_iter(recovery.err())].concat();
         if !violations.is_empty() {

@@ -4,7 +4,8 @@ use std::future::{pending, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use ordu::store::{Copied, CopyError, Key, Manifest, MemoryStore, Shard, Store, copy};
+use ordu::admin::{Copied, CopyError, copy_store};
+use ordu::store::{Key, Manifest, MemoryStore, Shard, Store};
 use ordu::{Context, Node, NodeBuilder, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 
@@ -36,7 +37,7 @@ fn jar(node: &Node, key: u64) -> JarHandle {
 }
 
 async fn copy_now(from: &dyn Store, to: &dyn Store, shards: u32) -> Result<Copied, CopyError> {
-    copy(from, to, Some(shards), |_| ready(())).await
+    copy_store(from, to, Some(shards), |_| ready(())).await
 }
 
 async fn filled() -> (MemoryStore, Node) {
@@ -105,19 +106,20 @@ async fn idle_service_and_interruption_leave_a_target_that_no_node_serves() {
     // The node has opened the shard, then the copy, and then the node again.
     let keys = [(Shard::new("jar", Key::of("7").shard(4), 4), Key::of("7"))];
     let taken_back = |_| eventually(async || 3 <= from.load(&keys).await.unwrap()[0].0);
-    assert_eq!(copy(&from, &to, None, taken_back).await, Err(CopyError::SourceInUse));
+    assert_eq!(copy_store(&from, &to, None, taken_back).await, Err(CopyError::SourceInUse));
     assert_refused(node(to.clone(), 4), "repeat that copy").await;
     running.leave().await.unwrap();
     let (other, larger) = filled().await;
     jar(&larger, 20).arm(DAY).await.unwrap();
     larger.leave().await.unwrap();
-    assert!(copy(&other, &to, None, |_| pending()).now_or_never().is_none());
+    assert!(copy_store(&other, &to, None, |_| pending()).now_or_never().is_none());
     assert_refused(node(to.clone(), 4), "repeat that copy").await;
     assert_eq!(copy_now(&to, &other, 4).await, Err(CopyError::SourceUnfinished));
     assert_eq!(copy_now(&from, &to, 0).await, Err(CopyError::InvalidShards(0)));
     let differs = CopyError::TargetDiffers { cluster: "ordu".into(), shards: 4 };
     assert_eq!(copy_now(&from, &to, 5).await, Err(differs));
-    let Manifest { shards, .. } = copy(&from, &to, None, |_| ready(())).await.unwrap().manifest;
+    let Manifest { shards, .. } =
+        copy_store(&from, &to, None, |_| ready(())).await.unwrap().manifest;
     assert_eq!(copy_now(&from, &to, 4).await, Err(CopyError::TargetNotEmpty));
     assert_whole(to, shards).await;
 }

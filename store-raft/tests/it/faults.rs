@@ -132,7 +132,8 @@ async fn replica_catches_up_after_the_log_was_shortened() {
 #[tokio::test(start_paused = true)]
 async fn hanging_or_full_disk_costs_only_its_own_replica() {
     let cluster = Cluster::formed().await;
-    let faults = [(SimulatedDisk::set_hanging as fn(&_, _), "hangs"), (SimulatedDisk::set_full, "space")];
+    let faults =
+        [(SimulatedDisk::set_hanging as fn(&_, _), "hangs"), (SimulatedDisk::set_full, "space")];
     for (count, (fault, text)) in (2..).step_by(2).zip(faults) {
         let [leader, follower, _] = cluster.roles().await;
         fault(&cluster.disks[leader], true);

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use ordu::store::{MemoryStore, StoreErrorKind, conformance, copy};
+use ordu::admin::copy_store;
+use ordu::store::{MemoryStore, StoreErrorKind, conformance};
 use ordu::{Node, NodeBuilder, StartNodeError};
 use ordu_store_raft::{Backup, Raft};
 use tempfile::TempDir;
@@ -87,9 +88,9 @@ async fn backup_keeps_states_and_timers_through_a_restore_and_a_copy() {
     timer_fires(&new[2].0).await;
 
     let (backup, other) = (Backup::open(path("backup")).await.unwrap(), MemoryStore::new());
-    copy(&backup, &other, None, async |_| ()).await.unwrap();
+    copy_store(&backup, &other, None, async |_| ()).await.unwrap();
     let resharded = Backup::create(path("resharded")).await.unwrap();
-    assert_eq!(copy(&other, &resharded, Some(9), async |_| ()).await.unwrap().entities, 7);
+    assert_eq!(copy_store(&other, &resharded, Some(9), async |_| ()).await.unwrap().entities, 7);
     resharded.close().await;
     Backup::restore(path("resharded"), path("alone")).await.unwrap();
     let node = ready(Network::at(3).builder("x", &[], Raft::new(path("alone"))).shards(9)).await;

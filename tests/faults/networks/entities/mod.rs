@@ -1,4 +1,4 @@
-//! The promise of entities on PostgreSQL, with the callers and the checker of the simulation.
+//! The promise of entities on both stores, with the callers and the checker of the simulation.
 
 #![allow(clippy::print_stdout, reason = "the test prints sums, and reads the output of its nodes")]
 
@@ -42,6 +42,12 @@ enum Fault {
     OneWayCut,
     ServerRestart,
     CutCommits,
+    /// All nodes leave one after another, and the last one returns late.
+    Staggered,
+    /// A node loses its disk, while another one is cut off.
+    EmptyDisk,
+    /// A node leaves during a split, which then moves.
+    MovingSplit,
     /// One fault of the nodes, one of the links, and one of the database.
     Mix,
 }
@@ -59,6 +65,19 @@ const FAULTS: [Fault; 10] = [
     Fault::Mix,
 ];
 
+const OWN_DISK_FAULTS: [Fault; 10] = [
+    Fault::Kill(1),
+    Fault::Kill(2),
+    Fault::Kill(HOSTS),
+    Fault::Freeze,
+    Fault::RollingRestart,
+    Fault::Split,
+    Fault::OneWayCut,
+    Fault::Staggered,
+    Fault::EmptyDisk,
+    Fault::MovingSplit,
+];
+
 struct NodeProcess(Killed, mpsc::Receiver<()>);
 
 impl NodeProcess {
@@ -70,6 +89,12 @@ impl NodeProcess {
         writeln!(self.0.0.stdin.as_ref().unwrap(), "{command}").expect("the node runs");
     }
 
+    fn leave(&mut self) {
+        self.tell("leave");
+        self.wait();
+        self.0.0.wait().unwrap();
+    }
+
     fn wait(&self) {
         self.1.recv_timeout(4 * RECOVERY).expect("the node succeeds; see its log");
     }
@@ -78,7 +103,8 @@ impl NodeProcess {
 struct Run<'a> {
     nodes: Mutex<Vec<NodeProcess>>,
     network: Network,
-    server: &'a TestServer,
+    /// `None` if the nodes keep the store on their own disks.
+    server: Option<&'a TestServer>,
     proxy: Arc<Proxy>,
     /// Has the history and the log of the nodes. It stays after a failure.
     folder: PathBuf,
@@ -94,8 +120,22 @@ impl Run<'_> {
         thread::sleep(Duration::from_millis(self.draw(ms) as u64));
     }
 
+    fn disk(&self, host: usize) -> PathBuf {
+        self.folder.join(host.to_string())
+    }
+
+    fn isolate(&self, host: usize) {
+        for other in others(host) {
+            self.network.cut(host, other);
+            self.network.cut(other, host);
+        }
+    }
+
     fn start_node(&self, host: usize) -> NodeProcess {
-        let url = self.server.url_at(&self.folder.to_str().unwrap().replace('/', "%2F"));
+        let url = match self.server {
+            Some(server) => server.url_at(&self.folder.to_str().unwrap().replace('/', "%2F")),
+            None => self.disk(host).display().to_string(),
+        };
         let arguments = (host, &self.network.ips, url, self.folder.join("history"));
         let log = fs::File::options().create(true).append(true).open(self.folder.join("log"));
         let mut command = self.network.on(host);
@@ -107,6 +147,39 @@ impl Run<'_> {
         let output = BufReader::new(process.0.stdout.take().unwrap()).bytes().map_while(Result::ok);
         thread::spawn(move || output.filter(|of| *of == b'@').try_for_each(|_| sender.send(())));
         NodeProcess(process, marks)
+    }
+
+    fn stagger(&self, hosts: &[usize]) {
+        let mut nodes = self.nodes.lock().unwrap();
+        for host in hosts {
+            nodes[*host].leave();
+            self.pass(0..2_000);
+        }
+        for host in hosts {
+            nodes[*host] = self.start_node(*host);
+            self.pass(0..5_000);
+        }
+        nodes.iter().for_each(NodeProcess::wait);
+    }
+
+    /// The restarted node can then reach only the one that has missed the last writes.
+    fn restart_in_a_split(&self, host: usize, loses_disk: bool) {
+        let (node, [behind, ahead]) = (&mut self.nodes.lock().unwrap()[host], others(host));
+        self.isolate(behind);
+        self.pass(4_000..6_000);
+        if loses_disk {
+            node.signal(Signal::KILL);
+            node.0.0.wait().unwrap();
+            fs::remove_dir_all(self.disk(host)).unwrap();
+        } else {
+            node.leave();
+        }
+        self.network.heal();
+        self.isolate(ahead);
+        *node = self.start_node(host);
+        self.pass(6_000..8_000);
+        self.network.heal();
+        node.wait();
     }
 
     /// Injects `fault` at `host`, and ends it.
@@ -129,9 +202,7 @@ impl Run<'_> {
             }
             Fault::RollingRestart => hosts(HOSTS).for_each(|host| {
                 let node = &mut self.nodes.lock().unwrap()[host];
-                node.tell("leave");
-                node.wait();
-                node.0.0.wait().unwrap();
+                node.leave();
                 *node = self.start_node(host);
                 node.wait();
                 self.pass(0..1_000);
@@ -148,13 +219,18 @@ impl Run<'_> {
                 self.network.heal();
             }
             Fault::ServerRestart => {
-                [TestServer::crash, TestServer::stop][self.draw(0..3) / 2](self.server);
+                let server = self.server.unwrap();
+                [TestServer::crash, TestServer::stop][self.draw(0..3) / 2](server);
                 self.pass(0..2_000);
-                self.server.resume();
+                server.resume();
             }
             Fault::CutCommits => {
                 let cut = || self.proxy.cut_commits(|| self.pass(4_000..6_000));
                 assert!((0..10).any(|_| 0 < cut()), "the proxy sees no commit");
+            }
+            Fault::Staggered => self.stagger(&Vec::from_iter(hosts(HOSTS))),
+            Fault::EmptyDisk | Fault::MovingSplit => {
+                self.restart_in_a_split(host, fault == Fault::EmptyDisk);
             }
             Fault::Mix => thread::scope(|scope| {
                 for part in [0..5, 5..7, 7..9] {
@@ -169,14 +245,14 @@ impl Run<'_> {
 }
 
 /// Checks one run, and returns the calls that have ended since the fault began.
-fn run(network: Network, server: &TestServer, fault: Fault, seed: u64) -> Vec<Call> {
+fn run(network: Network, server: Option<&TestServer>, fault: Fault, seed: u64) -> Vec<Call> {
     let folder = env::temp_dir().join(format!("ordu-entities-{}-{seed}", process::id()));
     println!("{fault:?} runs in {}", folder.display());
     fs::create_dir(&folder).and_then(|()| fs::write(folder.join("history"), "")).unwrap();
-    server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+    server.inspect(|server| drop(server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public")));
     let (nodes, proxy) = Default::default();
     let run = Run { nodes, network, server, proxy, folder, random: Random::new(seed).into() };
-    let _listener = run.proxy.listen(&run.folder, server.port());
+    let _listener = server.map(|server| run.proxy.listen(&run.folder, server.port()));
     let nodes = || run.nodes.lock().unwrap();
     nodes().extend((0..HOSTS).map(|host| run.start_node(host)));
     nodes().iter().for_each(NodeProcess::wait);
@@ -196,7 +272,7 @@ fn run(network: Network, server: &TestServer, fault: Fault, seed: u64) -> Vec<Ca
     assert_eq!(history.violations(), [""; 0], "{fault:?}, seed {seed}");
     let is_affected = |call: &&Call| call.end.as_ref().is_some_and(|(at, _)| began < *at);
     let calls: Vec<_> = history.calls().iter().filter(is_affected).cloned().collect();
-    if fault == Fault::Split {
+    if fault == Fault::Split && server.is_some() {
         // The margins leave out the commands that cut and heal.
         let margin = Duration::from_secs(1);
         check_both_sides_progress(&calls, host, began + margin..ended - margin);
@@ -234,17 +310,31 @@ fn wait_of(call: &Call) -> Duration {
 
 #[test]
 fn entities_keep_their_promise() {
+    check(100, true);
+}
+
+#[test]
+fn entities_keep_their_promise_on_their_own_disks() {
+    check(150, false);
+}
+
+fn check(count: u64, has_server: bool) {
     let Some(prefix) = Network::prefix() else { return };
     let (seeds, runs) =
-        (Mutex::new(ordu_sim::seeds(100)), Mutex::new(BTreeMap::<_, Vec<_>>::new()));
+        (Mutex::new(ordu_sim::seeds(count)), Mutex::new(BTreeMap::<_, Vec<_>>::new()));
     let lane = || {
-        let Some(server) = TestServer::start(&[]) else { return };
-        // In a debug build, the hash of a password would dominate the waits.
-        server.write("data/pg_hba.conf", "host all all all trust");
-        server.run("pg_ctl", &["reload"]);
+        let server = has_server.then(|| TestServer::start(&[])).flatten();
+        if let Some(server) = &server {
+            // In a debug build, the hash of a password would dominate the waits.
+            server.write("data/pg_hba.conf", "host all all all trust");
+            server.run("pg_ctl", &["reload"]);
+        } else if has_server {
+            return;
+        }
+        let faults = if has_server { FAULTS } else { OWN_DISK_FAULTS };
         for seed in iter::from_fn(|| seeds.lock().unwrap().next()) {
-            let fault = FAULTS[seed as usize % FAULTS.len()];
-            let run = || run(Network::new(&prefix), &server, fault, seed);
+            let fault = faults[seed as usize % faults.len()];
+            let run = || run(Network::new(&prefix), server.as_ref(), fault, seed);
             let calls = thread::scope(|scope| scope.spawn(run).join().map_err(|_| seed));
             runs.lock().unwrap().entry(fault).or_default().push(calls);
         }

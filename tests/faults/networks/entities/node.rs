@@ -13,13 +13,14 @@ use std::{env, process, thread};
 use ordu::inspect::MemberStatus;
 use ordu::{Node, Secret, StartNodeError};
 use ordu_store_postgres::Postgres;
+use ordu_store_raft::Raft;
 use ordu_transport_tcp::TokioNet;
 
 use crate::networks::entities::load::{Load, RECOVERY};
 use crate::networks::network::HOSTS;
 use crate::networks::node::{NAMES, PORT, now};
 
-/// The environment variable with the host, all IP addresses, the URL, and the file of the history.
+/// The environment variable with the host, all IP addresses, the URL or directory, and the file of the history.
 pub(super) const ARGUMENTS: &str = "ORDU_TEST_ENTITY_NODE";
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -45,15 +46,18 @@ fn run_node() {
             .listen((Ipv4Addr::UNSPECIFIED, PORT))
             .advertise(&*ips[host])
             .seeds(ips.iter().map(|ip| format!("{ip}:{PORT}")))
-            .store(Postgres::new(&url))
             .shards(6);
+        let builder = match url.contains("://") {
+            true => builder.store(Postgres::new(&url)),
+            false => builder.store(Raft::new(&url).replicas(NAMES)),
+        };
         match runtime.block_on(load.add_entities(builder).start()) {
             Err(StartNodeError::Store { source }) => eprintln!("{source}"),
             started => break started.unwrap(),
         }
         thread::sleep(5 * PAUSE);
     };
-    wait("readiness", || node.is_ready());
+    runtime.block_on(async { node.wait_ready().await }).unwrap();
     println!("@");
     let (callers, own) = (Arc::clone(&load), node.clone());
     let callers = runtime.spawn(async move { callers.run(&own, 4 * PAUSE).await });

@@ -16,7 +16,7 @@ const PAGE: usize = 1_000;
 /// How long a running service may need to take a fenced shard back.
 const WATCH: Duration = Duration::from_secs(10);
 
-/// What [`copy`] has put into its target.
+/// What [`copy_store`] has put into its target.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Copied {
@@ -26,7 +26,7 @@ pub struct Copied {
     pub entities: u64,
 }
 
-/// Why [`copy`] has failed. No node starts on a target that has only a part of the records.
+/// Why [`copy_store`] has failed. No node starts on a target that has only a part of the records.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
@@ -64,7 +64,7 @@ pub enum CopyError {
 /// # Errors
 ///
 /// See [`CopyError`].
-pub async fn copy<F: Future<Output = ()>>(
+pub async fn copy_store<F: Future<Output = ()>>(
     from: &dyn Store,
     to: &dyn Store,
     shards: Option<u32>,
@@ -109,8 +109,8 @@ pub async fn copy<F: Future<Output = ()>>(
     Ok(Copied { manifest, entities })
 }
 
-/// Fails if `store` has only a part of the records of a [`copy`].
-pub(crate) async fn refuse_unfinished_copy(
+/// Fails if `store` has only a part of the records of a [`copy_store`].
+pub(super) async fn refuse_unfinished_copy(
     store: &dyn Store,
     shards: u32,
 ) -> Result<(), StoreError> {

@@ -1,0 +1,34 @@
+//! The sessions of a node, as its embedded store uses them.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ordu_core::NodeId;
+use ordu_core::messages::Payload;
+
+use crate::node::Node;
+use crate::store::Peers;
+
+pub(super) struct NodePeers(Node);
+
+impl NodePeers {
+    pub(super) fn new(node: Node) -> Self {
+        Self(node)
+    }
+}
+
+#[async_trait]
+impl Peers for NodePeers {
+    fn members(&self) -> Option<Vec<NodeId>> {
+        let members = || self.0.members().into_iter().map(|member| member.node).collect();
+        self.0.is_ready().then(members)
+    }
+
+    async fn call(&self, to: &NodeId, request: &[u8], timeout: Duration) -> Option<Payload> {
+        let (shared, link) = (&self.0.shared, self.0.shared.links.get(to)?);
+        let deadline = shared.runtime.now() + timeout;
+        let send = || link.call_store(request, timeout);
+        let mut call = self.0.with_room(deadline, timeout, send).await.ok()?;
+        shared.timeouts.limit(deadline, &mut call.result).await?.ok()?.ok()
+    }
+}

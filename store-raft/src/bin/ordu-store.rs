@@ -1,0 +1,155 @@
+//! The command line of the stores.
+
+#![allow(clippy::print_stdout, reason = "the output is the purpose of the program")]
+
+use std::error::Error;
+use std::path::Path;
+use std::process::{self, ExitCode};
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use ordu::admin::copy_store;
+use ordu::config::{CredentialFiles, Role};
+use ordu::store::Store;
+use ordu::{Node, NodeId};
+use ordu_store_postgres::Postgres;
+use ordu_store_raft::{Backup, Raft, Status};
+
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn command() -> Command {
+    let required = |name: &'static str| Arg::new(name).required(true);
+    let option = |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help);
+    let online = |name: &'static str, about: &'static str| {
+        Command::new(name).about(about).args([
+            option("seed", "The address of any node").env("ORDU_SEED_ADDRESS").required(true),
+            option("cluster", "The name of the cluster").env("ORDU_CLUSTER").default_value("ordu"),
+            option("secret-file", "The file with the secret").env("ORDU_SECRET_FILE"),
+        ])
+    };
+    Command::new("ordu-store")
+        .about("Operates the store of entities on the nodes' own disks")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommands([
+            online("status", "Shows the leader and each replica"),
+            online("add", "Gives a replica to a running node").arg(required("NODE")),
+            online("remove", "Takes the replica from a node").arg(required("NODE")),
+            online("backup", "Writes a backup while the service runs").arg(required("FILE")),
+            Command::new("restore")
+                .about("Puts a backup into the empty directory of one node of a new store")
+                .args([required("FILE"), required("DIRECTORY")]),
+            Command::new("recover")
+                .about("Writes a backup from the directories of a majority of stopped replicas")
+                .args([required("FILE"), required("DIRECTORY").num_args(1..)])
+                .arg(option("force", "Accepts a minority").action(ArgAction::SetTrue)),
+            Command::new("copy")
+                .about("Copies all records while the service is stopped")
+                .args(["FROM", "TO"].map(|end| required(end).help("A backup, or postgres://…")))
+                .arg(option("shards", "The new number of shards").value_parser(value_parser!(u32))),
+        ])
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let arguments = command().get_matches();
+    let (name, arguments) = arguments.subcommand().expect("a command is required");
+    let Err(error) = run(name, arguments).await else { return ExitCode::SUCCESS };
+    let causes = std::iter::successors(Some(&*error), |error| (*error).source());
+    eprintln!("cannot {name}: {}", Vec::from_iter(causes.map(ToString::to_string)).join(": "));
+    ExitCode::FAILURE
+}
+
+fn text<'a>(arguments: &'a ArgMatches, name: &str) -> &'a str {
+    arguments.get_one::<String>(name).expect("the argument is required")
+}
+
+async fn run(name: &str, arguments: &ArgMatches) -> Outcome {
+    let text = |name| text(arguments, name);
+    match name {
+        "restore" => {
+            Backup::restore(text("FILE"), text("DIRECTORY")).await?;
+            println!(
+                "restored; now start this node, and the other replicas with empty directories"
+            );
+        }
+        "recover" => recover(arguments).await?,
+        "copy" => {
+            let (from, to) = (open(text("FROM"), false).await?, open(text("TO"), true).await?);
+            let shards = arguments.get_one("shards").copied();
+            let copied = copy_store(&*from, &*to, shards, tokio::time::sleep).await?;
+            println!("copied {} entities into {} shards", copied.entities, copied.manifest.shards);
+        }
+        _ => {
+            let raft = Raft::without_disk();
+            let node = join(arguments, raft.clone()).await?;
+            let outcome = operate(name, arguments, &raft).await;
+            drop(node.leave().timeout(JOIN_TIMEOUT).await);
+            outcome?;
+        }
+    }
+    Ok(())
+}
+
+/// Joins the cluster as a client.
+async fn join(arguments: &ArgMatches, raft: Raft) -> Outcome<Node> {
+    let name = format!("ordu-store-{}-{:x}", process::id(), getrandom::u32().unwrap_or(0));
+    let mut builder = Node::builder(name)
+        .role(Role::Client)
+        .cluster(text(arguments, "cluster"))
+        .seeds([text(arguments, "seed")])
+        .store(raft);
+    if let Some(file) = arguments.get_one::<String>("secret-file") {
+        builder = builder.credential_files(CredentialFiles::secrets(file));
+    }
+    let node = builder.start().await?;
+    if let Err(error) = node.wait_ready().timeout(JOIN_TIMEOUT).await {
+        let problems = node.health().await.problems;
+        drop(node.leave().timeout(JOIN_TIMEOUT).await);
+        let texts = Vec::from_iter(problems.iter().map(ToString::to_string));
+        return Err(if texts.is_empty() { error.into() } else { texts.join("\n").into() });
+    }
+    Ok(node)
+}
+
+async fn operate(name: &str, arguments: &ArgMatches, raft: &Raft) -> Outcome {
+    match name {
+        "add" => raft.add_replica(text(arguments, "NODE")).await?,
+        "remove" => raft.remove_replica(text(arguments, "NODE")).await?,
+        "backup" => println!("wrote {} records", raft.backup(text(arguments, "FILE")).await?),
+        _ => (),
+    }
+    let Status { leader, committed, replicas, .. } = raft.status().await?;
+    println!("{leader} leads, at entry {committed}");
+    for replica in replicas {
+        println!("{}: {:?}, {} entries behind", replica.node, replica.state, replica.lag);
+    }
+    Ok(())
+}
+
+async fn recover(arguments: &ArgMatches) -> Outcome {
+    let directories: Vec<&String> = arguments.get_many("DIRECTORY").into_iter().flatten().collect();
+    let file = Path::new(text(arguments, "FILE"));
+    let recovery = Backup::of_stopped(&directories, file).await?;
+    if !recovery.unheard.is_empty() {
+        let nodes = Vec::from_iter(recovery.unheard.iter().map(NodeId::as_str)).join(", ");
+        let loss = format!("{nodes} may have answered writes after entry {}", recovery.position);
+        if !arguments.get_flag("force") {
+            std::fs::remove_file(file)?;
+            return Err(format!("{loss}; add their directories, or lose those by --force").into());
+        }
+        println!("{loss}; the backup lacks those, and their directories must never run again");
+    }
+    println!("wrote {} with all entries up to {}", file.display(), recovery.position);
+    Ok(())
+}
+
+async fn open(place: &str, is_target: bool) -> Outcome<Box<dyn Store>> {
+    Ok(match (place.contains("://"), is_target) {
+        (true, _) => Box::new(Postgres::new(place)),
+        (false, true) => Box::new(Backup::create(place).await?),
+        (false, false) => Box::new(Backup::open(place).await?),
+    })
+}
