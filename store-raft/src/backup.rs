@@ -22,8 +22,8 @@ use crate::tables::cursor;
 
 /// A file with all records of a store at one moment.
 ///
-/// It is a [`Store`](ordu::store::Store) itself, so [`ordu::admin::copy_store`] can read or fill it. The
-/// functions that take paths block while they copy a file. They never replace one.
+/// It is a [`Store`](ordu::store::Store) itself, so [`ordu::admin::copy_store`] can read or fill
+/// it. The functions that take paths block while they copy a file. They never replace one.
 pub struct Backup {
     disk: Disk,
     machine: Machine,

@@ -1,4 +1,4 @@
-//! The file of a replica. One thread runs all jobs in their order, so a hanging disk blocks no task.
+//! The file of a replica. One thread runs all jobs in order, so a hanging disk blocks no task.
 
 mod simulated;
 

@@ -1,9 +1,9 @@
-//! A release goes out to three real processes under load, and is rolled back. Nodes and calls have
-//! the default timeouts, and no call is repeated.
+//! A release goes out to three real processes under load, with a `SIGKILL` in the middle, and is
+//! rolled back. Nodes and calls have the default timeouts, and no call is repeated.
 
 mod node;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
@@ -21,10 +21,13 @@ const ITEMS_PER_RUN: u64 = 1_000_000;
 
 #[derive(Default)]
 struct Calls {
+    open: BTreeSet<u64>,
     /// Whether each confirmed item has the new field.
     added: BTreeMap<u64, bool>,
     /// The node of each cart at its last answer.
     hosts: BTreeMap<u64, String>,
+    /// How many calls have failed because their process was killed.
+    interrupted: usize,
 }
 
 struct Fleet {
@@ -32,6 +35,8 @@ struct Fleet {
     nodes: BTreeMap<&'static str, (Killed, String)>,
     reports: (mpsc::Sender<Report>, mpsc::Receiver<Report>),
     runs: u64,
+    /// The node that was killed, until it runs again.
+    killed: Option<String>,
     calls: Calls,
 }
 
@@ -43,11 +48,17 @@ impl Fleet {
             assert!(begin.elapsed() < TIMEOUT, "the deploy makes no progress");
             let report = self.reports.1.recv_timeout(TIMEOUT).unwrap();
             match &report {
+                Report::Adding(item) => _ = calls.open.insert(*item),
                 Report::Added(item, has_code, host) => {
                     calls.hosts.extend(host.clone().map(|host| (item % CARTS, host)));
+                    calls.open.remove(item);
                     calls.added.insert(*item, *has_code);
                 }
-                Report::Failed { item, error } => panic!("item {item}: {error}"),
+                Report::Failed { item, host, error } => {
+                    assert!(host.is_some() && *host == self.killed, "item {item}: {error}");
+                    calls.open.remove(item);
+                    calls.interrupted += 1;
+                }
                 Report::Ready { .. } | Report::Items(_) => (),
             }
             if let Some(found) = found(report) {
@@ -63,9 +74,9 @@ impl Fleet {
         }
     }
 
-    fn wait_for_carts(&mut self, name: &str) {
+    fn wait_for_carts(&mut self, name: &str, has_some: bool) {
         let begin = Instant::now();
-        while !self.calls.hosts.values().any(|host| host == name) {
+        while self.calls.hosts.values().any(|host| host == name) != has_some {
             assert!(begin.elapsed() < TIMEOUT, "the carts must move");
             self.wait(Some);
         }
@@ -89,6 +100,7 @@ impl Fleet {
         let address =
             self.wait(|of| if let Report::Ready { address } = of { Some(address) } else { None });
         self.nodes.insert(name, (process, address));
+        self.killed = None;
         self.serve();
     }
 
@@ -117,12 +129,28 @@ impl Fleet {
 
 fn deploy_and_roll_back(release: Release) {
     let (nodes, calls) = Default::default();
-    let mut fleet = Fleet { nodes, reports: mpsc::channel(), runs: 0, calls };
+    let mut fleet = Fleet { nodes, reports: mpsc::channel(), runs: 0, killed: None, calls };
     ["a", "b", "c"].into_iter().for_each(|name| fleet.start(name, Release::First));
     fleet.replace(&["a"], release);
-    fleet.wait_for_carts("a");
+    let killed_run = fleet.runs;
+    fleet.wait_for_carts("a", true);
     fleet.serve();
-    fleet.replace(&["b", "c"], release);
+    fleet.replace(&["b"], release);
+
+    // The carts of `a` fail over to new code on `b`, and to old code on `c`.
+    fleet.nodes.remove("a");
+    fleet.killed = Some("a".into());
+    let begin = Instant::now();
+    let before = fleet.calls.hosts.clone();
+    fleet.wait_for_carts("a", false);
+    let failover = begin.elapsed();
+    let is_on_old_code = |(cart, host)| host == "a" && fleet.calls.hosts[&cart] == "c";
+    assert!(before.into_iter().any(is_on_old_code));
+    fleet.serve();
+    // Children start from their arguments after a crash, so only later items must stay.
+    fleet.calls.added.clear();
+    fleet.start("a", release);
+    fleet.replace(&["c"], release);
     fleet.check(release);
 
     // Only the new release can show that its field has survived the rollback.
@@ -130,11 +158,15 @@ fn deploy_and_roll_back(release: Release) {
         fleet.replace(&["a", "b", "c"], next);
         fleet.check(next);
     }
-    let added = &fleet.calls.added;
+    let Calls { open, added, interrupted, .. } = &fleet.calls;
     let with_field = added.values().filter(|has_code| **has_code).count();
     assert_eq!(0 < with_field, release == Release::Extended);
-    let line =
-        format!("{release:?}: {} calls answered, {with_field} with the new field\n", added.len());
+    let entered = open.iter().filter(|item| *item / ITEMS_PER_RUN == killed_run).count();
+    let line = format!(
+        "{release:?}: {} calls answered, {with_field} with the new field; failover {failover:.1?}; \
+         unknown outcome: {interrupted} calls to the killed node, {entered} from it\n",
+        added.len()
+    );
     // The harness would hide the output of `eprintln`.
     io::stderr().write_all(line.as_bytes()).unwrap();
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{env, io, process};
 
 use futures_util::future::join_all;
-use ordu::{Node, Secret, Upgrade};
+use ordu::{CallError, Node, Secret, Upgrade};
 use serde::{Deserialize, Serialize};
 
 /// The environment variable with the name, the release, the first item and the seeds, as JSON.
@@ -32,10 +32,14 @@ pub(super) enum Report {
     Ready {
         address: String,
     },
+    /// A call with this item begins.
+    Adding(u64),
     /// The item, whether its cart has written the new field, and the node of the cart.
     Added(u64, bool, Option<String>),
+    /// `host` is the node of the process, if the call has an unknown outcome.
     Failed {
         item: u64,
+        host: Option<String>,
         error: String,
     },
     /// The items of all carts, each with its new field.
@@ -140,11 +144,19 @@ fn report(report: &Report) {
 }
 
 async fn add(cart: &CartHandle, item: u64) {
+    report(&Report::Adding(item));
     report(&match cart.add(item).await {
         Ok(has_code) => {
             Report::Added(item, has_code, cart.process_id().map(|of| of.node().to_string()))
         }
-        Err(error) => Report::Failed { item, error: error.to_string() },
+        Err(error) => {
+            let host = if let CallError::Failed { process, .. } = &error {
+                (!error.is_safe_to_retry()).then(|| process.node().to_string())
+            } else {
+                None
+            };
+            Report::Failed { item, host, error: error.to_string() }
+        }
     });
 }
 

@@ -20,7 +20,7 @@ use crate::networks::entities::load::{Load, RECOVERY};
 use crate::networks::network::HOSTS;
 use crate::networks::node::{NAMES, PORT, now};
 
-/// The environment variable with the host, all IP addresses, the URL or directory, and the file of the history.
+/// The environment variable with the host, all IP addresses, the store, and the history file.
 pub(super) const ARGUMENTS: &str = "ORDU_TEST_ENTITY_NODE";
 
 const PAUSE: Duration = Duration::from_millis(100);
