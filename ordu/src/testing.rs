@@ -218,6 +218,7 @@ fn test_node_on(
         shared: Arc::new(Shared {
             call_ids: <_>::default(),
             entities: <_>::default(),
+            embedded_store: None,
             shards: 1.into(),
             symptoms: Symptoms::new(&config),
             tcp: std::sync::Weak::new(),
