@@ -7,8 +7,7 @@ name: shop
 x-environment: &environment
   SHOP_LISTEN: 0.0.0.0:4000
   SHOP_SEEDS: shop-0:4000,shop-1:4000,shop-2:4000
-  SHOP_FIRST: shop-0
-  SHOP_VOTERS: shop-0,shop-1,shop-2
+  SHOP_REPLICAS: shop-0,shop-1,shop-2
   SHOP_DATA: /data
   SHOP_DUMPS: /data/dumps
   SHOP_CONSOLE: 0.0.0.0:8080

@@ -18,10 +18,9 @@ metadata:
 spec:
   serviceName: shop
   replicas: 3
-  # After a stop of all nodes, the pods start together. Updates still replace one pod at a time.
+  # No pod is ready before the store has a majority, so they start together. Updates
+  # still replace one pod at a time.
   podManagementPolicy: Parallel
-  # A restarted voter grants no leases for 5 s.
-  minReadySeconds: 10
   selector:
     matchLabels: { app: shop }
   template:
@@ -56,8 +55,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: SHOP_DNS, value: "shop.$(NAMESPACE).svc.cluster.local." }
             - { name: SHOP_LISTEN, value: "0.0.0.0:4000" }
-            - { name: SHOP_FIRST, value: shop-0 }
-            - { name: SHOP_VOTERS, value: "shop-0,shop-1,shop-2" }
+            - { name: SHOP_REPLICAS, value: "shop-0,shop-1,shop-2" }
             - { name: SHOP_DATA, value: /data }
             - { name: SHOP_DUMPS, value: /data/dumps }
             - { name: SHOP_CONSOLE, value: "0.0.0.0:8080" }
@@ -79,9 +77,9 @@ spec:
             httpGet: { path: /readyz, port: console }
             periodSeconds: 2
             timeoutSeconds: 8
-          # No CPU limit: throttling delays heartbeats and the renewal of leases.
+          # No CPU limit: throttling delays heartbeats.
           resources:
-            requests: { cpu: 100m, memory: 128Mi }
+            requests: { cpu: 100m, memory: 256Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -96,7 +94,7 @@ spec:
         resources:
           requests: { storage: 1Gi }
 ---
-# Maintenance of the machines must leave a majority of the voters running.
+# Maintenance of the machines must leave a majority of the replicas running.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

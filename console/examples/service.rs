@@ -1,5 +1,5 @@
-//! A node as a service: the program that the files in `deploy/` run. It keeps twelve carts alive,
-//! and adds an item to one of them every second.
+//! A node as a service: the program that the files in `deploy/` run. It keeps twelve carts, and
+//! adds an item to one of them every second. With a directory they are entities, and else children.
 //!
 //! | variable | meaning |
 //! |---|---|
@@ -8,24 +8,23 @@
 //! | `SHOP_ADVERTISE` | The host name or IP address at which peers reach the node. |
 //! | `SHOP_SEEDS` | Addresses of members, separated by commas. |
 //! | `SHOP_DNS` | A DNS name for all members, which listen on the same port. |
-//! | `SHOP_FIRST` | The only node that may start a cluster alone. Default: any node. |
 //! | `SHOP_SECRET`, `SHOP_SECRET_FILE` | The secret of the cluster, or a file that contains it. |
-//! | `SHOP_DATA` | A directory for the decisions of a voter. Default: none. |
+//! | `SHOP_DATA` | A directory for the store. Default: none. |
+//! | `SHOP_REPLICAS` | The nodes that form the store, separated by commas. Default: this one. |
 //! | `SHOP_DUMPS` | A directory for flight dumps. Default: no flight recorder. |
-//! | `SHOP_VOTERS` | Names of the voters, separated by commas. Makes the carts exclusive. |
 //! | `SHOP_CONSOLE` | The address of the console. Default: `127.0.0.1:8080`. |
 //! | `SHOP_TOKEN` | The token of the console. Required beyond loopback. |
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs, io, iter};
 
-use ordu::config::{DnsSeeds, FileStore, FlightRecorder};
-use ordu::{Node, NodeBuilder, SupervisorConfig};
+use ordu::config::{DnsSeeds, FlightRecorder};
+use ordu::{Node, NodeBuilder};
 use ordu_console::Console;
+use ordu_store_raft::Raft;
 use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
 
@@ -77,11 +76,7 @@ async fn run() -> Result<()> {
 fn configure() -> Result<NodeBuilder> {
     let name = variable("SHOP_NODE").ok_or("set SHOP_NODE to the name of this node")?;
     let listen = address("SHOP_LISTEN", "127.0.0.1:4000")?;
-    let mut builder = Node::builder(&name)
-        .cluster("shop")
-        .kind::<Cart>(())
-        .listen(listen)
-        .may_create_cluster(variable("SHOP_FIRST").is_none_or(|first| first == name));
+    let mut builder = Node::builder(&name).cluster("shop").listen(listen);
     if let Some(host) = variable("SHOP_ADVERTISE") {
         builder = builder.advertise(host);
     }
@@ -100,17 +95,13 @@ fn configure() -> Result<NodeBuilder> {
     if let Some(secret) = secret {
         builder = builder.secret(secret.parse()?);
     }
-    if let Some(directory) = variable("SHOP_DATA") {
-        builder = builder.voter_store(FileStore::new(Path::new(&directory).join("voter")));
-    }
     if let Some(directory) = variable("SHOP_DUMPS") {
         builder = builder.flight_recorder(FlightRecorder::new(directory));
     }
-    if let Some(voters) = variable("SHOP_VOTERS") {
-        let voters: Vec<&str> = voters.split(',').map(str::trim).collect();
-        builder = builder.voters(voters).supervisor(SupervisorConfig::exclusive("default"));
-    }
-    Ok(builder)
+    let Some(directory) = variable("SHOP_DATA") else { return Ok(builder.kind::<Cart>(())) };
+    let replicas = variable("SHOP_REPLICAS").unwrap_or(name);
+    let store = Raft::new(directory).replicas(replicas.split(',').map(str::trim));
+    Ok(builder.entity::<Cart>(()).store(store))
 }
 
 /// Stands for the requests of customers. Never returns.
@@ -126,7 +117,10 @@ async fn fill_carts(node: Node) {
 }
 
 async fn add_item(node: &Node, name: &str) -> Result<u64> {
-    let cart = node.supervisor("default").ensure::<Cart>(name, ()).await?;
+    let cart = match variable("SHOP_DATA") {
+        Some(_) => node.entity::<Cart>(name),
+        None => node.supervisor("default").ensure::<Cart>(name, ()).await?,
+    };
     Ok(cart.add(1).await?)
 }
 

@@ -58,13 +58,13 @@ describe("live", () => {
 
   before(async () => {
     const [peersA, peersB, consoleA, consoleB] = await freeAddresses(4);
-    const shared = { SHOP_TOKEN: TOKEN, SHOP_FIRST: "a", SHOP_DUMPS: dumps };
+    const shared = { SHOP_TOKEN: TOKEN, SHOP_DUMPS: dumps };
     const service = (variables) => start("examples/service", [], { ...shared, ...variables });
     startA = () => service({ SHOP_NODE: "a", SHOP_LISTEN: peersA, SHOP_CONSOLE: consoleA });
     startA();
-    service({ SHOP_NODE: "b", SHOP_LISTEN: peersB, SHOP_CONSOLE: consoleB, SHOP_SEEDS: peersA });
     [url, urlB] = [`http://${consoleA}/`, `http://${consoleB}/`];
     await until("the console", () => fetch(`${url}readyz`).then(({ ok }) => ok, () => false));
+    service({ SHOP_NODE: "b", SHOP_LISTEN: peersB, SHOP_CONSOLE: consoleB, SHOP_SEEDS: peersA });
   });
   after(stopAll);
 

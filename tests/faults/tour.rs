@@ -38,9 +38,8 @@ impl Drop for NamesFile {
     }
 }
 
-/// No child is lost or duplicated through a kill, a restart, a freeze, a partition and a leave.
 #[test]
-fn tour_loses_and_duplicates_no_children() {
+fn tour_loses_and_duplicates_nothing() {
     let names: Vec<String> = (0..200).map(|number| format!("child/{number}")).collect();
     let file = NamesFile::new(names.join("\n").as_bytes());
     let output = run(&["--json", file.path()]);
@@ -55,7 +54,7 @@ fn tour_loses_and_duplicates_no_children() {
     assert_eq!(report["double"], 0);
     let acts = report["acts"].as_array().unwrap();
     let played: Vec<&str> = acts.iter().map(|act| act["name"].as_str().unwrap()).collect();
-    assert_eq!(played, ["kill", "restart", "freeze", "cut", "leave"]);
+    assert_eq!(played, ["kill", "restart", "freeze", "cut", "leave", "blackout"]);
 
     // Each fault affected some children, and both sides of the partition ran all of them.
     for act in acts.iter().filter(|act| act["name"] != "restart") {
@@ -63,6 +62,7 @@ fn tour_loses_and_duplicates_no_children() {
         assert!(act["recover_ms"].as_u64().unwrap() > 0, "{act}");
     }
     assert!(acts.iter().all(|act| act["sum"] == act["calls"] && act["sum"] != 0), "{report}");
+    assert!(acts.iter().all(|act| act["balance"] == act["deposits"] && act["balance"] != 0));
     assert_eq!(acts[2]["resolved"], acts[2]["affected"], "the frozen node ran its children, too");
     assert_eq!(acts[3]["resolved"], 200, "both sides of the partition ran all children");
 }

@@ -1,27 +1,26 @@
-//! The five acts: each disturbs the cluster and counts the effects on the children.
+//! The acts: each disturbs the cluster, and counts the effects on children and entities.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use tokio::try_join;
 
-use crate::Failure;
 use crate::cluster::{Cluster, with_timeout};
 use crate::protocol::{Member, Request};
 use crate::report::{Act, millis};
+use crate::{Failure, NODES};
 
 /// The node that is killed and restarted.
 const KILLED: usize = 1;
 /// The node that is frozen for a while.
 const FROZEN: usize = 2;
-/// The larger side of the network partition.
+/// The larger side of the network partition. It has the store.
 const LEFT: [usize; 3] = [0, 1, 2];
 /// The smaller side of the network partition.
 const RIGHT: [usize; 2] = [3, 4];
-/// The node that leaves in the last act.
+/// The node that leaves in the fifth act.
 const LEAVER: usize = 4;
-
-pub(crate) const ACTS: usize = 5;
 
 /// The measurements of an act, taken before the cluster has converged.
 struct Measurements {
@@ -47,7 +46,7 @@ impl Measurements {
     }
 }
 
-/// Runs all acts in sequence. Waits for `pause` before each, and calls `on_act_end` after each.
+/// Runs the first five acts. Waits for `pause` before each, and calls `on_act_end` after each.
 pub(crate) async fn run_all(
     cluster: &mut Cluster,
     children: usize,
@@ -56,8 +55,9 @@ pub(crate) async fn run_all(
 ) -> Result<Vec<Act>, Failure> {
     // Give each child a state before the first fault.
     cluster.census().await?;
+    cluster.deposit(&cluster.all_indices()).await?;
     let mut acts = Vec::new();
-    for act in 0..ACTS {
+    for act in 0..5 {
         tokio::time::sleep(pause).await;
         let measurements = match act {
             0 => kill(cluster).await?,
@@ -79,6 +79,8 @@ async fn count_effects(cluster: &Cluster, measurements: Measurements) -> Result<
     cluster.wait_until_converged().await?;
     let census = cluster.census().await?;
     let (calls, sum) = cluster.calls_and_sum().await?;
+    cluster.deposit(&cluster.all_indices()).await?;
+    let (deposits, balance) = cluster.deposits_and_balance().await?;
     let Measurements { name, affected, duplicates, unanswered, detected, recovered } = measurements;
     Ok(Act {
         name,
@@ -88,6 +90,8 @@ async fn count_effects(cluster: &Cluster, measurements: Measurements) -> Result<
         resolved: duplicates.difference(&census.double).count(),
         calls,
         sum,
+        deposits,
+        balance,
         detect_ms: millis(detected),
         recover_ms: millis(recovered),
     })
@@ -101,7 +105,8 @@ async fn kill(cluster: &mut Cluster) -> Result<Measurements, Failure> {
 
     let began = Instant::now();
     cluster.take(KILLED).kill().await?;
-    let recovery = measure_recovery(cluster, began, &others, &[KILLED], &affected).await?;
+    let recover = measure_recovery(cluster, began, &others, &[KILLED], &affected);
+    let (recovery, ()) = try_join!(recover, cluster.deposit(&others))?;
 
     Ok(Measurements::new("kill", affected.len(), BTreeSet::new(), recovery))
 }
@@ -135,7 +140,8 @@ async fn freeze(cluster: &mut Cluster) -> Result<Measurements, Failure> {
 
     let began = Instant::now();
     cluster.node(FROZEN).freeze()?;
-    let recovery = measure_recovery(cluster, began, &others, &[FROZEN], &affected).await?;
+    let recover = measure_recovery(cluster, began, &others, &[FROZEN], &affected);
+    let (recovery, ()) = try_join!(recover, cluster.deposit(&others))?;
 
     // The frozen process cannot answer, but it still holds the children that it ran before.
     let mut elsewhere = BTreeSet::new();
@@ -160,9 +166,10 @@ async fn cut(cluster: &mut Cluster) -> Result<Measurements, Failure> {
 
     let began = Instant::now();
     cluster.cut(&LEFT, &RIGHT).await?;
-    let (left, right) = try_join!(
+    let (left, right, ()) = try_join!(
         measure_recovery(cluster, began, &LEFT, &RIGHT, &on_right),
         measure_recovery(cluster, began, &RIGHT, &LEFT, &on_left),
+        cluster.deposit(&LEFT),
     )?;
     let duplicates = cluster.running_twice(&cluster.all_indices()).await?;
     cluster.heal().await?;
@@ -192,11 +199,29 @@ async fn leave(cluster: &mut Cluster) -> Result<Measurements, Failure> {
         Ok(began.elapsed())
     };
     // The leaving node answers for its children until they have moved, so only later answers count.
-    let ((), detected) = try_join!(with_timeout(PATIENCE, "leaving", gone), noticed)?;
+    let gone = with_timeout(PATIENCE, "leaving", gone);
+    let ((), detected, ()) = try_join!(gone, noticed, cluster.deposit(&others))?;
     let unanswered = cluster.call_until_answered(&others, &affected).await?;
     let recovery = Recovery { detected, recovered: began.elapsed(), unanswered };
 
     Ok(Measurements::new("leave", affected.len(), BTreeSet::new(), recovery))
+}
+
+/// Kills all processes, and starts new ones. No node knows the children any more, so the tour
+/// starts them again. The entities return from the disks.
+pub(crate) async fn blackout(cluster: &mut Cluster, children: usize) -> Result<Act, Failure> {
+    cluster.write_off(&Vec::from_iter(0..children)).await?;
+    let running = cluster.running_except(NODES).into_iter();
+    let mut doomed: Vec<_> = running.map(|index| cluster.take(index)).collect();
+
+    let began = Instant::now();
+    try_join_all(doomed.iter_mut().map(|node| node.kill())).await?;
+    cluster.start_nodes([0; NODES]).await?;
+    let detected = began.elapsed();
+    cluster.start_children(drop).await?;
+    let recovery = Recovery { detected, recovered: began.elapsed(), unanswered: BTreeSet::new() };
+
+    count_effects(cluster, Measurements::new("blackout", children, BTreeSet::new(), recovery)).await
 }
 
 /// The effects of an act, as the other nodes observed them.

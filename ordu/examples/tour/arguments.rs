@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use crate::NODES;
 
 pub(crate) const HELP: &str = "\
-Keeps named children alive on five processes through a kill, a restart, a freeze, a cut and a leave.
+Keeps children and entities on five processes through a kill, a restart, a freeze, a cut, a leave
+and a kill of all processes.
 
 usage: tour [--json] [--port PORT] [--fast] [--stay] [--dumps DIR] [FILE]
 
@@ -16,9 +17,9 @@ usage: tour [--json] [--port PORT] [--fast] [--stay] [--dumps DIR] [FILE]
   --port PORT  listen on PORT and the next four ports; default: any free ports
   --fast       do not pause before each act; the tour pauses only for people at a terminal
   --stay       keep the cluster and its page running after the last act, until Ctrl-C
-  --dumps DIR  write a flight dump of each remaining node into DIR after the last act
+  --dumps DIR  write a flight dump of each remaining node into DIR before the last act
 
-exit status: 0 if no child was lost or duplicated, 1 if one was, 2 if the input is invalid
+exit status: 0 if nothing was lost or duplicated, 1 if something was, 2 if the input is invalid
 ";
 
 /// The parsed command line.

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use tempfile::TempDir;
 
 use crate::process::NodeProcess;
-use crate::protocol::{Answer, Called, Member, Request, Setup};
+use crate::protocol::{ACCOUNTS, Answer, Called, Member, Request, Setup};
 use crate::{Failure, NODES};
 
 /// The maximum duration of a step, after which the tour fails.
@@ -22,9 +23,11 @@ pub(crate) struct Cluster {
     secret: Vec<u8>,
     dumps: Option<PathBuf>,
     nodes: Vec<Option<NodeProcess>>,
+    data: TempDir,
     /// The number of the last round of calls, and the number of answered calls in all rounds.
     round: Cell<u64>,
     answered: Cell<u64>,
+    deposits: Cell<u64>,
 }
 
 /// The lost and duplicate children, counted by calls from every node.
@@ -46,13 +49,19 @@ impl Cluster {
         let mut secret = vec![0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no random bytes: {error}"))?;
         let nodes = (0..NODES).map(|_| None).collect();
-        let mut cluster =
-            Self { names, secret, dumps, nodes, round: Cell::new(0), answered: Cell::new(0) };
-        for (index, port) in ports.into_iter().enumerate() {
-            cluster.start_node(index, port).await?;
-        }
-        with_timeout(PATIENCE, "joining", cluster.wait_for_full_membership()).await?;
+        let (data, (round, answered, deposits)) = (TempDir::new()?, Default::default());
+        let mut cluster = Self { names, secret, dumps, nodes, data, round, answered, deposits };
+        cluster.start_nodes(ports).await?;
         Ok(cluster)
+    }
+
+    /// Starts each node on its port, and waits until all are ready.
+    pub(crate) async fn start_nodes(&mut self, ports: [u16; NODES]) -> Result<(), Failure> {
+        for (index, port) in ports.into_iter().enumerate() {
+            self.start_node(index, port).await?;
+        }
+        self.wait_for_full_membership().await?;
+        self.wait_until_converged().await
     }
 
     /// Starts the node at `index`, for the first time or again under the same name.
@@ -64,6 +73,7 @@ impl Cluster {
             seeds: self.all().map(|node| node.address.clone()).collect(),
             secret: self.secret.clone(),
             names: self.names.clone(),
+            data: self.data.path().to_owned(),
             dumps: self.dumps.clone(),
         };
         let node = with_timeout(PATIENCE, "starting a node", NodeProcess::start(&setup)).await?;
@@ -89,7 +99,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Serves the console on the first node, which no act stops. Returns the URL of its page.
+    /// Serves the console on the first node, which only the last act stops. Returns the URL of its page.
     pub(crate) async fn serve_console(&self) -> Result<String, Failure> {
         location(self.node(0), Request::ServeConsole).await
     }
@@ -125,7 +135,7 @@ impl Cluster {
         let running = self.node(index).send_request(Request::Running);
         match with_timeout(PATIENCE, "counting children", running).await? {
             Answer::Running(children) => Ok(children),
-            Answer::Done | Answer::Called(_) | Answer::Location(_) => {
+            Answer::Done | Answer::Called(_) | Answer::Balance(_) | Answer::Location(_) => {
                 Err("unexpected answer from a node".into())
             }
         }
@@ -174,7 +184,7 @@ impl Cluster {
             let names = children.to_vec();
             match node.send_request(Request::Call { names, round, within_ms }).await? {
                 Answer::Called(processes) => Ok(processes),
-                Answer::Done | Answer::Running(_) | Answer::Location(_) => {
+                Answer::Done | Answer::Running(_) | Answer::Balance(_) | Answer::Location(_) => {
                     Err(Failure::from("unexpected answer from a node"))
                 }
             }
@@ -191,6 +201,25 @@ impl Cluster {
     pub(crate) async fn calls_and_sum(&self) -> Result<(u64, u64), Failure> {
         let children: Vec<usize> = (0..self.names.len()).collect();
         Ok((self.answered.get(), self.sum(&children).await?))
+    }
+
+    /// Lets each of `callers` deposit into each account.
+    pub(crate) async fn deposit(&self, callers: &[usize]) -> Result<(), Failure> {
+        self.round.set(self.round.get() + 1);
+        let round = Some(self.round.get());
+        let calls = self.live(callers).map(|node| node.send_request(Request::Deposit { round }));
+        let answers = with_timeout(PATIENCE, "calling entities", try_join_all(calls)).await?;
+        self.deposits.set(self.deposits.get() + ACCOUNTS * answers.len() as u64);
+        Ok(())
+    }
+
+    /// Returns the number of answered deposits so far, and the balance of all accounts.
+    pub(crate) async fn deposits_and_balance(&self) -> Result<(u64, u64), Failure> {
+        let read = self.node(0).send_request(Request::Deposit { round: None });
+        let Answer::Balance(sum) = with_timeout(PATIENCE, "reading entities", read).await? else {
+            return Err("unexpected answer from a node".into());
+        };
+        Ok((self.deposits.get(), sum))
     }
 
     /// Stops expecting the calls that `children` have counted, because they are about to crash.
@@ -294,7 +323,7 @@ impl Cluster {
 async fn location(node: &NodeProcess, request: Request) -> Result<String, Failure> {
     match with_timeout(PATIENCE, "a request to a node", node.send_request(request)).await? {
         Answer::Location(location) => Ok(location),
-        Answer::Done | Answer::Called(_) | Answer::Running(_) => {
+        Answer::Done | Answer::Called(_) | Answer::Running(_) | Answer::Balance(_) => {
             Err("unexpected answer from a node".into())
         }
     }

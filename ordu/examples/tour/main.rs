@@ -1,12 +1,17 @@
-//! The tour: five processes keep named children alive through various faults.
+//! The tour: five processes keep children and entities through various faults.
 //!
 //! It starts five node processes, which use TCP on loopback, and a supervised child for each of
-//! 5,000 names. Five acts follow: one process is killed, it restarts under the same name, another
-//! is frozen for a while, the network is partitioned and heals, and a node leaves. After each act,
-//! every node calls every child by name, and every process counts the children that run in it.
-//! Each child counts its calls in its state, and the sum of all counters must match the calls.
-//! The children of the killed process start from their arguments, so their earlier calls are left
-//! out. All other acts keep each state, or merge it.
+//! 5,000 names. Three nodes keep 100 entities on their disks. Six acts follow: one process is
+//! killed, it restarts under the same name, another is frozen for a while, the network is
+//! partitioned and heals, a node leaves, and all processes are killed at once.
+//!
+//! After each act, every node calls every child by name, and every process counts the children that
+//! run in it. Each child counts its calls in its state, and the sum of all counters must match the
+//! calls. The children of a killed process start from their arguments, so their earlier calls are
+//! left out. All other acts keep each state, or merge it.
+//!
+//! The entities are accounts, which get deposits during and after each act. Their balance must
+//! match all answered deposits, without an exception.
 //!
 //! The tour prints the address of a web page, on which the first node shows the cluster.
 //!
@@ -46,7 +51,7 @@ const NODES: usize = 5;
 const PAUSE: Duration = Duration::from_secs(5);
 /// The argument that starts this program as a node process.
 const NODE_FLAG: &str = "--node-of-a-tour";
-/// Exit status if a child was lost or duplicated, or if the tour could not continue.
+/// Exit status if something was lost or duplicated, or if the tour could not continue.
 const FAILED: u8 = 1;
 /// Exit status if the input is invalid, and the tour did not start.
 const INVALID_INPUT: u8 = 2;
@@ -137,9 +142,16 @@ async fn tour(
     };
     let is_watched = io::stdout().is_terminal() && !arguments.json && !arguments.fast;
     let pause = if is_watched { PAUSE } else { Duration::ZERO };
-    let acts = acts::run_all(&mut cluster, children, pause, &mut on_act_end).await?;
+    let mut acts = acts::run_all(&mut cluster, children, pause, &mut on_act_end).await?;
     if arguments.dumps.is_some() {
         progress.note(&format!("flight dumps: {}", cluster.dump().await?.join(" ")));
+    }
+    tokio::time::sleep(pause).await;
+    let last = acts::blackout(&mut cluster, children).await?;
+    on_act_end(&last);
+    acts.push(last);
+    if arguments.stay {
+        progress.note(&format!("watch the new cluster at {}", cluster.serve_console().await?));
     }
 
     let report = Report::new(children, acts);

@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ordu::config::FlightRecorder;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
 use ordu::{Context, Node, NodeId};
 use ordu_console::Console;
+use ordu_store_raft::Raft;
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Secret, Tcp, TokioNet};
 use serde::{Deserialize, Serialize};
@@ -20,7 +22,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Failure;
-use crate::protocol::{Answer, Called, Line, Member, Members, Request, RequestLine, Setup};
+use crate::protocol::{
+    ACCOUNTS, Answer, Called, Line, Member, Members, Request, RequestLine, Setup,
+};
 
 const CLUSTER: &str = "tour";
 /// The name of the supervisor of the children.
@@ -76,6 +80,24 @@ impl Child {
     #[ordu(inspect)]
     fn inspect(&self) -> Option<String> {
         Some(serde_json::json!({ "calls": self.calls.len() }).to_string())
+    }
+}
+
+/// An entity. A deposit that is lost or repeated changes its balance.
+#[derive(Default, Serialize, Deserialize)]
+struct Account {
+    balance: u64,
+}
+
+#[ordu::process(kind = "tour/account")]
+impl Account {
+    fn deposit(&mut self) -> u64 {
+        self.balance += 1;
+        self.balance
+    }
+
+    fn balance(&self) -> u64 {
+        self.balance
     }
 }
 
@@ -166,6 +188,8 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
     let mut builder = Node::builder(&setup.node)
         .cluster(CLUSTER)
         .kind::<Child>(instances)
+        .entity::<Account>(())
+        .store(Raft::new(setup.data.join(&setup.node)).replicas(["n1", "n2", "n3"]))
         .rebalance(Rebalance::Active { stable_for: Duration::from_secs(1) })
         .seeds(setup.seeds.clone())
         .transport(Arc::new(transport))
@@ -173,9 +197,7 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
     if let Some(directory) = &setup.dumps {
         builder = builder.flight_recorder(FlightRecorder::new(directory).bytes_max(RECORDED_BYTES));
     }
-    let node = builder.start().await?;
-    node.wait_ready().timeout(Duration::from_secs(30)).await?;
-    Ok((node, cut))
+    Ok((builder.start().await?, cut))
 }
 
 /// The state that the tour's requests need.
@@ -212,11 +234,16 @@ impl NodeService {
                 let until = Instant::now() + Duration::from_millis(within_ms);
                 return Ok(Answer::Called(self.call_all(names, round, until).await));
             }
+            Request::Deposit { round } => {
+                let balances = join_all((0..ACCOUNTS).map(|key| self.deposit(key, round))).await;
+                return Ok(Answer::Balance(balances.into_iter().sum()));
+            }
             Request::Running => {
                 let each = |(&place, &count)| std::iter::repeat_n(place as usize, count);
                 return Ok(Answer::Running(self.instances.lock().iter().flat_map(each).collect()));
             }
             Request::WaitUntilConverged { within_ms } => {
+                self.node.wait_ready().timeout(Duration::from_millis(within_ms)).await?;
                 self.node.wait_converged().timeout(Duration::from_millis(within_ms)).await?;
             }
             Request::Cut { peers } => {
@@ -293,6 +320,21 @@ impl NodeService {
             answers[turn] = Some(called);
         }
         answers
+    }
+
+    /// Repeats the call until it is answered. The id makes it take effect only once.
+    async fn deposit(&self, key: u64, round: Option<u64>) -> u64 {
+        let account = self.node.entity::<Account>(key.to_string());
+        loop {
+            let answer = match round {
+                Some(round) => account.deposit().id(format!("{} {round}", self.node.id())).await,
+                None => account.balance().await,
+            };
+            match answer {
+                Ok(balance) => return balance,
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
     }
 
     /// Calls the child `name` until it answers, on any node.

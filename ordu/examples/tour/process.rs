@@ -34,7 +34,7 @@ struct PendingRequests {
 }
 
 impl NodeProcess {
-    /// Starts this program again as a node process, and waits until the node has joined.
+    /// Starts this program again as a node process, and waits until the node listens.
     pub(crate) async fn start(setup: &Setup) -> Result<Self, Failure> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg(NODE_FLAG)
@@ -51,8 +51,7 @@ impl NodeProcess {
         let (sees, members) = watch::channel(Members::new());
         tokio::spawn(read(stdout, Arc::clone(&pending), ready, sees));
         let name = setup.node.clone();
-        let address =
-            is_ready.await.map_err(|_| format!("node {name} ended before it had joined"))?;
+        let address = is_ready.await.map_err(|_| format!("node {name} ended at its start"))?;
         let stdin = tokio::sync::Mutex::new(stdin);
         Ok(Self { name, address, child, stdin, pending, members })
     }

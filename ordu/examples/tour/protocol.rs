@@ -5,6 +5,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+/// The number of entities.
+pub(crate) const ACCOUNTS: u64 = 100;
+
 /// The first line that the tour sends to a node process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Setup {
@@ -19,6 +22,8 @@ pub(crate) struct Setup {
     pub secret: Vec<u8>,
     /// The names of all children.
     pub names: Vec<String>,
+    /// The directory in which each node has its part of the store.
+    pub data: PathBuf,
     /// The directory for flight dumps. With `None`, the node records nothing.
     pub dumps: Option<PathBuf>,
 }
@@ -31,9 +36,11 @@ pub(crate) enum Request {
     /// Calls children by name until all have answered or the time has passed. Each child counts the
     /// call, unless it has no `round`.
     Call { names: Vec<usize>, round: Option<u64>, within_ms: u64 },
+    /// Deposits 1 into each account, once for each `round`. Without one, it only reads them.
+    Deposit { round: Option<u64> },
     /// Returns the children that run in this process, without the cluster's help.
     Running,
-    /// Waits until the cluster has converged.
+    /// Waits until the node is ready, and the cluster has converged.
     WaitUntilConverged { within_ms: u64 },
     /// Drops all frames to and from these nodes.
     Cut { peers: Vec<String> },
@@ -58,7 +65,7 @@ pub(crate) struct RequestLine {
 /// A message from a node process to the tour.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Line {
-    /// The node has joined the cluster, and listens on this address.
+    /// The node has started, and listens on this address.
     Ready { address: String },
     /// The node's view of the members has changed.
     Members(Members),
@@ -87,6 +94,8 @@ pub(crate) enum Answer {
     Called(Vec<Option<Called>>),
     /// The indices of the children that run in this process, repeated for each instance.
     Running(Vec<usize>),
+    /// The sum of all accounts.
+    Balance(u64),
     /// The URL of the console, or the path of a dump.
     Location(String),
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// The effects of one act on the children.
+/// The effects of one act on children and entities.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub(crate) struct Act {
     /// The name of the act.
@@ -21,6 +21,10 @@ pub(crate) struct Act {
     pub calls: u64,
     /// The sum of the counters in the states of all children. It must equal `calls`.
     pub sum: u64,
+    /// All answered calls to entities since the start of the tour.
+    pub deposits: u64,
+    /// The sum of the states of all entities. It must equal `deposits`.
+    pub balance: u64,
     /// Milliseconds until all observing nodes had noticed.
     pub detect_ms: u64,
     /// Milliseconds until every child had answered every observing node again.
@@ -54,7 +58,7 @@ impl Report {
     }
 
     fn wrong_sums(&self) -> usize {
-        self.acts.iter().filter(|act| act.sum != act.calls).count()
+        self.acts.iter().filter(|act| act.sum != act.calls || act.balance != act.deposits).count()
     }
 
     /// Returns the report as one JSON object.
@@ -78,15 +82,17 @@ impl Act {
         let [name, affected, lost] = ["act", "affected", "lost"];
         let [double, resolved, detect, recover] = ["double", "resolved", "detect", "recover"];
         let children = format!("{name:8}{affected:>9}{lost:>7}{double:>8}{resolved:>10}");
-        format!("{children}{:>9}{:>9}{detect:>11}{recover:>11}", "calls", "sum")
+        let sums = format!("{:>8}{:>8}{:>10}{:>9}", "calls", "sum", "deposits", "balance");
+        format!("{children}{sums}{detect:>10}{recover:>10}")
     }
 
     /// Formats the act as one line.
     pub(crate) fn line(&self) -> String {
-        let Self { name, affected, lost, double, resolved, calls, sum, .. } = self;
+        let Self { name, affected, lost, double, resolved, calls, sum, deposits, balance, .. } =
+            self;
         let [detect, recover] = [self.detect_ms, self.recover_ms].map(|ms| format!("{ms} ms"));
         let children = format!("{name:8}{affected:>9}{lost:>7}{double:>8}{resolved:>10}");
-        format!("{children}{calls:>9}{sum:>9}{detect:>11}{recover:>11}")
+        format!("{children}{calls:>8}{sum:>8}{deposits:>10}{balance:>9}{detect:>10}{recover:>10}")
     }
 }
 
@@ -109,6 +115,8 @@ mod tests {
             resolved,
             calls: 9,
             sum: 9,
+            deposits: 7,
+            balance: 7,
             detect_ms: 120,
             recover_ms: 340,
         }
@@ -143,6 +151,7 @@ mod tests {
         assert!(!Report::new(1, vec![act(0, 0), act(1, 0)]).is_clean());
         assert!(!Report::new(1, vec![act(0, 1), act(0, 0)]).is_clean());
         assert!(!Report::new(1, vec![Act { sum: 8, ..act(0, 0) }]).is_clean());
+        assert!(!Report::new(1, vec![Act { balance: 8, ..act(0, 0) }]).is_clean());
     }
 
     #[test]

@@ -10,7 +10,8 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use crate::Killed;
-use crate::networks::network::{HOSTS, Network};
+use crate::networks::HOSTS;
+use crate::networks::network::Network;
 use crate::networks::node::{
     ARGUMENTS, LedgerWrite, NAMES, PATIENT, PORT, Report, Request, Status, now,
 };
@@ -48,7 +49,7 @@ impl Cluster {
     }
 
     fn start_with(is_patient: bool) -> Option<Self> {
-        let network = Network::new(&Network::prefix()?);
+        let network = Network::new(&Network::prefix()?, HOSTS);
         let (nodes, writes, confirmed) = Default::default();
         let mut cluster = Self { nodes, network, writes, confirmed, next_item: 0, is_patient };
         cluster.start_node(0, &[]);

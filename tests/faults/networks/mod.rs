@@ -10,8 +10,9 @@ mod node;
 use std::time::{Duration, Instant};
 
 use crate::networks::cluster::{Cluster, require};
-use crate::networks::network::HOSTS;
 use crate::networks::node::{LONG_LEASE, NAMES, now};
+
+const HOSTS: usize = 3;
 
 /// Longer than the default lease and the default failure timeout.
 const BEYOND_TIMEOUTS: Duration = Duration::from_secs(8);

@@ -10,13 +10,11 @@ use serde_json::Value;
 
 use crate::Killed;
 
-pub(super) const HOSTS: usize = 3;
-
 /// The namespaces are deleted on drop. The network of the machine never changes.
 pub(super) struct Network {
     hub: String,
-    hosts: [String; HOSTS],
-    pub(super) ips: [String; HOSTS],
+    hosts: Vec<String>,
+    pub(super) ips: Vec<String>,
     wire: Vec<Killed>,
 }
 
@@ -33,12 +31,12 @@ impl Network {
         Some(prefix)
     }
 
-    /// Creates namespaces with names that start with `prefix`.
-    pub(super) fn new(prefix: &str) -> Self {
+    /// Creates `size` hosts, in namespaces with names that start with `prefix`.
+    pub(super) fn new(prefix: &str, size: usize) -> Self {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let hub = format!("{prefix}-{}-{}", process::id(), COUNT.fetch_add(1, Ordering::SeqCst));
-        let hosts = [0, 1, 2].map(|host| format!("{hub}-{host}"));
-        let ips = [1, 2, 3].map(|last| format!("192.0.2.{last}"));
+        let hosts = (0..size).map(|host| format!("{hub}-{host}")).collect();
+        let ips = (1..=size).map(|last| format!("192.0.2.{last}")).collect();
         let network = Self { hub, hosts, ips, wire: Vec::new() };
 
         let hub = &network.hub;
@@ -68,7 +66,7 @@ impl Network {
 
     /// Drops a share of the packets that arrive at each host.
     pub(super) fn lose(&self, percent: u8) {
-        for host in 0..HOSTS {
+        for host in 0..self.hosts.len() {
             let rule = format!("numgen random mod 100 < {percent} counter drop");
             self.nft(host, &format!("add rule ip faults input {rule}"));
         }
@@ -77,6 +75,12 @@ impl Network {
     /// Drops all packets from one host to another. The sender gets no error.
     pub(super) fn cut(&self, from: usize, to: usize) {
         self.nft(to, &format!("add rule ip faults input ip saddr {} counter drop", self.ips[from]));
+    }
+
+    /// Resets each connection of `host` once it has carried `bytes`.
+    pub(super) fn break_after(&self, host: usize, bytes: usize) {
+        let rule = format!("meta l4proto tcp ct bytes > {bytes} counter reject with tcp reset");
+        self.nft(host, &format!("add rule ip faults input {rule}"));
     }
 
     /// Returns the number of packets that the current faults have dropped.
@@ -88,12 +92,12 @@ impl Network {
             let parts = items.filter_map(|item| item["rule"]["expr"].as_array()).flatten();
             parts.filter_map(|part| part["counter"]["packets"].as_u64()).sum::<u64>()
         };
-        (0..HOSTS).map(of_host).sum()
+        (0..self.hosts.len()).map(of_host).sum()
     }
 
     /// Ends all losses and cuts.
     pub(super) fn heal(&self) {
-        for host in 0..HOSTS {
+        for host in 0..self.hosts.len() {
             self.nft(host, "flush chain ip faults input");
         }
     }

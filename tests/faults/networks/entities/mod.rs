@@ -26,16 +26,17 @@ use crate::Killed;
 use crate::networks::entities::history::{Action, Call, History, KEYS, Outcome};
 use crate::networks::entities::load::RECOVERY;
 use crate::networks::entities::proxy::Proxy;
-use crate::networks::network::{HOSTS, Network};
+use crate::networks::network::Network;
 use crate::networks::node::now;
-use crate::networks::others;
 
 /// How many runs happen at a time, each with its own server.
 const LANES: usize = 4;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Fault {
-    Kill(usize),
+    KillOne,
+    KillMajority,
+    KillAll,
     Freeze,
     RollingRestart,
     Split,
@@ -44,18 +45,22 @@ enum Fault {
     CutCommits,
     /// All nodes leave one after another, and the last one returns late.
     Staggered,
-    /// A node loses its disk, while another one is cut off.
+    /// A node loses its disk, while a minority is cut off.
     EmptyDisk,
     /// A node leaves during a split, which then moves.
     MovingSplit,
-    /// One fault of the nodes, one of the links, and one of the database.
+    /// The connections of a majority break after a few kilobytes.
+    BrittleLinks,
+    /// All nodes but one leave and return. Half of the runs also remove and add their replicas.
+    Scaling,
+    /// One fault of the nodes, one of the links, and one of the database if there is one.
     Mix,
 }
 
 const FAULTS: [Fault; 10] = [
-    Fault::Kill(1),
-    Fault::Kill(2),
-    Fault::Kill(HOSTS),
+    Fault::KillOne,
+    Fault::KillMajority,
+    Fault::KillAll,
     Fault::Freeze,
     Fault::RollingRestart,
     Fault::Split,
@@ -65,10 +70,11 @@ const FAULTS: [Fault; 10] = [
     Fault::Mix,
 ];
 
-const OWN_DISK_FAULTS: [Fault; 10] = [
-    Fault::Kill(1),
-    Fault::Kill(2),
-    Fault::Kill(HOSTS),
+/// The number is odd, so that each meets three and five nodes.
+const OWN_DISK_FAULTS: [Fault; 13] = [
+    Fault::KillOne,
+    Fault::KillMajority,
+    Fault::KillAll,
     Fault::Freeze,
     Fault::RollingRestart,
     Fault::Split,
@@ -76,6 +82,9 @@ const OWN_DISK_FAULTS: [Fault; 10] = [
     Fault::Staggered,
     Fault::EmptyDisk,
     Fault::MovingSplit,
+    Fault::BrittleLinks,
+    Fault::Scaling,
+    Fault::Mix,
 ];
 
 struct NodeProcess(Killed, mpsc::Receiver<()>);
@@ -124,10 +133,11 @@ impl Run<'_> {
         self.folder.join(host.to_string())
     }
 
-    fn isolate(&self, host: usize) {
-        for other in others(host) {
-            self.network.cut(host, other);
-            self.network.cut(other, host);
+    /// Cuts the links from `group` to the other hosts, and those back.
+    fn cut(&self, group: &[usize], outwards: bool, inwards: bool) {
+        for other in (0..self.network.ips.len()).filter(|other| !group.contains(other)) {
+            group.iter().filter(|_| outwards).for_each(|host| self.network.cut(*host, other));
+            group.iter().filter(|_| inwards).for_each(|host| self.network.cut(other, *host));
         }
     }
 
@@ -162,10 +172,11 @@ impl Run<'_> {
         nodes.iter().for_each(NodeProcess::wait);
     }
 
-    /// The restarted node can then reach only the one that has missed the last writes.
-    fn restart_in_a_split(&self, host: usize, loses_disk: bool) {
-        let (node, [behind, ahead]) = (&mut self.nodes.lock().unwrap()[host], others(host));
-        self.isolate(behind);
+    /// The first host restarts, and can then reach only those that have missed the last writes.
+    fn restart_in_a_split(&self, hosts: &[usize], loses_disk: bool) {
+        let (host, (behind, ahead)) = (hosts[0], hosts[1..].split_at(hosts.len() / 2));
+        let node = &mut self.nodes.lock().unwrap()[host];
+        self.cut(behind, true, true);
         self.pass(4_000..6_000);
         if loses_disk {
             node.signal(Signal::KILL);
@@ -175,48 +186,82 @@ impl Run<'_> {
             node.leave();
         }
         self.network.heal();
-        self.isolate(ahead);
+        self.cut(ahead, true, true);
         *node = self.start_node(host);
         self.pass(6_000..8_000);
         self.network.heal();
         node.wait();
     }
 
-    /// Injects `fault` at `host`, and ends it.
-    fn inject(&self, fault: Fault, host: usize) {
-        let hosts = |count| (host..host + count).map(|host| host % HOSTS);
-        match fault {
-            Fault::Kill(count) => {
-                let mut nodes = self.nodes.lock().unwrap();
-                hosts(count).for_each(|host| nodes[host].signal(Signal::KILL));
-                hosts(count).for_each(|host| drop(nodes[host].0.0.wait()));
-                self.pass(0..4_000);
-                hosts(count).for_each(|host| nodes[host] = self.start_node(host));
-                hosts(count).for_each(|host| nodes[host].wait());
+    fn scale(&self, survivor: usize, others: &[usize]) {
+        let (mut nodes, is_announced) = (self.nodes.lock().unwrap(), self.draw(0..2) == 0);
+        let change = |node: &NodeProcess, verb, host| {
+            node.tell(&format!("{verb} {host}"));
+            node.wait();
+        };
+        for host in others {
+            is_announced.then(|| change(&nodes[survivor], "remove", host));
+            nodes[*host].leave();
+            if is_announced && self.draw(0..2) == 0 {
+                fs::remove_dir_all(self.disk(*host)).unwrap();
             }
+        }
+        self.pass(2_000..5_000);
+        others.iter().for_each(|host| nodes[*host] = self.start_node(*host));
+        for host in others {
+            nodes[*host].wait();
+            is_announced.then(|| change(&nodes[*host], "add", host));
+        }
+    }
+
+    fn kill(&self, hosts: &[usize]) {
+        let mut nodes = self.nodes.lock().unwrap();
+        hosts.iter().for_each(|host| nodes[*host].signal(Signal::KILL));
+        hosts.iter().for_each(|host| drop(nodes[*host].0.0.wait()));
+        self.pass(0..4_000);
+        hosts.iter().for_each(|host| nodes[*host] = self.start_node(*host));
+        hosts.iter().for_each(|host| nodes[*host].wait());
+    }
+
+    /// Injects `fault` at `host` and those that follow it, and ends it.
+    fn inject(&self, fault: Fault, host: usize) {
+        let size = self.network.ips.len();
+        let hosts = Vec::from_iter((host..host + size).map(|host| host % size));
+        let (minority, majority) = (&hosts[..size / 2], &hosts[..=size / 2]);
+        let last = |ms| {
+            self.pass(ms);
+            assert!(0 < self.network.dropped());
+            self.network.heal();
+        };
+        match fault {
+            Fault::KillOne => self.kill(&[host]),
+            Fault::KillMajority => self.kill(majority),
+            Fault::KillAll => self.kill(&hosts),
             Fault::Freeze => {
                 let node = &self.nodes.lock().unwrap()[host];
                 node.signal(Signal::STOP);
                 self.pass(2_500..7_000);
                 node.signal(Signal::CONT);
             }
-            Fault::RollingRestart => hosts(HOSTS).for_each(|host| {
-                let node = &mut self.nodes.lock().unwrap()[host];
+            Fault::RollingRestart => hosts.iter().for_each(|host| {
+                let node = &mut self.nodes.lock().unwrap()[*host];
                 node.leave();
-                *node = self.start_node(host);
+                *node = self.start_node(*host);
                 node.wait();
                 self.pass(0..1_000);
             }),
             Fault::Split | Fault::OneWayCut => {
-                let [near, far] = others(host);
-                let links = [(host, near), (host, far), (near, host), (far, host)];
-                let one_way = [&links[..1], &links[..2], &links[2..]][self.draw(0..3)];
-                for (from, to) in if fault == Fault::Split { &links } else { one_way } {
-                    self.network.cut(*from, *to);
+                match if fault == Fault::Split { 3 } else { self.draw(0..3) } {
+                    0 => self.network.cut(host, hosts[1]),
+                    ways => self.cut(minority, ways != 1, ways != 2),
                 }
-                self.pass(10_000..11_000);
-                assert!(0 < self.network.dropped());
-                self.network.heal();
+                last(10_000..11_000);
+            }
+            Fault::BrittleLinks => {
+                let break_links =
+                    |host: &_| self.network.break_after(*host, self.draw(3_000..9_000));
+                majority.iter().for_each(break_links);
+                last(6_000..8_000);
             }
             Fault::ServerRestart => {
                 let server = self.server.unwrap();
@@ -228,15 +273,16 @@ impl Run<'_> {
                 let cut = || self.proxy.cut_commits(|| self.pass(4_000..6_000));
                 assert!((0..10).any(|_| 0 < cut()), "the proxy sees no commit");
             }
-            Fault::Staggered => self.stagger(&Vec::from_iter(hosts(HOSTS))),
+            Fault::Staggered => self.stagger(&hosts),
+            Fault::Scaling => self.scale(host, &hosts[1..]),
             Fault::EmptyDisk | Fault::MovingSplit => {
-                self.restart_in_a_split(host, fault == Fault::EmptyDisk);
+                self.restart_in_a_split(&hosts, fault == Fault::EmptyDisk);
             }
             Fault::Mix => thread::scope(|scope| {
-                for part in [0..5, 5..7, 7..9] {
+                for part in [0..5, 5..7].into_iter().chain(self.server.map(|_| 7..9)) {
                     scope.spawn(|| {
                         self.pass(0..5_000);
-                        self.inject(FAULTS[self.draw(part)], self.draw(0..HOSTS));
+                        self.inject(FAULTS[self.draw(part)], self.draw(0..size));
                     });
                 }
             }),
@@ -250,14 +296,14 @@ fn run(network: Network, server: Option<&TestServer>, fault: Fault, seed: u64) -
     println!("{fault:?} runs in {}", folder.display());
     fs::create_dir(&folder).and_then(|()| fs::write(folder.join("history"), "")).unwrap();
     server.inspect(|server| drop(server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public")));
-    let (nodes, proxy) = Default::default();
+    let (size, (nodes, proxy)) = (network.ips.len(), Default::default());
     let run = Run { nodes, network, server, proxy, folder, random: Random::new(seed).into() };
     let _listener = server.map(|server| run.proxy.listen(&run.folder, server.port()));
     let nodes = || run.nodes.lock().unwrap();
-    nodes().extend((0..HOSTS).map(|host| run.start_node(host)));
+    nodes().extend((0..size).map(|host| run.start_node(host)));
     nodes().iter().for_each(NodeProcess::wait);
     run.pass(2_000..3_000);
-    let (began, host) = (now(), run.draw(0..HOSTS));
+    let (began, host) = (now(), run.draw(0..size));
     run.inject(fault, host);
     let ended = now();
     run.pass(2_000..3_000);
@@ -277,7 +323,7 @@ fn run(network: Network, server: Option<&TestServer>, fault: Fault, seed: u64) -
         let margin = Duration::from_secs(1);
         check_both_sides_progress(&calls, host, began + margin..ended - margin);
     }
-    if matches!(fault, Fault::Kill(1) | Fault::RollingRestart | Fault::CutCommits) {
+    if matches!(fault, Fault::KillOne | Fault::RollingRestart | Fault::CutCommits) {
         let failed: Vec<_> = calls.iter().filter(|call| has_failed(call)).collect();
         assert!(failed.is_empty(), "{fault:?}, seed {seed}: {failed:?}");
     }
@@ -331,24 +377,25 @@ fn check(count: u64, has_server: bool) {
         } else if has_server {
             return;
         }
-        let faults = if has_server { FAULTS } else { OWN_DISK_FAULTS };
+        let faults = if has_server { &FAULTS[..] } else { &OWN_DISK_FAULTS };
         for seed in iter::from_fn(|| seeds.lock().unwrap().next()) {
             let fault = faults[seed as usize % faults.len()];
-            let run = || run(Network::new(&prefix), server.as_ref(), fault, seed);
+            let size = if has_server || seed % 2 == 0 { 3 } else { 5 };
+            let run = || run(Network::new(&prefix, size), server.as_ref(), fault, seed);
             let calls = thread::scope(|scope| scope.spawn(run).join().map_err(|_| seed));
-            runs.lock().unwrap().entry(fault).or_default().push(calls);
+            runs.lock().unwrap().entry((fault, size)).or_default().push(calls);
         }
     };
     thread::scope(|scope| (0..LANES).for_each(|_| drop(scope.spawn(lane))));
     let runs = runs.into_inner().unwrap();
-    for (fault, runs) in &runs {
+    for ((fault, size), runs) in &runs {
         let mut calls: Vec<_> = runs.iter().flatten().flatten().collect();
         calls.sort_by_key(|call| wait_of(call));
         let Some(longest) = calls.last().copied().map(wait_of) else { continue };
         let (count, failed) = (calls.len(), calls.iter().filter(|call| has_failed(call)).count());
         let (runs, p99) = (runs.iter().flatten().count(), wait_of(calls[count * 99 / 100]));
         let waits = format!("99 % wait up to {p99:.2?}, all up to {longest:.2?}");
-        println!("{fault:?}: {runs} runs, {failed} of {count} calls fail, {waits}");
+        println!("{fault:?}, {size} nodes: {runs} runs, {failed} of {count} calls fail, {waits}");
     }
     let failed: Vec<_> = runs.into_values().flatten().filter_map(Result::err).collect();
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");

@@ -1,7 +1,8 @@
 //! The program of a node with entities, which is this test binary again.
 //!
 //! The node writes an `@` when it is ready. It then calls its entities until its input has a line
-//! with `leave` or `check`, and writes another `@` when it has done that.
+//! with `leave` or `check`. Before that, `add HOST` and `remove HOST` change the replicas. Another
+//! `@` follows each command.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -17,8 +18,7 @@ use ordu_store_raft::Raft;
 use ordu_transport_tcp::TokioNet;
 
 use crate::networks::entities::load::{Load, RECOVERY};
-use crate::networks::network::HOSTS;
-use crate::networks::node::{NAMES, PORT, now};
+use crate::networks::node::{PORT, now};
 
 /// The environment variable with the host, all IP addresses, the store, and the history file.
 pub(super) const ARGUMENTS: &str = "ORDU_TEST_ENTITY_NODE";
@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[test]
 fn run_node() {
     let Ok(arguments) = env::var(ARGUMENTS) else { return };
-    let (host, ips, url, history): (usize, [String; HOSTS], String, String) =
+    let (host, ips, url, history): (usize, Vec<String>, String, String) =
         serde_json::from_str(&arguments).unwrap();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(2).enable_all().build().unwrap();
@@ -40,8 +40,9 @@ fn run_node() {
         (&history).write_all(line.as_bytes()).unwrap();
     };
     let load = Load::new(host, Arc::new(TokioNet::new(runtime.handle().clone())), now, sink);
+    let raft = Raft::new(&url).replicas((0..ips.len()).map(|host| host.to_string()));
     let node = loop {
-        let builder = Node::builder(NAMES[host])
+        let builder = Node::builder(host.to_string())
             .secret(Secret::from_bytes((1..=32).collect::<Vec<u8>>()).unwrap())
             .listen((Ipv4Addr::UNSPECIFIED, PORT))
             .advertise(&*ips[host])
@@ -49,7 +50,7 @@ fn run_node() {
             .shards(6);
         let builder = match url.contains("://") {
             true => builder.store(Postgres::new(&url)),
-            false => builder.store(Raft::new(&url).replicas(NAMES)),
+            false => builder.store(raft.clone()),
         };
         match runtime.block_on(load.add_entities(builder).start()) {
             Err(StartNodeError::Store { source }) => eprintln!("{source}"),
@@ -61,15 +62,23 @@ fn run_node() {
     println!("@");
     let (callers, own) = (Arc::clone(&load), node.clone());
     let callers = runtime.spawn(async move { callers.run(&own, 4 * PAUSE).await });
-    let Some(command) = io::stdin().lines().next() else { return };
+    let command = loop {
+        let Some(Ok(command)) = io::stdin().lines().next() else { return };
+        match command.split_once(' ') {
+            Some(("add", host)) => runtime.block_on(raft.add_replica(host)).unwrap(),
+            Some((_, host)) => runtime.block_on(raft.remove_replica(host)).unwrap(),
+            None => break command,
+        }
+        println!("@");
+    };
     load.stop();
     runtime.block_on(callers).unwrap();
-    if command.unwrap() == "leave" {
+    if command == "leave" {
         // Other faults can make it fail.
         drop(runtime.block_on(async { node.leave().await }));
     } else {
         let alive = || node.members().iter().filter(|of| of.status == MemberStatus::Alive).count();
-        wait("all members", || alive() == HOSTS);
+        wait("all members", || alive() == ips.len());
         runtime.block_on(load.check_recovery(&node)).unwrap();
     }
     println!("@");

@@ -1,11 +1,12 @@
-//! Measures three nodes beside `pgbench`, on a throw-away server. `docs/src/benchmarks.md` explains
-//! the rows. Arguments select parts: `speed`, `pooled`, `timers`, `scale`. Needs Linux, and 4 GB of
-//! disk.
+//! Measures three nodes on both stores. `docs/src/benchmarks.md` explains the rows. Arguments select
+//! parts: `speed`, `pooled`, `timers`, `scale`, `disks`, `faults`. Needs Linux, and 8 GB of disk.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +20,8 @@ use ordu::placement::Rebalance;
 use ordu::store::Key;
 use ordu::{Context, Node, NodeBuilder};
 use ordu_store_postgres::{Postgres, TestServer};
+use ordu_store_raft::Raft;
+use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -47,8 +50,13 @@ impl Page {
     }
 }
 
+/// `url` names a database, or a directory for the nodes' own disks.
 fn builder(name: &str, url: &str) -> NodeBuilder {
-    let builder = Node::builder(name).store(Postgres::new(url)).entity::<Page>(());
+    let builder = Node::builder(name).entity::<Page>(());
+    let builder = match url.contains("://") {
+        true => builder.store(Postgres::new(url)),
+        false => builder.store(Raft::new(format!("{url}/{name}")).replicas(["n0", "n1", "n2"])),
+    };
     let builder = builder.rebalance(Rebalance::Active { stable_for: Duration::ZERO });
     builder.awake_bytes_max(4 << 30).sleep_after(3_600 * SECOND)
 }
@@ -67,9 +75,10 @@ impl Cluster {
             others.push(spawn(number, &url, Some(&others[0].1)));
         }
         let client = Node::builder("caller").role(Role::Client);
-        let node = if is_client { client } else { builder("caller", &url) };
+        let node = if is_client { client } else { builder("n2", &url) };
         let node = node.seeds([&others[0].1]).start().await.unwrap();
-        let cluster = Self { node, url, others };
+        let mut cluster = Self { node, url, others };
+        cluster.others.iter_mut().for_each(|(child, _)| drop(next_line(child)));
         cluster.balance().await;
         cluster
     }
@@ -143,7 +152,28 @@ impl Cluster {
         // Waiting closes the input.
         self.others[number].0.wait().unwrap();
         self.others[number] = spawn(number, &self.url, Some(&self.others[(number + 1) % 3].1));
+        next_line(&mut self.others[number].0);
         self.balance().await;
+    }
+
+    /// Returns the longest wait of a write until `after` the kill.
+    async fn kill(&mut self, number: usize, after: Duration) -> Option<Duration> {
+        let kill = async {
+            sleep(SECOND).await;
+            self.others[number].0.kill().unwrap();
+            sleep(after).await;
+        };
+        Self::write_during(&self.node, 16, kill).await.pop()
+    }
+
+    async fn roll(&mut self) {
+        let node = self.node.clone();
+        let roll = async {
+            for number in 0..3 {
+                self.replace(number).await;
+            }
+        };
+        print_waits("rolling restart", &Self::write_during(&node, 16, roll).await);
     }
 
     /// Returns the resident bytes of the other processes.
@@ -163,13 +193,19 @@ impl Cluster {
     }
 }
 
-/// Returns a node and its address. It leaves when its input closes.
+/// Returns a node and its address. It writes another line when it is ready, and leaves when its
+/// input closes.
 fn spawn(number: usize, url: &str, seed: Option<&str>) -> (Child, String) {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["node", &format!("n{number}"), url]).args(seed);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let address = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let address = next_line(&mut child);
     (child, address)
+}
+
+fn next_line(child: &mut Child) -> String {
+    let output = BufReader::with_capacity(1, child.stdout.as_mut().unwrap());
+    output.lines().next().unwrap().unwrap()
 }
 
 fn page(node: &Node, key: u32) -> PageHandle {
@@ -186,16 +222,16 @@ fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Lets Ordu and `pgbench` take turns. `ordu` returns how many calls it has made.
-async fn compare(row: &str, pgbench: impl Fn() -> f64, mut ordu: impl AsyncFnMut() -> usize) {
+/// Lets Ordu and a baseline take turns. `ordu` returns how many calls it has made, and `bare` a rate.
+async fn compare(row: &str, bare: impl AsyncFn() -> f64, mut ordu: impl AsyncFnMut() -> usize) {
     let mut rates = Vec::new();
     for _ in 0..3 {
         let began = Instant::now();
-        rates.push((ordu().await as f64 / began.elapsed().as_secs_f64(), pgbench()));
+        rates.push((ordu().await as f64 / began.elapsed().as_secs_f64(), bare().await));
     }
     let (own, bare) = (median(rates.iter().map(|of| of.0)), median(rates.iter().map(|of| of.1)));
     let ratios: Vec<_> = rates.iter().map(|(own, bare)| own / bare).collect();
-    println!("{row}: {own:.0}/s, pgbench {bare:.0}/s, ratios of the rates {ratios:.2?}");
+    println!("{row}: {own:.0}/s, baseline {bare:.0}/s, ratios of the rates {ratios:.2?}");
 }
 
 async fn speed(server: &TestServer, is_pooled: bool) {
@@ -216,7 +252,7 @@ async fn speed(server: &TestServer, is_pooled: bool) {
     let writes = async |row, cluster: &Cluster, callers, clients| {
         let write = async || Cluster::write_during(&cluster.node, callers, sleep(2 * SECOND)).await;
         cluster.each(0..KEYS, async |page| page.write(STATE_BYTES).await.unwrap()).await;
-        let update = || pgbench(&cluster.url, clients, "UPDATE bare SET text = :text");
+        let update = async || pgbench(&cluster.url, clients, "UPDATE bare SET text = :text");
         compare(row, update, async || write().await.len()).await;
     };
     if is_pooled {
@@ -231,7 +267,8 @@ async fn speed(server: &TestServer, is_pooled: bool) {
         let reads = stream::iter(keys).then(move |key| page(&node, key).writes().into_future());
         tokio::spawn(reads.map(|writes| assert_eq!(writes, Ok(1))).count()).await.unwrap()
     };
-    compare("wake and read", || pgbench(&cluster.url, 1, "SELECT text FROM bare"), wake).await;
+    let select = async || pgbench(&cluster.url, 1, "SELECT text FROM bare");
+    compare("wake and read", select, wake).await;
     writes("write, one caller", &cluster, 1, 1).await;
     let (shards, node) = (cluster.node.supervisor("shards"), &cluster.node);
     let own = |keys: Range<u32>| {
@@ -249,17 +286,88 @@ async fn speed(server: &TestServer, is_pooled: bool) {
         let reads = reads.then(|page| page.writes().into_future());
         tokio::spawn(reads.map(|writes| assert_eq!(writes, Ok(1))).count()).await.unwrap()
     };
-    let select = || pgbench(&cluster.url, 1, "SELECT text FROM bare");
     compare("wake and read, on the owner", select, wake).await;
     let write = async || {
         let calls = stream::iter(awake.clone()).then(|page| page.write(STATE_BYTES).into_future());
         tokio::spawn(calls.map(Result::unwrap).count()).await.unwrap()
     };
-    let update = || pgbench(&cluster.url, 1, "UPDATE bare SET text = :text");
+    let update = async || pgbench(&cluster.url, 1, "UPDATE bare SET text = :text");
     compare("write, one caller, on the owner", update, write).await;
     writes("writes, 256 callers", &cluster, 256, 256).await;
     writes("the same, beside 16 clients of pgbench", &cluster, 256, 16).await;
     cluster.stop().await;
+}
+
+/// Returns how often a second one thread can sync a state, and exchange it with another by TCP.
+fn bare_writes(directory: &TempDir) -> f64 {
+    const COUNT: usize = 3_000;
+    let file = tempfile::tempfile_in(directory).unwrap();
+    file.write_all_at(&vec![1; COUNT * STATE_BYTES], 0).and_then(|()| file.sync_all()).unwrap();
+    let (listener, mut state) = (TcpListener::bind("127.0.0.1:0").unwrap(), [0; STATE_BYTES]);
+    let mut near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let far = listener.accept().unwrap().0;
+    near.set_nodelay(true).and_then(|()| far.set_nodelay(true)).unwrap();
+    std::thread::spawn(move || std::io::copy(&mut &far, &mut &far));
+    let began = Instant::now();
+    for at in (0..COUNT * STATE_BYTES).step_by(STATE_BYTES) {
+        file.write_all_at(&state, at as u64).and_then(|()| file.sync_data()).unwrap();
+        near.write_all(&state).and_then(|()| near.read_exact(&mut state)).unwrap();
+    }
+    COUNT as f64 / began.elapsed().as_secs_f64()
+}
+
+async fn disks(server: &TestServer) {
+    let directory = TempDir::new().unwrap();
+    let own = Cluster::start(directory.path().display().to_string(), false).await;
+    let write = async |cluster: &Cluster, callers| {
+        Cluster::write_during(&cluster.node, callers, sleep(2 * SECOND)).await.len()
+    };
+    own.each(0..KEYS, async |page| page.write(STATE_BYTES).await.unwrap()).await;
+    let bare = async || bare_writes(&directory);
+    compare("own disks, one caller", bare, async || write(&own, 1).await).await;
+    let other = Cluster::start(server.url(), false).await;
+    other.each(0..KEYS, async |page| page.write(STATE_BYTES).await.unwrap()).await;
+    let postgres = async || write(&other, 256).await as f64 / 2.0;
+    compare("own disks, 256 callers", postgres, async || write(&own, 256).await).await;
+    own.stop().await;
+    other.stop().await;
+}
+
+/// Kills the leader, restarts all nodes, and wipes a replica of a million entities.
+async fn faults() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = Cluster::start(directory.path().display().to_string(), true).await;
+    let (node, raft, mut kills) = (cluster.node.clone(), Raft::without_disk(), Vec::new());
+    let operator = Node::builder("operator").role(Role::Client).store(raft.clone());
+    let operator = operator.seeds(cluster.others.iter().map(|of| &of.1)).start().await.unwrap();
+    operator.wait_ready().await.unwrap();
+    for _ in 0..5 {
+        let number = raft.status().await.unwrap().leader.as_str()[1..].parse().unwrap();
+        kills.extend(cluster.kill(number, 3 * SECOND).await);
+        cluster.replace(number).await;
+    }
+    println!("SIGKILL of the leader, longest waits: {kills:.2?}");
+    for _ in 0..3 {
+        cluster.roll().await;
+    }
+    for count in [100_000, 1_000_000] {
+        let write = async |page: PageHandle| page.write(STATE_BYTES).timeout(60 * SECOND).await;
+        cluster.each(0..count, async |page| write(page).await.unwrap()).await;
+        cluster.kill(2, 3 * SECOND).await;
+        std::fs::remove_dir_all(directory.path().join("n2")).unwrap();
+        let began = Instant::now();
+        let waits = Cluster::write_during(&node, 16, cluster.replace(2)).await;
+        let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.others[2].0.id()));
+        let (time, peak) = (began.elapsed(), number_after("VmHWM:", &status.unwrap()) / 1e3);
+        println!("{count} entities, wiped: ready after {time:.1?}, with at most {peak:.0} MB");
+        print_waits("meanwhile", &waits);
+    }
+    cluster.stop().await;
+}
+
+fn print_waits(row: &str, waits: &[Duration]) {
+    let (calls, most) = (waits.len(), waits[waits.len() * 99 / 100]);
+    println!("  {row}: {calls} calls, p99 {most:.0?}, longest {:.0?}", waits[calls - 1]);
 }
 
 async fn timers(server: &TestServer) {
@@ -301,27 +409,15 @@ async fn churn(row: &str, old: Cluster) -> Cluster {
     old.stop().await;
     let mut cluster = Cluster::start(url, true).await;
     println!("{row}: {} kB for each node", cluster.memory() / 3_000);
-    let (node, mut kills, mut joins) = (cluster.node.clone(), Vec::new(), Vec::new());
+    let (mut kills, mut joins) = (Vec::new(), Vec::new());
     for number in 0..3 {
-        let kill = async {
-            sleep(SECOND).await;
-            cluster.others[number].0.kill().unwrap();
-            sleep(SECOND).await;
-        };
-        kills.extend(Cluster::write_during(&node, 16, kill).await.pop());
+        kills.extend(cluster.kill(number, SECOND).await);
         let began = Instant::now();
         cluster.replace(number).await;
         joins.push(began.elapsed());
     }
     println!("  SIGKILL, longest waits: {kills:.2?}\n  joins: {joins:.2?}");
-    let roll = async {
-        for number in 0..3 {
-            cluster.replace(number).await;
-        }
-    };
-    let waits = Cluster::write_during(&node, 16, roll).await;
-    let (calls, most) = (waits.len(), waits[waits.len() * 99 / 100]);
-    println!("  rolling restart: {calls} calls, p99 {most:.0?}, longest {:.0?}", waits[calls - 1]);
+    cluster.roll().await;
     cluster
 }
 
@@ -335,17 +431,21 @@ async fn main() {
         let node = builder.start().await.unwrap();
         node.wait_converged().await.unwrap();
         println!("{}", node.local_addr());
+        node.wait_ready().timeout(600 * SECOND).await.unwrap();
+        println!();
         spawn_blocking(|| std::io::stdin().lines().count()).await.unwrap();
         return node.leave().await.unwrap();
     }
-    for part in ["speed", "pooled", "timers", "scale"] {
+    for part in ["speed", "pooled", "timers", "scale", "disks", "faults"] {
         if (arguments.is_empty() || arguments.contains(&part.into()))
             && let Some(server) = TestServer::start(&["max_connections=300", "shared_buffers=1GB"])
         {
             match part {
                 "speed" | "pooled" => speed(&server, part == "pooled").await,
                 "timers" => timers(&server).await,
-                _ => scale(&server).await,
+                "scale" => scale(&server).await,
+                "disks" => disks(&server).await,
+                _ => faults().await,
             }
         }
     }
