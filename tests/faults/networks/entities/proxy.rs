@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::runtime::{Builder, Runtime};
 
-/// A field of the entities' state. Only a commit sends it to the server.
-const STATE: &[u8] = b"tokens";
+/// The field `tokens` of a state, in hex digits. Only a commit sends it to the server.
+const STATE: &[u8] = b"746f6b656e73";
 
 /// The message `ReadyForQuery` after the end of a transaction.
 const IDLE: &[u8] = b"Z\0\0\0\x05I";
