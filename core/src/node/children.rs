@@ -100,7 +100,7 @@ impl Node {
         while let Some(effect) = self.view.shared_entries.effects.pop_front() {
             self.carry_out(effect);
         }
-        self.supervisor.give_up(number);
+        self.with_supervisor(|supervisor, context| supervisor.give_up(context, number));
         self.carry_out_effects();
 
         let Some(child) = self.supervisor.child(&key) else { return };

@@ -14,7 +14,9 @@ impl Node {
         let (seen, voters) = (self.membership.seen(), self.config.voters.as_ref());
         for (scope, tally, is_new) in self.quorums.update(self.now, &seen, voters) {
             let Tally { is_met: met, up, of, .. } = tally;
-            self.supervisor.handle_quorum(scope, tally);
+            self.with_supervisor(|supervisor, context| {
+                supervisor.handle_quorum(context, scope, tally)
+            });
             if is_new {
                 let event = Event::Quorum { supervisor: Some(scope), met, up, of };
                 self.outputs.push_back(Output::Event(event));

@@ -12,7 +12,8 @@ use crate::supervisor::lives::{Creation, Lives};
 use crate::supervisor::loads::{ChildLocation, PlacementGroup};
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{
-    Blob, ChildId, Life, MemberId, NodeId, ProcessId, Scope, Set, ShortList, ThinList,
+    Blob, ChildId, Life, Map, MemberId, MemberKey, NodeId, ProcessId, Scope, Set, ShortList,
+    ThinList,
 };
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, HandoverEntry, HandoverId, RankInputs,
@@ -55,15 +56,27 @@ impl ChildClaim {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Handover {
     pub(crate) member_id: MemberId,
-    /// The local id of the stopped process that the handed-over state comes from.
+    /// The number by which the member knows the state: that of its process, unless the member has
+    /// taken the state over.
     pub(crate) number: u64,
     pub(crate) entry: HandoverEntry,
     pub(crate) visible: bool,
 }
 
 impl Handover {
+    /// Returns the id of the state. It stays the same when another member takes the state over, so
+    /// a process receives the state only once.
     pub(super) fn id(&self) -> HandoverId {
+        self.entry.taken_over.map_or(self.location(), |(id, _)| id)
+    }
+
+    pub(super) fn location(&self) -> (MemberKey, u64) {
         (self.member_id.key(), self.number)
+    }
+
+    /// Orders the handovers of one state. The highest replaces the others.
+    pub(super) fn generation(&self) -> (u32, (MemberKey, u64)) {
+        (self.entry.taken_over.map_or(0, |(_, times)| times), self.location())
     }
 }
 
@@ -169,13 +182,23 @@ impl Child {
         self.visible_claims().next().is_some()
     }
 
-    /// Returns the member that has received the handover `id`. A handover passes the child's state
-    /// from one process to a later process.
-    pub(super) fn recipient_of(&self, id: HandoverId) -> Option<&MemberId> {
+    /// Returns the member whose process has received the state of `handover`, or else the member
+    /// that has taken the state over.
+    pub(super) fn recipient_of(&self, handover: &Handover) -> Option<&MemberId> {
+        let id = handover.id();
         let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
+        let replaces = |of: &&Handover| of.id() == id && handover.generation() < of.generation();
+        let keeper = handovers.clone().find(replaces).map(|of| &of.member_id);
         let mut lists = claims.chain(handovers.map(|of| (&of.member_id, &of.entry.includes)));
-        lists.find(|(_, includes)| includes.contains(&id)).map(|(member_id, _)| member_id)
+        lists
+            .find(|(_, includes)| includes.contains(&id))
+            .map(|(member_id, _)| member_id)
+            .or(keeper)
+    }
+
+    pub(super) fn handover_at(&self, location: (MemberKey, u64)) -> Option<&Handover> {
+        self.handovers.iter().find(|handover| handover.location() == location)
     }
 
     /// Iterates over the states that earlier processes of the child have handed over, and that no
@@ -190,10 +213,18 @@ impl Child {
     fn unreceived(&self) -> impl Iterator<Item = &Handover> {
         let claims = self.visible_claims().map(|claim| &claim.entry.includes);
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
+        let mut latest = Map::new();
+        for handover in handovers.clone().filter(|of| of.entry.taken_over.is_some()) {
+            let known = latest.get_or_insert_with(handover.id(), || handover.generation());
+            *known = handover.generation().max(*known);
+        }
         let lists = claims.chain(handovers.map(|handover| &handover.entry.includes));
         let received: Set<HandoverId> = lists.flat_map(|ids| ids.iter()).copied().collect();
         let active = self.handovers.iter().filter(|of| self.lives.is_active(of.entry.life));
-        active.filter(move |handover| !received.contains(&handover.id()))
+        active.filter(move |of| {
+            !received.contains(&of.id())
+                && latest.get(&of.id()).is_none_or(|latest| *latest <= of.generation())
+        })
     }
 
     /// Returns whether the child lost its state in a move between nodes: no process has received

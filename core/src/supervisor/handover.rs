@@ -19,6 +19,8 @@
 //! results:
 //!
 //! * If the target fails, the next member that claims the child fetches the state.
+//! * If the child cannot start, and the source leaves or is drained, another member takes the state
+//!   over unread (`takeover.rs`).
 //! * If the source fails, the child starts without the state.
 //! * If the target has no session with the source, or no chunk arrives within the failure timeout,
 //!   the target assigns the child back to the source. If the source cannot run the child, a target
@@ -94,10 +96,21 @@ impl Supervisor {
             return self.report_loss(key, number, reason);
         }
         let (stamp, includes) = (context.clock.stamp(), instance.claim.includes.clone());
-        let entry = HandoverEntry { life, stamp, ballot, bytes: bytes.len() as u64, includes };
-        self.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), &entry));
-        let state =
-            KeptState { bytes, life, since: context.now, ballot, target: None, chunks_sent: 0 };
+        let (length, taken_over) = (bytes.len() as u64, None);
+        let entry = HandoverEntry { life, stamp, ballot, bytes: length, includes, taken_over };
+        self.offer_state(context.now, (key, number), &entry, bytes);
+    }
+
+    pub(super) fn offer_state(
+        &mut self,
+        now: Time,
+        (key, number): (ChildKey, u64),
+        entry: &HandoverEntry,
+        bytes: Blob,
+    ) {
+        self.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), entry));
+        let HandoverEntry { life, ballot, .. } = *entry;
+        let state = KeptState { bytes, life, since: now, ballot, target: None, chunks_sent: 0 };
         self.kept.states.insert((key, number), state);
     }
 
@@ -147,8 +160,8 @@ impl Supervisor {
         else {
             return;
         };
-        let (bytes, id) = (state.bytes.len(), (context.me.key(), number));
-        if let Some(to) = child.recipient_of(id) {
+        let (bytes, handover) = (state.bytes.len(), child.handover_at((context.me.key(), number)));
+        if let Some(to) = handover.and_then(|handover| child.recipient_of(handover)) {
             let (to, duration) = (to.node().clone(), context.now.since(state.since));
             let event = Event::StateMoved { child: key.1, number, to, bytes, duration };
             self.effects.push_back(Effect::event(event));
@@ -296,7 +309,18 @@ impl Supervisor {
     ) {
         let key = (chunk.id.scope, chunk.id.child);
         let fetched = self.transfers.handle_chunk(context.now, from, chunk, &mut self.effects);
-        let (Some((id, state)), Some(number)) = (fetched, self.process_of(&key)) else { return };
+        let (Some((location, state)), Some(child)) = (fetched, self.child(&key)) else { return };
+        let Some(handover) = child.handover_at(location).cloned() else {
+            // The source has withdrawn the state, so the child must not wait for it.
+            let number = self.process_of(&key);
+            let waiting = number.filter(|of| self.instances[of].phase == RunPhase::Fetching);
+            return waiting.into_iter().for_each(|number| self.withdraw_request(number));
+        };
+        let id = handover.id();
+        if self.must_take_over(context, key, &handover) {
+            self.take_over(context, key, handover, state.clone());
+        }
+        let Some(number) = self.process_of(&key) else { return };
         let instance = self.instances.get_mut(&number).expect("the process is on this node");
         if instance.phase == RunPhase::Fetching {
             (instance.state, instance.initial_state) = (Some(state), Some(id));
@@ -362,8 +386,8 @@ impl Supervisor {
         let has_rival = rivals().next().is_some();
         let has_running_rival = rivals().any(|claim| claim.entry.running);
         let transfer = self.transfers.get(&key);
-        let is_open =
-            transfer.is_some_and(|own| child.open_handovers().any(|of| of.id() == own.id()));
+        let is_open = transfer
+            .is_some_and(|own| child.open_handovers().any(|of| of.location() == own.location()));
         let phase = self.instances[&number].phase;
         if phase == RunPhase::Fetching {
             // Withdraw this node's claim on the child if the child's state can no longer be
@@ -446,6 +470,7 @@ impl Supervisor {
         for (key, source, silence) in stalled {
             self.abort_fetch(context, key, &source, config.failure_timeout <= silence);
         }
+        self.fetch_unread_states(context);
         self.transfers.retry(now, config.heartbeat_interval / 2, &mut self.effects);
         self.check_moves(context);
         if self.is_leaving {

@@ -26,6 +26,7 @@ mod nested;
 mod place;
 mod quarantine;
 mod runs;
+mod takeover;
 mod transfers;
 
 use alloc::boxed::Box;
@@ -350,7 +351,7 @@ impl Supervisor {
     ///
     /// This method leaves the losing process of a conflict alone, because the winning process needs
     /// its state.
-    pub(crate) fn handle_quorum(&mut self, scope: Scope, tally: Tally) {
+    pub(crate) fn handle_quorum(&mut self, context: &mut Context<'_>, scope: Scope, tally: Tally) {
         if tally.is_met_without_suspects {
             self.next_recheck = self.children.unclaimed.first().copied();
         }
@@ -361,6 +362,9 @@ impl Supervisor {
         let stopped = self.instances.iter().filter(|(_, instance)| stops(instance));
         let numbers: Vec<u64> = stopped.map(|(number, _)| *number).collect();
         for number in numbers {
+            if !self.instances[&number].phase.has_process() {
+                self.keep_own_state(context, number);
+            }
             self.stop(number, StopReason::NoQuorum, AfterStop::Removed(DeletionReason::NoQuorum));
         }
     }

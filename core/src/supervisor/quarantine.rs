@@ -8,8 +8,8 @@ use core::time::Duration;
 
 use crate::api::{ChildView, Config, Failing, Quarantined};
 use crate::placement::candidates::CandidateSet;
-use crate::supervisor::Supervisor;
 use crate::supervisor::runs::{Instance, RunPhase};
+use crate::supervisor::{Context, Supervisor};
 use crate::types::{ChildKey, Scope, Time};
 use crate::wire::entry::DeletionReason;
 
@@ -36,9 +36,10 @@ impl Instance {
 }
 
 impl Supervisor {
-    pub(crate) fn give_up(&mut self, number: u64) {
+    pub(crate) fn give_up(&mut self, context: &mut Context<'_>, number: u64) {
         if let Some(instance) = self.instances.get(&number) {
             self.replacement_runs.insert(instance.key, None);
+            self.keep_own_state(context, number);
         }
         self.drop_instance(number, DeletionReason::GivenUp);
     }

@@ -398,7 +398,9 @@ impl Supervisor {
         if !is_last && !is_stopping {
             return self.back_off(context, number, end);
         }
-        if !is_last && self.is_leaving && matches!(end, Outcome::Failed { .. }) {
+        if !is_last && instance.phase == RunPhase::Starting {
+            self.keep_own_state(context, number);
+        } else if !is_last && self.is_leaving && matches!(end, Outcome::Failed { .. }) {
             self.report_loss(key, number, StateLoss::Failed);
         }
         if is_last && self.runs_active_life(number) {

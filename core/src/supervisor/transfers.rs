@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::effect::Effect;
 use crate::types::limits::CHUNK_BYTES_MAX;
-use crate::types::{Blob, ChildKey, Map, MemberId, Set, Time};
-use crate::wire::entry::HandoverId;
+use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, Set, Time};
 use crate::wire::message::{ChunkId, Message, StateChunk};
 
 /// The maximum number of bytes that this node has requested from one member and not yet received.
@@ -54,7 +53,7 @@ struct Window {
 }
 
 impl Transfer {
-    pub(super) fn id(&self) -> HandoverId {
+    pub(super) fn location(&self) -> (MemberKey, u64) {
         (self.from.key(), self.number)
     }
 
@@ -80,6 +79,10 @@ impl Transfer {
 impl Transfers {
     pub(super) fn get(&self, key: &ChildKey) -> Option<&Transfer> {
         self.by_child.get(key)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &ChildKey> {
+        self.by_child.keys()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -149,7 +152,7 @@ impl Transfers {
         from: &MemberId,
         StateChunk { id, bytes }: StateChunk,
         effects: &mut VecDeque<Effect>,
-    ) -> Option<(HandoverId, Blob)> {
+    ) -> Option<((MemberKey, u64), Blob)> {
         let key = (id.scope, id.child);
         let transfer = self.by_child.get_mut(&key).filter(|transfer| transfer.from == *from)?;
         let window = self.windows.get_mut(from).filter(|window| !window.queued.contains(&key))?;
@@ -165,7 +168,7 @@ impl Transfers {
         }
         let transfer = self.remove(&key, effects)?;
         let chunks: Vec<&[u8]> = transfer.chunks.iter().map(Blob::as_bytes).collect();
-        Some((transfer.id(), Blob::from(chunks.concat())))
+        Some((transfer.location(), Blob::from(chunks.concat())))
     }
 
     /// Repeats the request of each transfer that has been stalled for at least `interval`.

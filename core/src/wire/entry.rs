@@ -410,6 +410,9 @@ pub(crate) struct HandoverEntry {
     /// move. This handover supersedes them.
     #[serde(deserialize_with = "includes")]
     pub(crate) includes: ThinList<HandoverId>,
+    /// Set if the writer has taken the unread state over from another member: the id of the state,
+    /// and how often it was taken over.
+    pub(crate) taken_over: Option<(HandoverId, u32)>,
 }
 
 /// A journal entry that names the member that must run a child. A node writes this entry when the

@@ -1,6 +1,7 @@
-//! Children that move between releases of their code, with callers of each release.
+//! Children and entities that move between releases of their code, with callers of each release.
 
-use ordu::{CallError, CallFailure, Node, Process, Upgrade};
+use ordu::store::MemoryStore;
+use ordu::{CallError, CallFailure, Node, NodeBuilder, Process, Upgrade};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::started;
@@ -91,19 +92,63 @@ impl Upgrade for InCents {
     }
 }
 
-/// Starts the node `old` with an order of one euro.
-async fn old_node(network: &Network) -> (Node, OldHandle) {
-    let node = started(network.node("old").kind::<Old>(())).await;
-    let order = node.supervisor("default").ensure::<Old>("order/7", ()).await.unwrap();
-    assert_eq!(order.add(1).await, Ok(1));
-    (node, order)
+/// Runs the order as a child, or as an entity if there is a store.
+struct Releases {
+    network: Network,
+    store: Option<MemoryStore>,
 }
 
-async fn join<P: Process<Env = ()>>(network: &Network, name: &str) -> (Node, P::Handle) {
-    let node = started(network.node(name).kind::<P>(()).seeds(["old"])).await;
-    pass(2).await;
-    let order = node.supervisor("default").get::<P>("order/7");
-    (node, order)
+impl Releases {
+    fn of_children() -> Self {
+        Self { network: Network::new(), store: None }
+    }
+
+    fn of_children_and_entities() -> [Self; 2] {
+        [Self::of_children(), Self { store: Some(MemoryStore::default()), ..Self::of_children() }]
+    }
+
+    async fn start<P: Process<Env = (), Args = ()> + Default>(
+        &self,
+        node: NodeBuilder,
+    ) -> (Node, P::Handle) {
+        let node = started(match &self.store {
+            Some(store) => node.store(store.clone()).shards(1).entity::<P>(()),
+            None => node.kind::<P>(()),
+        })
+        .await;
+        pass(2).await;
+        let order = match &self.store {
+            Some(_) => node.entity::<P>("order/7"),
+            None => node.supervisor("default").get::<P>("order/7"),
+        };
+        (node, order)
+    }
+
+    /// Starts the node `old` with an order of one euro.
+    async fn old_node(&self) -> (Node, OldHandle) {
+        let (node, order) = self.start::<Old>(self.network.node("old")).await;
+        if self.store.is_none() {
+            node.supervisor("default").ensure::<Old>("order/7", ()).await.unwrap();
+        }
+        assert_eq!(order.add(1).await, Ok(1));
+        (node, order)
+    }
+
+    async fn join<P: Process<Env = (), Args = ()> + Default>(
+        &self,
+        name: &str,
+    ) -> (Node, P::Handle) {
+        self.start::<P>(self.network.node(name).seeds(["old"])).await
+    }
+
+    /// Stops `node` in the worst way that the state must survive.
+    async fn stop(&self, node: Node) {
+        match self.store {
+            Some(_) => node.abort().await,
+            None => node.leave().await.unwrap(),
+        }
+        pass(30).await;
+    }
 }
 
 async fn empty(node: &Node) {
@@ -117,70 +162,76 @@ async fn undecodable(node: &Node) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_code_keeps_a_new_field_after_a_failover() {
-    let network = Network::new();
-    let (old, by_old) = old_node(&network).await;
-    let (new, by_new) = join::<Extended>(&network, "new").await;
-    let error = by_new.redeem(1).await.unwrap_err();
-    assert!(matches!(error, CallError::Failed { failure: CallFailure::UnknownMethod { .. }, .. }));
-    assert_eq!(by_new.pay(0, 1).await, Ok(2));
-    empty(&old).await;
-    assert_eq!(by_old.add(1).await, Ok(3));
-    assert_eq!(by_new.redeem(2).await, Ok((vec![2], SortedStatus::Open)));
-    new.abort().await;
-    pass(10).await;
-    assert_eq!(by_old.add(1).await, Ok(4));
-    let (_next, by_new) = join::<Extended>(&network, "next").await;
-    empty(&old).await;
-    assert_eq!(by_new.redeem(3).await, Ok((vec![2, 3], SortedStatus::Open)));
-    assert_eq!(by_new.pay(0, 0).await, Ok(4));
+async fn old_code_keeps_a_new_field_after_a_leave_or_a_failover() {
+    for releases in Releases::of_children_and_entities() {
+        let (old, by_old) = releases.old_node().await;
+        let (new, by_new) = releases.join::<Extended>("new").await;
+        let error = by_new.redeem(1).await.unwrap_err();
+        let CallError::Failed { failure: CallFailure::UnknownMethod { .. }, .. } = error else {
+            panic!("{error}");
+        };
+        assert_eq!(by_new.pay(0, 1).await, Ok(2));
+        empty(&old).await;
+        assert_eq!(by_old.add(1).await, Ok(3));
+        assert_eq!(by_new.redeem(2).await, Ok((vec![2], SortedStatus::Open)));
+        releases.stop(new).await;
+        assert_eq!(by_old.add(1).await, Ok(4));
+        let (_next, by_new) = releases.join::<Extended>("next").await;
+        empty(&old).await;
+        assert_eq!(by_new.redeem(3).await, Ok((vec![2, 3], SortedStatus::Open)));
+        assert_eq!(by_new.pay(0, 0).await, Ok(4));
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn unreadable_state_is_kept_and_reported() {
-    let network = Network::new();
-    let (old, by_old) = old_node(&network).await;
-    let (new, by_new) = join::<Extended>(&network, "new").await;
-    empty(&old).await;
-    by_new.cancel().await.unwrap();
-    new.abort().await;
-    pass(30).await;
-    assert!(by_old.add(1).await.unwrap_err().is_safe_to_retry());
-    let text = undecodable(&old).await;
-    for part in ["kind \"order\"", "order/7", "Old", "status", "Cancelled"] {
-        assert!(text.contains(part), "{text}");
+    for releases in Releases::of_children_and_entities() {
+        let (old, by_old) = releases.old_node().await;
+        let (new, by_new) = releases.join::<Extended>("new").await;
+        empty(&old).await;
+        by_new.cancel().await.unwrap();
+        releases.stop(new).await;
+        assert!(by_old.add(1).await.unwrap_err().is_safe_to_retry());
+        let text = undecodable(&old).await;
+        for part in ["kind \"order\"", "order/7", "Old", "status", "Cancelled"] {
+            assert!(text.contains(part), "{text}");
+        }
+        let (_next, by_new) = releases.join::<Extended>("next").await;
+        empty(&old).await;
+        assert_eq!(by_new.pay(0, 0).await, Ok(1));
     }
-    let (_next, by_new) = join::<Extended>(&network, "next").await;
-    assert_eq!(by_new.pay(0, 0).await, Ok(1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn higher_version_rolls_out_and_back_but_never_with_a_loss() {
-    let network = Network::new();
-    let (old, by_old) = old_node(&network).await;
-    let (new, by_new) = join::<InCents>(&network, "new").await;
-    for (percent, node, euros) in [(100, &new, 3), (0, &old, 5), (100, &new, 7)] {
-        old.admin().set_rollout("order", percent).await.unwrap();
-        pass(5).await;
-        assert_eq!(by_old.process_id().unwrap().node(), node.id());
-        by_new.add(1).deliver().await.unwrap();
-        assert_eq!(by_old.add(1).await, Ok(euros));
+    for releases in Releases::of_children_and_entities() {
+        let (old, by_old) = releases.old_node().await;
+        let (new, by_new) = releases.join::<InCents>("new").await;
+        let kind = if releases.store.is_some() { "order/shard" } else { "order" };
+        for (percent, euros) in [(100, 3), (0, 5), (100, 7)] {
+            old.admin().set_rollout(kind, percent).await.unwrap();
+            pass(5).await;
+            let runs_new_code = by_new.add_cents(0).await.is_ok();
+            assert_eq!(runs_new_code, percent == 100);
+            by_new.add(1).deliver().await.unwrap();
+            assert_eq!(by_old.add(1).await, Ok(euros));
+        }
+        assert_eq!(by_new.add_cents(50).await, Ok(750));
+        releases.stop(new).await;
+        assert!(by_old.add(1).await.unwrap_err().is_safe_to_retry());
+        assert!(undecodable(&old).await.contains("version 2"));
+        let (_next, by_new) = releases.join::<InCents>("next").await;
+        assert_eq!(by_new.add_cents(0).await, Ok(750));
     }
-    assert_eq!(by_new.add_cents(50).await, Ok(750));
-    new.abort().await;
-    pass(30).await;
-    assert!(undecodable(&old).await.contains("version 2"));
-    let (_next, by_new) = join::<InCents>(&network, "next").await;
-    assert_eq!(by_new.add_cents(0).await, Ok(750));
 }
 
 #[tokio::test(start_paused = true)]
 async fn upgrade_refuses_a_field_that_it_would_drop() {
-    let network = Network::new();
-    let old = started(network.node("old").kind::<Extended>(())).await;
+    let releases = Releases::of_children();
+    let old = started(releases.network.node("old").kind::<Extended>(())).await;
     let order = old.supervisor("default").ensure::<Extended>("order/7", ()).await.unwrap();
     order.redeem(1).await.unwrap();
-    let (new, _) = join::<InCents>(&network, "new").await;
+    let (new, _) = releases.join::<InCents>("new").await;
     old.admin().set_rollout("order", 100).await.unwrap();
     pass(30).await;
     assert!(undecodable(&new).await.contains("`coupons`"));
@@ -211,10 +262,10 @@ impl Queue {
 
 #[tokio::test(start_paused = true)]
 async fn field_that_old_code_cannot_follow_is_reported() {
-    let network = Network::new();
-    let first = started(network.node("old").kind::<Queue>(())).await;
+    let releases = Releases::of_children();
+    let first = started(releases.network.node("old").kind::<Queue>(())).await;
     first.supervisor("default").ensure::<Queue>("order/7", ()).await.unwrap();
-    let (node, queue) = join::<OldQueue>(&network, "back").await;
+    let (node, queue) = releases.join::<OldQueue>("back").await;
     first.leave().await.unwrap();
     let reported = async |fee| {
         queue.postpone(fee).await.unwrap();

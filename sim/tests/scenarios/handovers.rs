@@ -8,8 +8,8 @@ use ordu_core::placement::{Cordon, Rebalance};
 use ordu_core::wire::encode;
 use ordu_core::wire::message::Message;
 use ordu_core::{
-    Blob, ChildId, ChildSpec, Command, Delay, Event, LeaveError, Mode, Quorum, Reply, StartReason,
-    StateLoss,
+    Blob, Budget, ChildId, ChildSpec, Command, Delay, Event, LeaveError, Mode, Quorum, Reply,
+    StartReason, StateLoss,
 };
 use ordu_sim::{
     Behaviour, Host, Model, N1, N2, N3, Starting, World, WorldBuilder, name, named, scope, seeds,
@@ -160,7 +160,87 @@ fn failed_start_is_repeated_with_the_state() {
         let children = start_counters(&mut world, "flaky", 1);
         let source = home(&world, children[0]);
         assert_eq!(leave(&mut world, source), Ok(()), "seed {seed}");
+        world.run_until_converged(CONVERGENCE);
         assert_intact(&world, &children);
+    }
+}
+
+/// Starts the counter `0` with the total 1. Its starts from the second to `last_failure` fail.
+fn failing_counter(seed: u64, last_failure: u64, budget: Option<Budget>) -> (World, ChildId) {
+    let start = Starting::FailsOn((2..=last_failure).collect());
+    let flaky = Behaviour { start, ..Behaviour::counter() };
+    let mut world = World::builder(seed, 3).kind("flaky", flaky).joined();
+    let spec = ChildSpec { budget, ..named("flaky", "0") };
+    let child = world.start_child(N1, spec).expect("the name is free").child;
+    assert_eq!(world.count(N1, "0", 1), Ok(1));
+    world.run_until_converged(CONVERGENCE);
+    (world, child)
+}
+
+fn keepers(world: &World) -> Vec<Host> {
+    let keeps = |host: &Host| world.node(*host).is_some_and(|of| 0 < of.kept_states().count());
+    world.up().into_iter().filter(keeps).collect()
+}
+
+#[test]
+fn unread_state_of_a_failing_child_moves_with_a_leave_and_a_drain() {
+    for seed in seeds(4) {
+        let (mut world, child) = failing_counter(seed, 14, None);
+        let source = home(&world, child);
+        assert_eq!(leave(&mut world, source), Ok(()), "seed {seed}");
+        let [keeper] = keepers(&world)[..] else { panic!("not one keeper; seed {seed}") };
+        let cordon = Some(Cordon::Drained);
+        world.request(keeper, Command::SetCordon { node: keeper.id(), cordon });
+        world.run_for(Duration::from_secs(4));
+        assert_eq!(world.running_child(child), [], "seed {seed}");
+        assert_eq!(keepers(&world), others(&world, keeper), "seed {seed}");
+        assert!(world.run_until(20 * LONG, |world| !world.running_child(child).is_empty()));
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!((total(&world, child), losses(&world)), (1, vec![]), "seed {seed}");
+    }
+}
+
+#[test]
+fn unread_state_of_a_quarantined_child_moves_with_each_leave() {
+    for seed in seeds(4) {
+        let budget = Budget { failures: 0, nodes: 2, ..Budget::default() };
+        let (mut world, child) = failing_counter(seed, 3, Some(budget));
+        let (source, rest) = (home(&world, child), others(&world, home(&world, child)));
+        assert_eq!(leave(&mut world, source), Ok(()), "seed {seed}");
+        world.start(source);
+        world.run_for(LONG);
+        assert_eq!(world.running_child(child), [], "seed {seed}");
+        for host in rest {
+            assert_eq!(leave(&mut world, host), Ok(()), "seed {seed}");
+        }
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!((total(&world, child), losses(&world)), (1, vec![]), "seed {seed}");
+    }
+}
+
+/// The winner crashes before the merge, and the loser fails to resume.
+#[test]
+fn node_that_gives_up_a_child_offers_its_state() {
+    let drops = |message: &Message| matches!(message, Message::LoserState(_));
+    for seed in seeds(4) {
+        let flaky = Behaviour { start: Starting::FailsOn([3].into()), ..Behaviour::counter() };
+        let builder = World::builder(seed, 3).kind("flaky", flaky);
+        let mut world = builder.machines(dropping_nodes(drops)).joined();
+        let budget = Some(Budget { failures: 0, ..Budget::default() });
+        let spec = ChildSpec { budget, ..named("flaky", "0") };
+        let child = world.start_child(N1, spec).unwrap().child;
+        world.run_until_converged(CONVERGENCE);
+        let (first, rest) = (home(&world, child), others(&world, home(&world, child)));
+        world.partition(&[first], &rest);
+        world.run_for(LONG);
+        for host in [first, rest[0]] {
+            assert_eq!(world.count(host, "0", 1), Ok(1), "seed {seed}");
+        }
+        world.heal();
+        world.run_for(LONG);
+        world.kill(home(&world, child));
+        world.run_for(LONG);
+        assert_eq!((total(&world, child), losses(&world)), (1, vec![]), "seed {seed}");
     }
 }
 

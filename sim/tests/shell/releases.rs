@@ -74,8 +74,7 @@ impl Deployment {
     async fn roll_out(&mut self, is_bad: bool) {
         self.is_bad.store(is_bad, Ordering::Relaxed);
         for host in [N1, N2, N3] {
-            // The totals at the end show whether a leave has lost a state.
-            drop(self.cluster.node(host).leave().await);
+            assert_eq!(self.cluster.node(host).leave().await, Ok(()), "{host}");
             self.cluster.restart(host);
             self.cluster.pass(Duration::from_secs(8)).await;
         }

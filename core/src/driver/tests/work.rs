@@ -38,6 +38,7 @@ fn handover(includes: u64) -> HandoverEntry {
         ballot: None,
         bytes: 1,
         includes,
+        taken_over: None,
     }
 }
 

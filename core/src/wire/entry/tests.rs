@@ -64,7 +64,9 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         failure: Some("x".into()),
         includes: includes.clone(),
     };
-    let handover = HandoverEntry { life: LIFE, stamp: STAMP, ballot: Some(1), bytes: 6, includes };
+    let (ballot, taken_over) = (Some(1), Some(((MemberKey(8), 5), 2)));
+    let handover =
+        HandoverEntry { life: LIFE, stamp: STAMP, ballot, bytes: 6, includes, taken_over };
     vec![
         sample(Key::Member, member),
         sample(Key::Group(scope(), name(), 4), value.clone()),
