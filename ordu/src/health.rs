@@ -57,6 +57,7 @@ impl Node {
         };
         let (now, phase) = (self.shared.runtime.now(), self.shared.lifecycle.now());
         let mut problems = Vec::from_iter(self.join_problem(&phase));
+        problems.extend(self.shared.lifecycle.abstains(now).then_some(Problem::Abstaining));
         let wall = self.shared.runtime.wall();
         problems.extend(self.shared.symptoms.problems(now, wall, &self.connected_members()));
         problems.extend(found);
@@ -68,7 +69,7 @@ impl Node {
         let nodes: Vec<_> = down.map(|member| member.node).collect();
         problems.extend((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));
         let is_ready = is_alive && matches!(phase, Phase::Ready { .. }) && !self.is_leaving();
-        let is_ready = is_ready && self.store_delay().is_none();
+        let is_ready = is_ready && self.readiness_delay().is_none();
         Health { is_alive, is_ready, problems, strangers: self.shared.symptoms.strangers(now) }
     }
 

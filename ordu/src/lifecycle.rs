@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ordu_core::{BootstrapProgress, ExitReason, LeaveError};
+use ordu_core::{BootstrapProgress, ExitReason, LeaveError, Time};
 use tokio::sync::Notify;
 
 use crate::locks::{lock, wait_for};
@@ -34,6 +34,7 @@ pub(crate) struct Lifecycle {
     changed: Notify,
     progress: Mutex<Option<BootstrapProgress>>,
     leave_loss: Mutex<Option<LeaveError>>,
+    votes_again_at: Mutex<Option<Time>>,
 }
 
 impl Lifecycle {
@@ -64,6 +65,15 @@ impl Lifecycle {
 
     pub(crate) fn set_progress(&self, progress: Option<BootstrapProgress>) {
         *lock(&self.progress) = progress;
+    }
+
+    /// Returns whether the node is a restarted voter that grants no leases at `now`.
+    pub(crate) fn abstains(&self, now: Time) -> bool {
+        lock(&self.votes_again_at).is_some_and(|at| now < at)
+    }
+
+    pub(crate) fn abstain_until(&self, at: Time) {
+        *lock(&self.votes_again_at) = Some(at);
     }
 
     /// Fails if the node has stopped after a leave that lost states or messages.

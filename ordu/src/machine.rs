@@ -131,6 +131,9 @@ impl Machine {
     fn update_phase(&self) {
         self.end_calls_for_leave();
         if !self.has_ended() {
+            if let Some(at) = self.core.votes_again_at() {
+                self.node.shared.lifecycle.abstain_until(at);
+            }
             let is_alone = self.core.is_alone();
             let is_ready = self.core.is_ready();
             let phase = if is_ready { Phase::Ready { is_alone } } else { Phase::Joining };

@@ -120,7 +120,8 @@ impl Node {
         self.shared.address.clone()
     }
 
-    /// Returns whether the node is ready; see [`Node::wait_ready`].
+    /// Returns whether the node has joined and copied the state of the cluster. A readiness probe
+    /// needs more: see [`Node::wait_ready`] and [`Node::health`].
     pub fn is_ready(&self) -> bool {
         self.shared.lifecycle.is_ready()
     }

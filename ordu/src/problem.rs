@@ -247,6 +247,9 @@ pub enum Problem {
         /// The last error.
         reason: String,
     },
+    /// This node is a restarted voter, and waits until the leases that it granted have expired.
+    #[error("this voter has restarted, and grants no leases yet; wait a few seconds")]
+    Abstaining,
     /// The [embedded store](crate::store::Embedded) lacks a replica, or this node's disk fails.
     #[error("the store is degraded: {reason}")]
     StoreDegraded {
@@ -318,6 +321,7 @@ impl Problem {
             Self::Undecodable { .. } => "undecodable",
             Self::UnknownFields { .. } => "unknown-fields",
             Self::StoreUnavailable { .. } => "store-unavailable",
+            Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
             Self::TimersOverdue { .. } => "timers-overdue",
             Self::ClocksApart { .. } => "clocks-apart",

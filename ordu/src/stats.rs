@@ -35,7 +35,7 @@ const OTHER_KINDS: &str = "(other)";
 pub struct Stats {
     /// The node.
     pub node: NodeId,
-    /// Whether the node is [ready](Node::is_ready), and does not leave.
+    /// Whether the node is [ready](Node::wait_ready), and does not leave.
     pub is_ready: bool,
     /// The members that the node knows, including itself. Omits each status without a member.
     pub members: BTreeMap<MemberStatus, usize>,
@@ -122,7 +122,7 @@ impl Node {
         let (counters, instances) = (&self.shared.counters, self.shared.processes.all());
         let mut stats = Stats {
             node: self.id().clone(),
-            is_ready: self.is_ready() && !self.is_leaving(),
+            is_ready: self.is_ready() && !self.is_leaving() && self.readiness_delay().is_none(),
             members: BTreeMap::new(),
             children: BTreeMap::new(),
             processes: self.process_stats(&instances),

@@ -8,6 +8,7 @@ use ordu_core::{CausalToken, Command, ExitReason, WaitError};
 use crate::lifecycle::Phase;
 use crate::node::Node;
 use crate::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT};
+use crate::problem::Problem;
 
 impl Node {
     /// Waits until the node is ready: a member of the cluster, with a copy of the state that the
@@ -24,7 +25,9 @@ impl Node {
     /// copy takes, even if all members seem down ([`WaitError::Bootstrapping`]).
     ///
     /// With an [embedded store](crate::store::Embedded), the node is ready only when the store
-    /// answers, and counts the replica of this node.
+    /// answers, and counts the replica of this node. A restarted [voter](crate::NodeBuilder::voters)
+    /// is ready only when it grants leases again, about 5 s after its start. So a rolling restart
+    /// that waits here keeps the majority. Operations do not wait for that time.
     ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
     /// of a peer.
@@ -33,7 +36,7 @@ impl Node {
         Operation::new((), Duration::from_secs(60), |(), timeout| async move {
             let (runtime, deadline) = (&node.shared.runtime, node.shared.runtime.now() + timeout);
             while let Phase::Ready { .. } = node.joined_by(deadline).await
-                && let Some(reason) = node.store_delay()
+                && let Some(reason) = node.readiness_delay()
             {
                 if deadline <= runtime.now() {
                     return Err(WaitError::NotConverged { reason });
@@ -49,6 +52,12 @@ impl Node {
                 }),
             }
         })
+    }
+
+    /// Returns why this node does not count yet, although it has joined.
+    pub(crate) fn readiness_delay(&self) -> Option<String> {
+        let abstains = self.shared.lifecycle.abstains(self.shared.runtime.now());
+        self.store_delay().or_else(|| abstains.then(|| Problem::Abstaining.to_string()))
     }
 
     /// Returns why the embedded store keeps this node from being ready.

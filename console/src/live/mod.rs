@@ -256,7 +256,8 @@ impl Source for Live {
     async fn health(&self) -> Result<Health, ApiError> {
         let health = self.node.health().await;
         let problem = |problem: &ordu::inspect::Problem, is_stranger: bool| {
-            let tolerated = ["joining", "clocks-apart", "discovery-fails", "members-down"];
+            let tolerated =
+                ["joining", "abstaining", "clocks-apart", "discovery-fails", "members-down"];
             let is_early =
                 matches!(problem, ordu::inspect::Problem::CertificateExpires { hours_left: 1.. });
             let is_warning = is_stranger || is_early || tolerated.contains(&problem.code());

@@ -5,7 +5,7 @@ use crate::api::Output;
 use crate::crdt::Change;
 use crate::leases::{ClaimSummary, LeaseOutput, Voter};
 use crate::node::Node;
-use crate::types::{Blob, ChildKey, MemberId, NodeId};
+use crate::types::{Blob, ChildKey, MemberId, NodeId, Time};
 use crate::wire::entry::{ClaimEntry, Entry as _, Key};
 use crate::wire::message::{LeaseReply, LeaseRequest, Message};
 
@@ -18,6 +18,16 @@ fn leased_claim(value: &Blob) -> Option<ClaimSummary> {
 }
 
 impl Node {
+    /// Returns the time from which this node grants leases again, if it is a restarted voter that
+    /// still abstains. A rolling restart must not stop the next voter before then.
+    ///
+    /// Returns `None` in the first incarnation of a node, so a new cluster waits for nothing.
+    pub fn votes_again_at(&self) -> Option<Time> {
+        let remaining = self.leasing.voter.as_ref()?.abstains_for(self.now);
+        let has_restarted = 1 < self.me.as_ref()?.incarnation().counter;
+        (has_restarted && !remaining.is_zero()).then(|| self.now + remaining)
+    }
+
     /// Returns how many voters this node considers up, and how many voters there are.
     pub(super) fn voters_up(&self) -> (usize, usize) {
         let visible = &self.view.visible;
@@ -180,7 +190,6 @@ mod tests {
     use crate::types::ChildId;
     use crate::types::Incarnation;
     use crate::types::Scope;
-    use crate::types::Time;
 
     fn incarnation(node: &str, counter: u64) -> MemberId {
         MemberId::new(NodeId::new(node).unwrap(), Incarnation { counter, nonce: counter })

@@ -41,3 +41,4 @@ mod subscriptions;
 mod threads;
 mod upgrades;
 mod virtual_cluster;
+mod voters;
