@@ -5,7 +5,8 @@
 //!   winner                                   loser
 //!     │ sees a claim that it beats             │
 //!     │──── notice, each heartbeat ───────────▶│ sees the winner's claim: stops
-//!     │◀─── state, each heartbeat ─────────────│
+//!     │◀─── offer, each heartbeat ─────────────│
+//!     │ fetches the state, as in a move        │
 //!     │ merges the state, records the merge    │
 //!     │──── journal ──────────────────────────▶│ sees the record of the merge: is removed
 //! ```
@@ -19,6 +20,7 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::cell::RefCell;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,17 +29,19 @@ use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::processes::Registry;
 use crate::spec::Rule;
-use crate::supervisor::Supervisor;
-use crate::types::limits::LOSER_STATE_BYTES_MAX;
-use crate::types::{Blob, Map, MemberId, MemberKey, ProcessId, Set};
+use crate::supervisor::{Supervisor, Transfers, send_chunk};
+use crate::types::limits::STATE_BYTES_MAX;
+use crate::types::{Blob, Map, MemberId, MemberKey, ProcessId, Set, Time};
 use crate::wire::entry::{DeletionReason, Key, MergedEntry};
-use crate::wire::message::{ClaimKey, ConflictNotice, LoserState, Message};
+use crate::wire::message::{
+    ChunkId, ClaimKey, ConflictNotice, LoserState, Message, StateChunk, StateId,
+};
 
 /// The maximum size of [`Conflicts::notified`]. After a split, a node can win tens of thousands of
 /// conflicts. Their notices and the answers would otherwise fill the queues at each heartbeat.
 const NOTIFIED_MAX: usize = 1_024;
 
-/// How many notices, and how many states, a node repeats at one heartbeat. An unanswered message
+/// How many notices, and how many offers, a node repeats at one heartbeat. An unanswered message
 /// more often waits at a slow peer than it is lost.
 const REPEATS_MAX: usize = 64;
 
@@ -53,6 +57,9 @@ pub(crate) struct Conflicts {
     /// The conflict losers that had their state merged into a winning process on this node. The key
     /// is the loser's incarnation and process number.
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
+    /// The offers whose states this node fetches. The keys are those of `merged` and `transfers`.
+    offers: Map<(MemberKey, u64), (MemberId, LoserState)>,
+    transfers: Transfers<(MemberKey, u64)>,
     rounds: u64,
     /// The conflicts for which this node has yet to notify the losers, if it runs the winner. This
     /// set ensures that each losing process gets only one notice, even if a delta changes many
@@ -62,7 +69,7 @@ pub(crate) struct Conflicts {
     /// with the value of `heartbeats` at that time.
     notified: Map<ClaimKey, u64>,
     heartbeats: u64,
-    /// The number of the process at which the repetition of states continues.
+    /// The number of the process at which the repetition of offers continues.
     next_offer: u64,
     /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
@@ -91,6 +98,7 @@ pub(crate) struct MergedLoser {
 }
 
 pub(crate) struct LocalState<'a> {
+    pub(crate) now: Time,
     pub(crate) me: &'a MemberId,
     pub(crate) rule: &'a Rule,
     pub(crate) claim_index: &'a ClaimIndex,
@@ -127,9 +135,10 @@ impl LocalState<'_> {
 
 impl Conflicts {
     #[cfg(feature = "flight")]
-    pub(crate) fn visit_payloads(&mut self, visit: impl FnMut(&mut Blob)) {
+    pub(crate) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut Blob)) {
         let states = self.frozen.values_mut().filter_map(|loser| loser.state.as_mut());
-        states.flatten().for_each(visit);
+        states.flatten().for_each(&mut visit);
+        self.transfers.visit_payloads(visit);
     }
 
     /// Returns whether a process on this node has lost a conflict. A message from the winner is
@@ -143,9 +152,22 @@ impl Conflicts {
     }
 
     /// Resends the unanswered messages that resolve conflicts between processes. A winning process
-    /// again tells each loser that it has lost. A losing process again sends its state to the
+    /// again tells each loser that it has lost. A losing process again offers its state to the
     /// winner. `expects_claims` tells whether the claims of a member are about to appear.
-    pub(crate) fn handle_heartbeat(&mut self, own: &LocalState<'_>, expects_claims: bool) {
+    pub(crate) fn handle_heartbeat(
+        &mut self,
+        own: &LocalState<'_>,
+        interval: Duration,
+        expects_claims: bool,
+    ) {
+        for (key, (from, offer)) in core::mem::take(&mut self.offers) {
+            if self.rivals(own, &from, &offer).is_some() {
+                self.offers.insert(key, (from, offer));
+            } else {
+                self.transfers.remove(&key, &mut self.effects);
+            }
+        }
+        self.transfers.retry(own.now, interval / 2, &mut self.effects);
         // Each buffered notice tells a process that it has lost a conflict. Dropping the notices is
         // safe, because the winner repeats them while it runs.
         if !expects_claims {
@@ -250,7 +272,7 @@ impl Conflicts {
         self.effects.push_back(Effect::event(Event::Conflict(event)));
     }
 
-    /// Records that the local process `number` has stopped after losing a conflict. Sends the
+    /// Records that the local process `number` has stopped after losing a conflict. Offers the
     /// process's `state` to the winner of the conflict.
     pub(crate) fn handle_frozen(
         &mut self,
@@ -259,27 +281,69 @@ impl Conflicts {
         mut state: Option<Blob>,
     ) {
         let Some(frozen_loser) = self.frozen.get_mut(&number) else { return };
-        let oversized = state.take_if(|state| LOSER_STATE_BYTES_MAX < state.len());
-        // The supervisor still has the whole state of a child.
+        let oversized = state.take_if(|state| STATE_BYTES_MAX < state.len());
+        // The supervisor keeps the state of a child, in case the loser resumes.
         if let Some(state) = oversized.filter(|_| own.registry.is_unsupervised(number)) {
-            let reason = StateLoss::TooLarge { bytes: state.len(), max: LOSER_STATE_BYTES_MAX };
+            let reason = StateLoss::TooLarge { bytes: state.len(), max: STATE_BYTES_MAX };
             self.effects.push_back(Effect::event(Event::StateLost { child: None, number, reason }));
         }
         frozen_loser.state = Some(state);
         self.offer(own, number);
     }
 
-    /// Handles the state of a process that stopped after losing a conflict. The winning process
-    /// runs on this node, and merges that state into its own. `from` is the member that ran the
-    /// loser.
+    /// Handles the offer of a loser on `from` to a winner on this node. Begins to fetch the state.
     pub(crate) fn handle_loser_state(
         &mut self,
         own: &LocalState<'_>,
         from: &MemberId,
         offer: LoserState,
     ) {
-        let number = offer.winner;
+        let Some(bytes) = offer.bytes else { return self.merge(own, from, &offer, None) };
         let key = (from.key(), offer.loser);
+        let is_new = self.offers.get(&key).is_none_or(|(_, known)| known.round < offer.round);
+        if is_new && bytes <= STATE_BYTES_MAX as u64 && self.rivals(own, from, &offer).is_some() {
+            let source = (from.clone(), StateId::Lost(offer.loser, offer.round));
+            self.transfers.begin(own.now, key, source, bytes as usize, &mut self.effects);
+            self.offers.insert(key, (from.clone(), offer));
+        }
+    }
+
+    /// Sends a chunk of the state of the local process `loser`, if `from` runs its winner.
+    pub(crate) fn handle_chunk_request(&mut self, from: &MemberId, loser: u64, id: ChunkId) {
+        if let Some(FrozenLoser { winner, round, state: Some(Some(state)), .. }) =
+            self.frozen.get(&loser)
+            && winner.member_id == *from
+            && id.state == StateId::Lost(loser, *round)
+        {
+            self.effects.extend(send_chunk(from, id, state));
+        }
+    }
+
+    /// Handles a chunk of the state of the process `loser` on `from`. Merges after the last chunk.
+    pub(crate) fn handle_chunk(
+        &mut self,
+        own: &LocalState<'_>,
+        from: &MemberId,
+        loser: u64,
+        chunk: StateChunk,
+    ) {
+        let key = (from.key(), loser);
+        if let Some(state) =
+            self.transfers.handle_chunk(own.now, (from, key), chunk, &mut self.effects)
+            && let Some((_, offer)) = self.offers.remove(&key)
+        {
+            self.merge(own, from, &offer, Some(state));
+        }
+    }
+
+    /// Returns the claims of the winner and the loser of `offer`, if the winner may merge now.
+    fn rivals(
+        &self,
+        own: &LocalState<'_>,
+        from: &MemberId,
+        offer: &LoserState,
+    ) -> Option<(Claimant, Claimant)> {
+        let (number, key) = (offer.winner, (from.key(), offer.loser));
         // A winner that was told to stop may have encoded its final state already.
         let may_merge = own.registry.is_running(number)
             && (own.registry.is_unsupervised(number) || own.supervisor.is_present(number))
@@ -288,9 +352,19 @@ impl Conflicts {
             && own.is_unbeaten(number);
         let winner = own.claim(&offer.claim_key, own.me, number).filter(|_| may_merge);
         let loser = own.claim(&offer.claim_key, from, offer.loser);
-        let loser = loser.filter(|loser| own.supervisor.may_merge(number, &loser.rank.process));
-        let (Some(winner), Some(claim)) = (&winner, &loser) else { return };
-        let conflict = conflict_on(own.rule, &offer.claim_key, winner, claim);
+        winner.zip(loser.filter(|loser| own.supervisor.may_merge(number, &loser.rank.process)))
+    }
+
+    fn merge(
+        &mut self,
+        own: &LocalState<'_>,
+        from: &MemberId,
+        offer: &LoserState,
+        state: Option<Blob>,
+    ) {
+        let Some((winner, loser)) = self.rivals(own, from, offer) else { return };
+        let (number, key) = (offer.winner, (from.key(), offer.loser));
+        let conflict = conflict_on(own.rule, &offer.claim_key, &winner, &loser);
         self.effects.push_back(Effect::event(Event::Conflict(conflict)));
         let claim_key = match &offer.claim_key {
             ClaimKey::Child(scope, child) => Key::Claim(*scope, *child),
@@ -298,7 +372,7 @@ impl Conflicts {
         };
         let claim = claim_key.encode();
         self.merged.insert(key, MergedLoser { round: offer.round, winner: number, claim });
-        if let Some(state) = offer.state {
+        if let Some(state) = state {
             self.effects.push_back(Effect::Emit(Output::Merge { number, state }));
         }
         let entry = MergedEntry { winner: number, round: offer.round };
@@ -360,7 +434,7 @@ impl Conflicts {
         }
     }
 
-    /// Sends the state of the process `number`, which has lost a conflict, to the winning process.
+    /// Offers the state of the process `number`, which has lost a conflict, to the winning process.
     /// Sends nothing until the loser has stopped. Both processes must still claim the contested
     /// child or name.
     fn offer(&mut self, own: &LocalState<'_>, number: u64) {
@@ -369,8 +443,9 @@ impl Conflicts {
         let FrozenLoser { claim_key, winner, round, state: Some(state), .. } = frozen_loser else {
             return;
         };
-        let (claim_key, round, state) = (claim_key.clone(), *round, state.clone());
-        let offer = LoserState { claim_key, winner: winner.number, loser: number, round, state };
+        let (claim_key, round) = (claim_key.clone(), *round);
+        let bytes = state.as_ref().map(|state| state.len() as u64);
+        let offer = LoserState { claim_key, winner: winner.number, loser: number, round, bytes };
         let (to, message) = (winner.member_id.clone(), Message::LoserState(offer));
         self.effects.push_back(Effect::SendToIncarnation { to, message });
     }

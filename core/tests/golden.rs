@@ -14,7 +14,7 @@ use ordu_core::wire::message::{
     Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, Digest,
     DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
     LeaseRequest, Link, LoserState, Message, Need, Operation, Probe, Proposal, Refusal, StateChunk,
-    UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
+    StateId, UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
 };
 use ordu_core::wire::{
     Greeting, PROTOCOL_MAX, PROTOCOL_MIN, Plane, ProtocolRange, WireError, decode, decode_frame,
@@ -52,7 +52,7 @@ fn messages(protocol: u16) -> Vec<Message> {
     let link = Link::Refused;
     let heartbeat_row =
         HeartbeatRow { member_id: key, counter: 1, age_ms: 2, head: 3, link, silent_ms: 4 };
-    let chunk = ChunkId { scope, child, number: 2, index: 3 };
+    let chunk = ChunkId { state: StateId::Moved(scope, child, 2), index: 3 };
     vec![
         Message::Hello(Hello {
             sent: time,
@@ -94,7 +94,7 @@ fn messages(protocol: u16) -> Vec<Message> {
             winner: 1,
             loser: 2,
             round: 3,
-            state: Some(blob.clone()),
+            bytes: Some(4),
         }),
         Message::Forward(Forward {
             id: 1,
@@ -161,6 +161,7 @@ fn messages(protocol: u16) -> Vec<Message> {
         Message::Proposal(Proposal { epoch: 2, ballot, nodes: Some(nodes) }),
         Message::Vote(Vote { epoch: 2, ballot, answer: VoteAnswer::Promised { accepted } }),
         Message::ChunkRequest(chunk),
+        Message::ChunkRequest(ChunkId { state: StateId::Lost(2, 4), index: 3 }),
         Message::StateChunk(StateChunk { id: chunk, bytes: Blob::from("xyz") }),
     ]
 }

@@ -55,8 +55,7 @@ pub trait Process: Sized + Send + 'static {
     ///
     /// The encoded state can have 16 MiB. A child with a larger state stays on its node, and
     /// [health](crate::inspect::Problem::StateTooLarge) names it. A leave or a conflict loses such
-    /// a state, and reports [`Event::StateLost`](crate::Event::StateLost). The limit is 512 KiB for
-    /// a process that loses a registered name.
+    /// a state, and reports [`Event::StateLost`](crate::Event::StateLost).
     const STATE: Option<State<Self>>;
 
     /// The methods that other tasks can call.

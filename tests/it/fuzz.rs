@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use ordu_core::limits::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use ordu_core::wire::encode_frame;
-use ordu_core::wire::message::{ClaimKey, Envelope, LoserState, Message};
-use ordu_core::{Blob, ChildId, Incarnation, MemberKey, Random, Scope};
+use ordu_core::wire::message::{ChunkId, Envelope, Message, StateChunk, StateId};
+use ordu_core::{Blob, Incarnation, MemberKey, Random};
 use ordu_sim::fuzz::{self, ConfigRun, DeltaRun, MessageRun, MessagesRun, SpecRun};
 use ordu_tests::root;
 
@@ -50,10 +50,9 @@ fn altered_messages_are_decoded_or_rejected() {
 #[test]
 fn frame_size_limit_is_enforced() {
     let frame = |payload_bytes| {
-        let claim_key = ClaimKey::Child(Scope::named("default"), ChildId::from_bytes([7; 16]));
-        let state = Some(Blob::from(vec![7; payload_bytes]));
-        let message =
-            Message::LoserState(LoserState { claim_key, winner: 1, loser: 2, round: 3, state });
+        let id = ChunkId { state: StateId::Lost(2, 3), index: 0 };
+        let bytes = Blob::from(vec![7; payload_bytes]);
+        let message = Message::StateChunk(StateChunk { id, bytes });
         let incarnation = Incarnation { counter: u64::MAX, nonce: u64::MAX };
         encode_frame(&Envelope {
             incarnation,
@@ -63,7 +62,7 @@ fn frame_size_limit_is_enforced() {
         })
     };
     for payload_bytes in [PAYLOAD_BYTES_MAX - 1, PAYLOAD_BYTES_MAX] {
-        assert_eq!(fuzz::message(&frame(payload_bytes)), MessageRun::Read(9));
+        assert_eq!(fuzz::message(&frame(payload_bytes)), MessageRun::Read(25));
     }
     let header_bytes = frame(PAYLOAD_BYTES_MAX).len() - PAYLOAD_BYTES_MAX;
     for frame_bytes in [FRAME_BYTES_MAX - 1, FRAME_BYTES_MAX, FRAME_BYTES_MAX + 1] {

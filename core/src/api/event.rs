@@ -205,8 +205,7 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateLoss {
-    /// The state exceeds the size limit. The limit is 512 KiB if an unsupervised process has lost
-    /// its name, and 16 MiB otherwise.
+    /// The state exceeds the size limit of 16 MiB.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The size of the process's final state, in bytes.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::{Input, ProcessEvent};
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, hash64};
-use crate::wire::message::{Envelope, LoserState, Message, StateChunk};
+use crate::wire::message::{Envelope, Message, StateChunk};
 
 /// How a flight recorder stores payloads. A payload is the state that a process hands over.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
@@ -71,7 +71,6 @@ impl Input {
 impl Message {
     fn payload_mut(&mut self) -> Option<&mut Blob> {
         match self {
-            Self::LoserState(LoserState { state, .. }) => state.as_mut(),
             Self::StateChunk(StateChunk { bytes, .. }) => Some(bytes),
             Self::Hello(_)
             | Self::Join
@@ -82,6 +81,7 @@ impl Message {
             | Self::Delta(_)
             | Self::Ack(_)
             | Self::ConflictNotice(_)
+            | Self::LoserState(_)
             | Self::Forward(_)
             | Self::Forwarded(_)
             | Self::Probe(_)

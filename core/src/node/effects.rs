@@ -191,9 +191,7 @@ impl Node {
                 if self.registry.is_unsupervised(number) {
                     self.handle_ended(number);
                 } else {
-                    self.with_supervisor(|supervisor, context| {
-                        supervisor.release(context, number);
-                    });
+                    self.supervisor.release(number);
                 }
             }
             Effect::Resume { number } => {

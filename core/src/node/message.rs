@@ -10,7 +10,8 @@ use crate::membership::SenderStatus;
 use crate::node::Node;
 use crate::types::{MemberId, NodeId};
 use crate::wire::message::{
-    Ack, Digest, DigestRow, Envelope, Forwarded, Heartbeat, Hello, Message, Refusal,
+    Ack, ChunkId, Digest, DigestRow, Envelope, Forwarded, Heartbeat, Hello, Message, Refusal,
+    StateChunk, StateId,
 };
 
 impl Node {
@@ -169,16 +170,8 @@ impl Node {
                     conflicts.handle_loser_state(own, from, offer)
                 });
             }
-            Message::ChunkRequest(id) => {
-                self.with_supervisor(|supervisor, context| {
-                    supervisor.handle_chunk_request(context, from, id);
-                });
-            }
-            Message::StateChunk(chunk) => {
-                self.with_supervisor(|supervisor, context| {
-                    supervisor.handle_chunk(context, from, chunk);
-                });
-            }
+            Message::ChunkRequest(id) => self.handle_chunk_request(from, id),
+            Message::StateChunk(chunk) => self.handle_chunk(from, chunk),
             Message::Forward(forward) => self.handle_forward(from, forward),
             Message::Forwarded(forwarded) => self.handle_forwarded(from, forwarded),
             Message::Probe(probe) => self.handle_probe(from, &probe),
@@ -190,6 +183,32 @@ impl Node {
             Message::Vote(vote) => {
                 self.leasing.proposer.handle_vote(now, from.node(), vote);
                 self.handle_proposer_outputs();
+            }
+        }
+    }
+
+    fn handle_chunk_request(&mut self, from: &MemberId, id: ChunkId) {
+        match id.state {
+            StateId::Moved(scope, child, number) => {
+                self.with_supervisor(|supervisor, context| {
+                    supervisor.handle_chunk_request(context, from, ((scope, child), number), id);
+                });
+            }
+            StateId::Lost(loser, _) => self.conflicts.handle_chunk_request(from, loser, id),
+        }
+    }
+
+    fn handle_chunk(&mut self, from: &MemberId, chunk: StateChunk) {
+        match chunk.id.state {
+            StateId::Moved(scope, child, number) => {
+                self.with_supervisor(|supervisor, context| {
+                    supervisor.handle_chunk(context, from, ((scope, child), number), chunk);
+                });
+            }
+            StateId::Lost(loser, _) => {
+                self.with_conflicts(|conflicts, own| {
+                    conflicts.handle_chunk(own, from, loser, chunk)
+                });
             }
         }
     }

@@ -404,6 +404,7 @@ impl Node {
     fn with_conflicts(&mut self, act: impl FnOnce(&mut Conflicts, &LocalState<'_>)) {
         let Some(me) = &self.me else { return };
         let own = LocalState {
+            now: self.now,
             me,
             rule: &self.config.rule,
             claim_index: &self.view.claims,

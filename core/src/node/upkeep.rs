@@ -67,7 +67,10 @@ impl Node {
         self.view.members_changed |= !self.view.candidates.cluster_health().is_informed;
         self.request_missing_digests();
         let expects_claims = !self.view.is_current() || !self.membership.is_informed(self.now);
-        self.with_conflicts(|conflicts, own| conflicts.handle_heartbeat(own, expects_claims));
+        let interval = self.config.heartbeat_interval;
+        self.with_conflicts(|conflicts, own| {
+            conflicts.handle_heartbeat(own, interval, expects_claims)
+        });
         // Both compare the journals with the view, which lags behind them during a backlog.
         if self.view.backlog.is_empty() {
             self.adopt();

@@ -10,14 +10,16 @@ use crate::placement::candidates::CandidateSet;
 use crate::spec::{ChildSpec, Exclusion, Rank, Rule};
 use crate::supervisor::lives::{Creation, Lives};
 use crate::supervisor::loads::{ChildLocation, PlacementGroup};
+use crate::supervisor::transfers::Transfer;
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{
-    Blob, ChildId, Life, Map, MemberId, MemberKey, NodeId, ProcessId, Scope, Set, ShortList,
-    ThinList,
+    Blob, ChildId, ChildKey, Life, Map, MemberId, MemberKey, NodeId, ProcessId, Scope, Set,
+    ShortList, ThinList,
 };
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, HandoverEntry, HandoverId, RankInputs,
 };
+use crate::wire::message::StateId;
 
 /// The maximum number of ties of one child. A child has several only if several parents have
 /// created it under one name at the same time.
@@ -70,8 +72,16 @@ impl Handover {
         self.entry.taken_over.map_or(self.location(), |(id, _)| id)
     }
 
-    pub(super) fn location(&self) -> (MemberKey, u64) {
+    fn location(&self) -> (MemberKey, u64) {
         (self.member_id.key(), self.number)
+    }
+
+    pub(super) fn source(&self, (scope, child): ChildKey) -> (MemberId, StateId) {
+        (self.member_id.clone(), StateId::Moved(scope, child, self.number))
+    }
+
+    pub(super) fn is_fetched_by(&self, (scope, child): ChildKey, transfer: &Transfer) -> bool {
+        transfer.fetches(&self.member_id, StateId::Moved(scope, child, self.number))
     }
 
     /// Orders the handovers of one state. The highest replaces the others.

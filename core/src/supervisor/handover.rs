@@ -39,11 +39,11 @@ use crate::effect::Effect;
 use crate::spec::{Outcome, Requirement};
 use crate::supervisor::child::Child;
 use crate::supervisor::runs::{Instance, RunPhase};
-use crate::supervisor::{Context, Supervisor};
-use crate::types::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
+use crate::supervisor::{Context, Supervisor, send_chunk};
+use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Life, Map, MemberId, NodeId, Time};
 use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, HandoverId, Key};
-use crate::wire::message::{ChunkId, Message, StateChunk};
+use crate::wire::message::{ChunkId, StateChunk};
 
 /// The final states of children that are moving away from this node. This node keeps each state so
 /// that the child's next node can fetch it.
@@ -68,14 +68,6 @@ pub(super) struct KeptState {
     target: Option<(MemberId, Time)>,
     /// The number of chunks that were sent at least once.
     chunks_sent: u64,
-}
-
-/// Returns the effect that sends the chunk `id` of `state`; `None` if the state has no such chunk.
-fn send_chunk(to: &MemberId, id: ChunkId, state: &[u8]) -> Option<Effect> {
-    let rest = state.get(usize::try_from(id.index).ok()?.checked_mul(CHUNK_BYTES_MAX)?..)?;
-    let bytes = Blob::from(&rest[..rest.len().min(CHUNK_BYTES_MAX)]);
-    let message = Message::StateChunk(StateChunk { id, bytes });
-    Some(Effect::SendToIncarnation { to: to.clone(), message })
 }
 
 /// Methods for the source of a move, which is the node that the child leaves.
@@ -128,10 +120,10 @@ impl Supervisor {
         &mut self,
         context: &Context<'_>,
         from: &MemberId,
+        (key, number): (ChildKey, u64),
         id: ChunkId,
     ) {
-        let key = (id.scope, id.child);
-        let state = self.kept.states.get_mut(&(key, id.number));
+        let state = self.kept.states.get_mut(&(key, number));
         let (Some(state), Some(child)) = (state, self.children.child(&key)) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
             // `target` is the last member to which this node sent a chunk of the state. Ignore
@@ -293,8 +285,7 @@ impl Supervisor {
         let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
             return false;
         };
-        let (from, bytes) =
-            ((latest.member_id.clone(), latest.number), latest.entry.bytes as usize);
+        let (from, bytes) = (latest.source(instance.key), latest.entry.bytes as usize);
         self.transfers.begin(now, instance.key, from, bytes, &mut self.effects);
         true
     }
@@ -305,12 +296,12 @@ impl Supervisor {
         &mut self,
         context: &mut Context<'_>,
         from: &MemberId,
+        (key, number): (ChildKey, u64),
         chunk: StateChunk,
     ) {
-        let key = (chunk.id.scope, chunk.id.child);
-        let fetched = self.transfers.handle_chunk(context.now, from, chunk, &mut self.effects);
-        let (Some((location, state)), Some(child)) = (fetched, self.child(&key)) else { return };
-        let Some(handover) = child.handover_at(location).cloned() else {
+        let state = self.transfers.handle_chunk(context.now, (from, key), chunk, &mut self.effects);
+        let (Some(state), Some(child)) = (state, self.child(&key)) else { return };
+        let Some(handover) = child.handover_at((from.key(), number)).cloned() else {
             // The source has withdrawn the state, so the child must not wait for it.
             let number = self.process_of(&key);
             let waiting = number.filter(|of| self.instances[of].phase == RunPhase::Fetching);
@@ -386,8 +377,8 @@ impl Supervisor {
         let has_rival = rivals().next().is_some();
         let has_running_rival = rivals().any(|claim| claim.entry.running);
         let transfer = self.transfers.get(&key);
-        let is_open = transfer
-            .is_some_and(|own| child.open_handovers().any(|of| of.location() == own.location()));
+        let is_open =
+            transfer.is_some_and(|own| child.open_handovers().any(|of| of.is_fetched_by(key, own)));
         let phase = self.instances[&number].phase;
         if phase == RunPhase::Fetching {
             // Withdraw this node's claim on the child if the child's state can no longer be

@@ -47,7 +47,7 @@ use crate::placement::candidates::CandidateSet;
 use crate::quorum::{Quorums, Tally};
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{Outcome, Rule};
-use crate::types::limits::LOSER_STATE_BYTES_MAX;
+use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{
     ChildId, HybridClock, Life, Map, MemberId, ProcessId, Random, Scope, Set, TableSecret, Time,
 };
@@ -62,7 +62,7 @@ pub(crate) use crate::supervisor::lives::{Creation, End, RecentSettings};
 use crate::supervisor::moves::Moves;
 pub(crate) use crate::supervisor::place::describe_candidates;
 use crate::supervisor::runs::{AfterStop, Instance, InstanceIndex, RunPhase};
-use crate::supervisor::transfers::Transfers;
+pub(crate) use crate::supervisor::transfers::{Transfers, send_chunk};
 pub(crate) use crate::types::ChildKey;
 
 /// The parts of the node's state that the supervisor uses while it handles an input.
@@ -119,7 +119,7 @@ pub(crate) struct Supervisor {
     instance_index: InstanceIndex,
     moves: Moves,
     kept: KeptStates,
-    transfers: Transfers,
+    transfers: Transfers<ChildKey>,
     /// Processes left over from this node's earlier incarnations. They were told to stop, but may
     /// still run.
     pub(crate) previous_processes: Map<ChildKey, u64>,
@@ -321,15 +321,12 @@ impl Supervisor {
     }
 
     /// Removes the process `number`, which lost a conflict, after the winner has confirmed the
-    /// merge.
-    ///
-    /// A state above [`LOSER_STATE_BYTES_MAX`] did not reach the winner. The child's remaining or
-    /// next process fetches that state in chunks, as after a move.
-    pub(crate) fn release(&mut self, context: &mut Context<'_>, number: u64) {
+    /// merge. Reports a state that was too large for the winner.
+    pub(crate) fn release(&mut self, number: u64) {
         let Some(instance) = self.instances.get_mut(&number) else { return };
-        if let Some(state) = instance.own_state.take().filter(|of| LOSER_STATE_BYTES_MAX < of.len())
-        {
-            self.keep_state(context, number, state);
+        let (key, bytes) = (instance.key, instance.own_state.take().map_or(0, |of| of.len()));
+        if STATE_BYTES_MAX < bytes {
+            self.report_loss(key, number, StateLoss::TooLarge { bytes, max: STATE_BYTES_MAX });
         }
         self.drop_instance(number, DeletionReason::LostConflict);
     }

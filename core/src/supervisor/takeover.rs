@@ -71,8 +71,8 @@ impl Supervisor {
                 self.transfers.remove(&key, &mut self.effects);
                 continue;
             };
-            if self.transfers.get(&key).is_none_or(|own| own.location() != of.location()) {
-                let (from, bytes) = ((of.member_id.clone(), of.number), of.entry.bytes as usize);
+            if self.transfers.get(&key).is_none_or(|own| !of.is_fetched_by(key, own)) {
+                let (from, bytes) = (of.source(key), of.entry.bytes as usize);
                 self.transfers.begin(context.now, key, from, bytes, &mut self.effects);
             }
         }

@@ -38,12 +38,10 @@ pub const FAILURE_CHARS_MAX: usize = 4 << 10;
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Maximum bytes of a message to a process, or of its reply.
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - (4 << 10);
-/// Maximum bytes of the state that a moving child takes to its next node.
+/// Maximum bytes of a state that moves with its child, or goes to the winner of a conflict.
 pub const STATE_BYTES_MAX: usize = 16 << 20;
-/// Maximum bytes of state that one frame carries when a child moves to another node.
+/// Maximum bytes of state that one frame carries.
 pub const CHUNK_BYTES_MAX: usize = 128 << 10;
-/// Maximum bytes of the state that the losing process in a conflict hands to the winning process.
-pub const LOSER_STATE_BYTES_MAX: usize = 512 << 10;
 /// Maximum bytes of the entries in one delta, the message that replicates journal entries. An entry
 /// that exceeds this limit is sent alone in its own delta.
 pub const DELTA_BYTES_MAX: usize = 256 << 10;

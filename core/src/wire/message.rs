@@ -57,8 +57,7 @@ pub enum Message {
     Ack(Ack),
     /// Notifies a process that it has lost a conflict.
     ConflictNotice(ConflictNotice),
-    /// After a conflict, carries the state of the losing process to the node of the winning
-    /// process.
+    /// After a conflict, offers the state of the losing process to the node of the winning process.
     LoserState(LoserState),
     /// Asks the receiver to change one of its own processes or children, for example to register a
     /// name.
@@ -300,7 +299,7 @@ pub struct ConflictNotice {
     pub loser: u64,
 }
 
-/// The state of a process that lost a conflict. The winning process merges this state into its own.
+/// Offers the state of a process that lost a conflict. The winner fetches the state and merges it.
 /// The sender repeats this message until the journal of the winner's node contains a record of the
 /// merge.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -315,25 +314,29 @@ pub struct LoserState {
     /// The sequence number of the conflict on the sender. A losing process can resume, and then
     /// lose another conflict. The number tells these conflicts apart.
     pub round: u64,
-    /// The final state of the process that lost the conflict. `None` if that process returned no
-    /// state.
-    pub state: Option<Blob>,
+    /// The length of the loser's final state, or `None` if there is no state to fetch.
+    pub bytes: Option<u64>,
 }
 
-/// Identifies one chunk of a child's state during a transfer between nodes.
+/// Identifies a state on the node that offers it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum StateId {
+    /// The state of a moving child: its supervisor, the child, and the number in the handover.
+    Moved(Scope, ChildId, u64),
+    /// The state of a loser: [`LoserState::loser`] and [`LoserState::round`].
+    Lost(u64, u64),
+}
+
+/// Identifies one chunk of a state during a transfer between nodes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ChunkId {
-    /// The supervisor of the child.
-    pub scope: Scope,
-    /// The moving child.
-    pub child: ChildId,
-    /// The local id of the process that produced the child's state.
-    pub number: u64,
+    /// The state that the chunk is a part of.
+    pub state: StateId,
     /// The position of the chunk in the state, counted from 0.
     pub index: u64,
 }
 
-/// A part of the state of a moving child.
+/// A part of a state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct StateChunk {
     /// The id of this chunk, as given in the request for it.

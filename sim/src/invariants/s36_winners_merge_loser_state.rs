@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::limits::LOSER_STATE_BYTES_MAX;
 use ordu_core::{Blob, Event, Input, Output, ProcessEvent, ProcessId, StateLoss, StopReason};
 
 use crate::host::Host;
@@ -72,10 +71,7 @@ impl Invariant for WinnersMergeLoserState {
         let Some(state) = self.states.get(&(context.host, context.incarnation, *loser)) else {
             return Ok(());
         };
-        // The winner fetches a large state after the release, as in a move.
-        let is_offered =
-            LOSER_STATE_BYTES_MAX < state.len() && context.node.kept_states().next().is_some();
-        if is_offered || self.merged.contains(&(winner.clone(), state.clone())) {
+        if self.merged.contains(&(winner.clone(), state.clone())) {
             return Ok(());
         }
         Err(format!(

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu_core::limits::{CHUNK_BYTES_MAX, LOSER_STATE_BYTES_MAX, STATE_BYTES_MAX};
-use ordu_core::wire::message::{ChunkId, Message, StateChunk};
+use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
+use ordu_core::wire::message::{ChunkId, Message, StateChunk, StateId};
 use ordu_core::{
     ChildId, Command, Event, Input, Life, MemberStatus, NodeId, Output, ProcessEvent, Reply, Scope,
     Start, StateLoss, StopReason, Time, hash64,
@@ -61,7 +61,9 @@ impl MovedStatesArrive {
 
     /// Counts a state as received if the node keeps it after its last chunk has arrived.
     fn record_takeover(&mut self, context: &NodeContext<'_>, from: &NodeId, chunk: &StateChunk) {
-        let ChunkId { scope, child, number, index } = chunk.id;
+        let ChunkId { state: StateId::Moved(scope, child, number), index } = chunk.id else {
+            return;
+        };
         if !context.node.kept_states().any(|kept| kept == (scope, child)) {
             return;
         }
@@ -103,10 +105,9 @@ impl NodeRecord {
         let has_waited =
             self.leave_ends.is_none_or(|(at, timeout)| at <= context.now + timeout / 2);
         let has_cause = if let StateLoss::TooLarge { .. } = reason {
-            let max = if run.is_moving { STATE_BYTES_MAX } else { LOSER_STATE_BYTES_MAX };
             let own = context.node.members().find(|(node, _)| **node == context.config.id);
             let stays = own.is_some_and(|(_, own)| own.status == MemberStatus::Alive);
-            run.state.is_some_and(|(_, bytes)| max < bytes) && !(run.is_moving && stays)
+            run.state.is_some_and(|(_, bytes)| STATE_BYTES_MAX < bytes) && !(run.is_moving && stays)
         } else if reason == StateLoss::Failed {
             run.has_failed
         } else {

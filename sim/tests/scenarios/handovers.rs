@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ordu_core::limits::{CHUNK_BYTES_MAX, LOSER_STATE_BYTES_MAX, STATE_BYTES_MAX};
+use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::placement::{Cordon, Rebalance};
 use ordu_core::wire::encode;
 use ordu_core::wire::message::Message;
@@ -534,21 +534,26 @@ fn ballast(bytes: usize) -> ChildSpec {
     ChildSpec::new(Ballast::KIND, Blob::from(encode(&bytes)))
 }
 
+/// S36 checks the content. The first chunks are lost.
 #[test]
-fn large_state_of_a_loser_reaches_the_winner_in_chunks() {
-    for seed in seeds(2) {
-        let mut world = World::builder(seed, 2).model::<Ballast>().joined();
-        let bytes = LOSER_STATE_BYTES_MAX + 1;
+fn state_of_a_loser_reaches_the_winner_up_to_the_limit() {
+    let (max, above) = (STATE_BYTES_MAX, STATE_BYTES_MAX + 1);
+    let too_large = vec![StateLoss::TooLarge { bytes: above, max }];
+    for (bytes, merged, lost) in [(0, 0, vec![]), (max, 2 * max, vec![]), (above, above, too_large)]
+    {
+        let mut world = with_unreliable_chunks(World::builder(1, 2).model::<Ballast>()).joined();
         let spec = ChildSpec { name: Some(name("large")), ..ballast(bytes) };
         let child = world.start_child(N1, spec).unwrap().child;
         world.partition(&[N1], &[N2]);
         world.run_for(LONG);
-        assert_eq!(world.running_child(child).len(), 2, "seed {seed}");
+        assert_eq!(world.running_child(child).len(), 2, "{bytes} bytes");
         world.heal();
-        world.run_for(LONG);
+        for drops in [true, false] {
+            DROPS_CHUNKS.set(drops);
+            world.run_for(LONG);
+        }
         world.run_until_converged(CONVERGENCE);
-        let merged = world.models::<Ballast>("large")[0].1.0.len();
-        assert_eq!((merged, losses(&world)), (2 * bytes, vec![]), "seed {seed}");
+        assert_eq!((world.models::<Ballast>("large")[0].1.0.len(), losses(&world)), (merged, lost));
     }
 }
 
