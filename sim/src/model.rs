@@ -81,7 +81,7 @@ pub trait Model: Sized + Send + 'static {
     /// Handles one message and returns the reply.
     fn handle(&mut self, message: Self::Message) -> Self::Reply;
 
-    /// Returns the state of the process. After a move or from a copy, the next process starts from
+    /// Returns the state of the process. After a move, the next process starts from
     /// the state. After a conflict, the winner merges it.
     fn state(&self) -> Option<Vec<u8>> {
         None

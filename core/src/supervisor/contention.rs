@@ -225,7 +225,7 @@ impl Supervisor {
     }
 
     /// Deletes the claim of the process `number`. Call this only before the process starts, while
-    /// it waits for its lease or fetches the child's saved state.
+    /// it waits for its lease or fetches the child's state.
     pub(super) fn withdraw_request(&mut self, number: u64) {
         let instance = &self.instances[&number];
         let has_run = instance.has_run_here();
