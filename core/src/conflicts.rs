@@ -57,7 +57,7 @@ pub(crate) struct Conflicts {
     /// The conflict losers that had their state merged into a winning process on this node. The key
     /// is the loser's incarnation and process number.
     pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
-    /// The offers whose states this node fetches. The keys are those of `merged` and `transfers`.
+    /// The offer for each transfer. Both maps have the same kind of key as `merged`.
     offers: Map<(MemberKey, u64), (MemberId, LoserState)>,
     transfers: Transfers<(MemberKey, u64)>,
     rounds: u64,

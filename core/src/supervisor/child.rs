@@ -192,8 +192,8 @@ impl Child {
         self.visible_claims().next().is_some()
     }
 
-    /// Returns the member whose process has received the state of `handover`, or else the member
-    /// that has taken the state over.
+    /// Returns the member on which a process has received the state of `handover`, or else the
+    /// member that has taken the state over.
     pub(super) fn recipient_of(&self, handover: &Handover) -> Option<&MemberId> {
         let id = handover.id();
         let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
