@@ -85,6 +85,9 @@ impl<R: Data> Call<R> {
     /// call with the same id has no effect and gets the same reply, from any node. So the caller
     /// can repeat it after each error. With an id, a call to another kind of process fails.
     ///
+    /// A call with the same id and another method or other arguments fails with
+    /// [`CallError::IdReused`]. The encodings are compared, so avoid a `HashMap` in the arguments.
+    ///
     /// An entity remembers its last 128 ids, each for 24 hours by the wall clock. It keeps
     /// the last 1,020 KiB of replies. Without the reply, a repetition fails with
     /// [`CallError::InDoubt`].

@@ -17,7 +17,7 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use ordu::config::Role;
 use ordu::placement::Rebalance;
-use ordu::store::Key;
+use ordu::store::{Commit, Key, Record, Shard, Store};
 use ordu::{Context, Node, NodeBuilder};
 use ordu_store_postgres::{Postgres, TestServer};
 use ordu_store_raft::Raft;
@@ -351,8 +351,7 @@ async fn faults() {
         cluster.roll().await;
     }
     for count in [100_000, 1_000_000] {
-        let write = async |page: PageHandle| page.write(STATE_BYTES).timeout(60 * SECOND).await;
-        cluster.each(0..count, async |page| write(page).await.unwrap()).await;
+        fill(&raft, count).await;
         cluster.kill(2, 3 * SECOND).await;
         std::fs::remove_dir_all(directory.path().join("n2")).unwrap();
         let began = Instant::now();
@@ -363,6 +362,22 @@ async fn faults() {
         print_waits("meanwhile", &waits);
     }
     cluster.stop().await;
+}
+
+/// Commits the records of another kind directly. That is faster than a million calls.
+async fn fill(store: &Raft, count: u32) {
+    let record = Some(Record { bytes: vec![1; STATE_BYTES].into(), due: None, is_listed: true });
+    let mut keys = Vec::from_iter((0..count).map(|key| Key::of(key.to_string())));
+    keys.sort_unstable();
+    for keys in keys.chunk_by(|a, b| a.shard(64) == b.shard(64)) {
+        let shard = Shard::new("ballast", keys[0].shard(64), 64);
+        let epoch = store.open(&shard).await.unwrap();
+        for (sequence, keys) in (1..).zip(keys.chunks(400)) {
+            let writes = keys.iter().map(|key| (key.clone(), record.clone())).collect();
+            let commit = Commit { shard: shard.clone(), epoch, sequence, writes };
+            assert_eq!(store.commit(&[commit]).await, Ok(vec![true]));
+        }
+    }
 }
 
 fn print_waits(row: &str, waits: &[Duration]) {

@@ -260,6 +260,9 @@ pub enum CallError {
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
+    /// The entity has handled another message with the same id. This one has not run.
+    #[error("an earlier call with this id had another method or other arguments; use a new id")]
+    IdReused,
 }
 
 impl CallError {
@@ -274,6 +277,7 @@ impl CallError {
             | Self::NotStarted(_)
             | Self::NoShard { .. }
             | Self::NoEntity
+            | Self::IdReused
             | Self::Discarded { .. }
             | Self::Unreachable { .. }
             | Self::WouldDeadlock { .. } => true,

@@ -71,8 +71,11 @@ pub(super) struct RecentCalls {
     /// The latest one is last, as in `ids`.
     callers: Vec<CallsOfNode>,
     /// Each id with its expiry and its reply.
-    ids: Vec<(Name, WallTime, Option<Blob>)>,
+    ids: Vec<(GivenId, WallTime, Option<Blob>)>,
 }
+
+/// The id of a user, and the hash of its message.
+pub(super) type GivenId = (Name, u64);
 
 #[derive(Serialize, Deserialize)]
 struct CallsOfNode {
@@ -106,15 +109,17 @@ impl RecentCalls {
         }
     }
 
-    pub(super) fn reply_to(&self, now: WallTime, given: &Name) -> Option<Option<Blob>> {
-        self.ids.iter().find(|(id, expiry, _)| id == given && now < *expiry).map(|of| of.2.clone())
+    /// Returns the hash of the message that had this id, and its reply.
+    pub(super) fn reply_to(&self, now: WallTime, given: &Name) -> Option<(u64, Option<Blob>)> {
+        let found = self.ids.iter().find(|(id, expiry, _)| id.0 == *given && now < *expiry);
+        found.map(|(id, _, reply)| (id.1, reply.clone()))
     }
 
     pub(super) fn insert(
         &mut self,
         now: WallTime,
         id: CallId,
-        given: Option<Name>,
+        given: Option<GivenId>,
         reply: Option<Blob>,
     ) {
         let after = |window| WallTime::from_millis(now.as_millis() + window);
@@ -179,8 +184,10 @@ mod tests {
         let (mut calls, given) = (RecentCalls::default(), Name::new("report").unwrap());
         let (id, reply) =
             (CallId { origin: 1, number: 1, oldest: 1 }, Some(vec![7; 900_000].into()));
-        calls.insert(WallTime::default(), id, Some(given.clone()), reply.clone());
-        assert!(calls.reply_to(WallTime::from_millis(ID_WINDOW_MS - 1), &given) == Some(reply));
+        calls.insert(WallTime::default(), id, Some((given.clone(), 5)), reply.clone());
+        assert!(
+            calls.reply_to(WallTime::from_millis(ID_WINDOW_MS - 1), &given) == Some((5, reply))
+        );
         assert!(calls.reply_to(WallTime::from_millis(ID_WINDOW_MS), &given).is_none());
     }
 

@@ -15,7 +15,7 @@ use crate::call_ids::CallId;
 use crate::current::{Caller, Waiting, run_as};
 use crate::encoding::{EncodingError, encode};
 use crate::entity::EntityView;
-use crate::entity::record::{ENTITY_BYTES_MAX, Recall, RecentCalls, Stored};
+use crate::entity::record::{ENTITY_BYTES_MAX, GivenId, Recall, RecentCalls, Stored};
 use crate::entity::shard::Site;
 use crate::entity::tenure::{Held, Tenure};
 use crate::gate::{Barrier, Gate};
@@ -246,11 +246,12 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         given: Option<Name>,
         is_output: bool,
     ) -> Result<MethodReply, CallError> {
-        if let Some(reply) = given
-            .as_ref()
-            .and_then(|given| self.entity.calls.reply_to(self.entity.cx.wall_time(), given))
+        let given = given.map(|given| (given, ordu_core::hash64(&message)));
+        if let Some((name, hash)) = &given
+            && let Some((first, reply)) =
+                self.entity.calls.reply_to(self.entity.cx.wall_time(), name)
         {
-            return kept(reply);
+            return if first == *hash { kept(reply) } else { Err(CallError::IdReused) };
         }
         self.wake().await?;
         let (reply, is_read) = self.run_method(message).await?;
@@ -422,7 +423,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         Ok(false)
     }
 
-    fn remember(&mut self, id: CallId, given: Option<Name>, reply: Option<Blob>) {
+    fn remember(&mut self, id: CallId, given: Option<GivenId>, reply: Option<Blob>) {
         self.entity.calls.insert(self.entity.cx.wall_time(), id, given, reply);
     }
 

@@ -59,6 +59,8 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
     let node = node(store, shards).start().await.unwrap();
     for key in 0..20 {
         assert_eq!(jar(&node, key).add(key).id("first").timeout(PATIENCE).await, Ok(key));
+        let other = jar(&node, key).add(key + 1).id("first").timeout(PATIENCE);
+        assert_eq!(other.await, Err(ordu::CallError::IdReused));
         assert_eq!(jar(&node, key).add(0).timeout(PATIENCE).await, Ok(key));
     }
     node
