@@ -180,14 +180,13 @@ impl Counters {
 }
 
 /// All results of [`reason_of`].
-pub(crate) const CALL_ERRORS: [&str; 11] = [
+pub(crate) const CALL_ERRORS: [&str; 10] = [
     "not_found",
     "unreachable",
     "timed_out",
     "overloaded",
     "ended",
     "wrong_type",
-    "not_copied",
     "deadlock",
     "discarded",
     "store_unavailable",
@@ -213,7 +212,7 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::StoreUnavailable { .. } => "store_unavailable",
         CallError::Discarded { .. } => "discarded",
         CallError::InDoubt { .. } => "ended",
-        CallError::Request(_) | CallError::NoEntity => "other",
+        CallError::Request(_) | CallError::NoEntity | CallError::IdReused => "other",
         _ => "other",
     }
 }

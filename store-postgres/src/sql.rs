@@ -102,7 +102,7 @@ pub(crate) fn push_inline(script: &mut String, (statement, values): Bound<'_>) {
     script.push(';');
 }
 
-/// Appends a statement whose plan stays in the session. `prepared` lists those of the session.
+/// Appends a statement, and keeps its plan in the session. `prepared` lists those of the session.
 pub(crate) fn push_prepared(
     script: &mut String,
     (statement, values): Bound<'_>,

@@ -184,7 +184,7 @@ impl Backup {
     }
 
     /// Applies the log up to `last`. No caller was told that such an entry has had no effect.
-    /// Returns the voters before the last entry, whose change may not have been committed.
+    /// Returns the voters before the last entry, because that entry may not have been committed.
     async fn replay(&self, last: Option<LogId>) -> Result<Membership, StoreError> {
         let mut log = Log::open(self.disk.clone()).await?;
         let voters = || self.machine.with_head(|head| head.membership.clone());

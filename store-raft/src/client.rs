@@ -68,13 +68,13 @@ impl Client {
             let known = lock(&self.view).leader.clone();
             let leader = if known.is_some() { known } else { self.find_leader().await };
             if let Some(leader) = leader {
-                match self.attempt(&leader, operation.clone()).await {
-                    Answer::Refused(reason) => return Err(StoreError::new(reason)),
-                    Answer::Unavailable => {
-                        lock(&self.view).leader.take_if(|known| *known == leader);
-                    }
-                    answer => return Ok(answer),
+                let answer = self.attempt(&leader, operation.clone()).await;
+                if let Answer::Refused(reason) = answer {
+                    return Err(StoreError::new(reason));
+                } else if !matches!(answer, Answer::Unavailable) {
+                    return Ok(answer);
                 }
+                lock(&self.view).leader.take_if(|known| *known == leader);
             }
             if deadline <= self.runtime.now() {
                 return Err(StoreError::new(self.explain_silence()));

@@ -156,8 +156,10 @@ pub(crate) fn write(to: &WriteTransaction, name: &str, value: &impl Serialize) -
     Ok(())
 }
 
+type Work = Box<dyn FnOnce(&Database, &Condition) + Send>;
+
 enum Job {
-    Run(Box<dyn FnOnce(&Database, &Condition) + Send>),
+    Run(Work),
     Close(oneshot::Sender<()>),
 }
 

@@ -40,7 +40,7 @@ struct Memory {
 
 impl Log {
     pub(crate) async fn open(disk: Disk) -> Result<Self, StoreError> {
-        disk.transact(|to| Ok(drop(to.open_table(ENTRIES)?))).await?;
+        disk.transact(|to| Ok(to.open_table(ENTRIES).map(drop)?)).await?;
         let vote = disk.run(|database| read(database, "vote")).await?;
         Ok(Self { disk, memory: Arc::new(Mutex::new(Memory { vote, ..Memory::default() })) })
     }

@@ -325,7 +325,7 @@ fn check(count: u64, has_disks: bool) {
         // Porcupine needs threads, which a simulation forbids.
         let (sender, result) = std::sync::mpsc::channel();
         simulate(seed, async move |log| {
-            drop(sender.send((run(log.clone(), has_disks).await, log)))
+            drop(sender.send((run(log.clone(), has_disks).await, log)));
         });
         let ((history, recovery), log) = result.recv().unwrap();
         let violations = [history.violations(), Vec::from_iter(recovery.err())].concat();

@@ -135,7 +135,7 @@ impl Cluster {
         Self { network: Network::at(1), disks, named, running }
     }
 
-    /// Returns a store of three whose counters are 1.
+    /// Returns a store of three, with all counters at 1.
     pub(crate) async fn formed() -> Self {
         let mut cluster = Self::new(3);
         cluster.start_ready(&[0, 1, 2]).await;
