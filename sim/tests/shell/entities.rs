@@ -327,7 +327,7 @@ fn check(count: u64, has_disks: bool) {
         simulate(seed, async move |log| {
             drop(sender.send((run(log.clone(), has_disks).await, log)));
         });
-        let ((history, recovery), log) = result.recv().unwrap();
+        let ((history, recovery), log) = result.recv().expect("the run has ended");
         let violations = [history.violations(), Vec::from_iter(recovery.err())].concat();
         if !violations.is_empty() {
             history.calls().iter().for_each(|call| println!("{call:?}"));
