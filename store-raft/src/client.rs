@@ -149,10 +149,11 @@ impl Client {
             obstacle
         } else if let Some(Ok(status @ Status { is_formed: false, .. })) = &view.status {
             degradation(status).unwrap_or_else(|| "it is still forming".into())
-        } else if replicas.is_empty() {
+        } else if replicas.is_empty() && view.present.is_empty() {
             "no member has a replica; start them, and check the seeds".into()
         } else if missing.is_empty() {
-            format!("{} have no leader; check their links and their disks", list(&replicas))
+            let present = list(&view.present);
+            format!("it has no leader, and replicas on {present}; see the health of these nodes")
         } else {
             format!("it needs a majority of {}, and misses {}", list(&replicas), list(&missing))
         }
@@ -199,7 +200,13 @@ impl Client {
 
     pub(crate) fn problem(&self) -> Option<String> {
         match lock(&self.view).status.as_ref()? {
-            Ok(status) => degradation(status),
+            Ok(status) => degradation(status).or_else(|| {
+                let own = self.host.node();
+                let has_none = status.replicas.iter().all(|of| of.node != *own);
+                let advice = "add its replica, or take its name from the settings";
+                (has_none && self.host.named().contains(own))
+                    .then(|| format!("{own} is named as a replica, but has none; {advice}"))
+            }),
             Err(error) => Some(error.to_string()),
         }
     }

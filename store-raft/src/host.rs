@@ -29,6 +29,9 @@ const HANG_TICKS: u32 = 15;
 const REOPEN_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
+const OTHERS_HAVE_IT: &str =
+    "other nodes have its data; start them, or empty this directory to begin a new store";
+
 pub(crate) struct Host {
     node: NodeId,
     proposed: Manifest,
@@ -194,7 +197,7 @@ impl Host {
                 let lineage = tokio::select! {
                     biased;
                     lineage = file.invitation.wait() => *lineage,
-                    () = self.wait_until_founder(wire) => replica,
+                    result = self.wait_until_founder(&file.disk, wire) => result.map(|()| replica)?,
                 };
                 let identity = Identity { lineage, replica };
                 file.disk.transact(move |to| write(to, "identity", &identity)).await?;
@@ -215,10 +218,13 @@ impl Host {
         Ok(())
     }
 
-    async fn wait_until_founder(&self, wire: &Wire) {
+    /// A file remembers that it has seen a store. Otherwise the node could use that store today,
+    /// and found an empty one when it starts alone tomorrow.
+    async fn wait_until_founder(&self, disk: &Disk, wire: &Wire) -> Result<(), StoreError> {
         if !self.named.contains(&self.node) {
             return pending().await;
         }
+        let mut has_seen = disk.run(|from| read::<bool>(from, "has seen")).await?.is_some();
         loop {
             if let Some(members) = wire.members() {
                 let probe = async |node| {
@@ -229,7 +235,19 @@ impl Host {
                 let found = Vec::from_iter(
                     join_all(nodes.into_iter().map(probe)).await.into_iter().flatten(),
                 );
-                let Err(obstacle) = check_founder(&self.node, &self.named, &found) else { return };
+                let sees = found.iter().any(|(_, of)| matches!(of.holding, Holding::Replica(_)));
+                let is_empty = |(node, of): &(NodeId, Presence)| {
+                    *node == self.node && matches!(of.holding, Holding::Empty)
+                };
+                if sees && !has_seen && found.iter().any(is_empty) {
+                    disk.transact(|to| write(to, "has seen", &true)).await?;
+                    has_seen = true;
+                }
+                let obstacle = match check_founder(&self.node, &self.named, &found) {
+                    Ok(()) if has_seen => Some(OTHERS_HAVE_IT.into()),
+                    Ok(()) => return Ok(()),
+                    Err(obstacle) => obstacle,
+                };
                 lock(&self.state).obstacle = obstacle;
             }
             self.tick().await;
@@ -309,7 +327,10 @@ fn check_founder(
     } else if !missing.is_empty() {
         format!("a new store needs all of {}; start {}", list(named), list(&missing))
     } else if !dissenters.is_empty() {
-        format!("{} name other replicas; give all nodes the same names", list(&dissenters))
+        format!(
+            "the names of the replicas differ on {}; give all nodes the same names",
+            list(&dissenters)
+        )
     } else if 1 < seeds.len() || !seeds.is_subset(named) {
         format!("{} have a backup; restore it on one of {}", list(&seeds), list(named))
     } else {

@@ -33,7 +33,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         .seeds(setting("SHOP_SEEDS", "").split_terminator(','))
         .entity::<Cart>(());
     let own_disk = Raft::new(setting("SHOP_DATA", &format!("shop-data/{name}")))
-        .replicas(setting("SHOP_REPLICAS", "a").split(','));
+        .replicas(setting("SHOP_REPLICAS", "a").split(',').map(str::trim));
     let builder = match env::var("DATABASE_URL") {
         Ok(url) => builder.store(Postgres::new(url)),
         Err(_) => builder.store(own_disk),

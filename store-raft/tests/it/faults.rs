@@ -188,3 +188,25 @@ async fn store_shrinks_to_one_replica_and_grows_to_five() {
     cluster.crash(1).await;
     add(cluster.node(4), 3).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_has_used_the_store_of_another_founds_none() {
+    let (network, disks) = (Network::at(1), [SimulatedDisk::new(), SimulatedDisk::new()]);
+    let start = async |index: usize, seeds: &[&str]| {
+        let builder = network.builder(NAMES[index], seeds, Raft::simulated(&disks[index]));
+        builder.entity::<Counter>(()).start().await.unwrap()
+    };
+    let first = start(0, &[]).await;
+    add(&first, 1).await;
+    let second = start(1, &["a"]).await;
+    add(&second, 2).await;
+    pass(3).await;
+    assert!(degradation(&second).await.starts_with("b is named as a replica, but has none"));
+
+    for (node, disk) in [first, second].iter().zip(&disks) {
+        disk.crash();
+        network.hub.kill(node.id());
+        node.abort().await;
+    }
+    assert!(refusal(&start(1, &[]).await).await.starts_with("other nodes have its data"));
+}
