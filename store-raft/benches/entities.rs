@@ -1,5 +1,5 @@
-//! Measures three nodes on both stores. `docs/src/benchmarks.md` explains the rows. Arguments select
-//! parts: `speed`, `pooled`, `timers`, `scale`, `disks`, `faults`. Needs Linux, and 8 GB of disk.
+//! Measures three nodes on both stores. `docs/src/benchmarks.md` explains the rows. Needs Linux,
+//! and 8 GB of disk. Arguments select: `speed`, `pooled`, `timers`, `scale`, `disks`, `faults`.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
 
@@ -222,7 +222,7 @@ fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Lets Ordu and a baseline take turns. `ordu` returns how many calls it has made, and `bare` a rate.
+/// Lets Ordu and a baseline take turns. `ordu` returns its number of calls, and `bare` a rate.
 async fn compare(row: &str, bare: impl AsyncFn() -> f64, mut ordu: impl AsyncFnMut() -> usize) {
     let mut rates = Vec::new();
     for _ in 0..3 {
