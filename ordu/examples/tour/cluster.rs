@@ -99,7 +99,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Serves the console on the first node, which only the last act stops. Returns the URL of its page.
+    /// Serves the console on the first node, and returns its URL. Only the last act stops it.
     pub(crate) async fn serve_console(&self) -> Result<String, Failure> {
         location(self.node(0), Request::ServeConsole).await
     }
