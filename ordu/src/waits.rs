@@ -25,10 +25,10 @@ impl Node {
     /// copy takes, even if all members seem down ([`WaitError::Bootstrapping`]).
     ///
     /// With an [embedded store](crate::store::Embedded), the node is ready only when the store
-    /// answers, and counts the replica of this node.
-    /// A restarted [voter](crate::NodeBuilder::voters)
-    /// is ready only when it grants leases again, about 5 s after its start. So a rolling restart
-    /// that waits here keeps the majority. Operations do not wait for that time.
+    /// answers, and counts the replica of this node. A restarted
+    /// [voter](crate::NodeBuilder::voters) is ready only when it grants leases again, about 5 s
+    /// after its start. So a rolling restart that waits here keeps the majority. Operations do not
+    /// wait for that time.
     ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
     /// of a peer.
