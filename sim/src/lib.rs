@@ -37,7 +37,7 @@
 //! the gaps. This command runs two hundred seeds of five minutes:
 //!
 //! ```text
-//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-sim --test shell plans:: -- --nocapture
+//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-tests --test shell plans:: -- --nocapture
 //! ```
 //!
 //! `ORDU_SEED_BASE` sets the first seed, and `ORDU_SEED` selects a single seed.

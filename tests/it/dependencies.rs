@@ -63,7 +63,10 @@ fn only_simulator_depends_on_madsim() {
         assert!(!tree.contains("madsim"), "{user_facing} must not depend on madsim");
     }
     for dependent in metadata.dependents("madsim") {
-        assert!(dependent == "ordu-sim", "{dependent} must not depend on madsim");
+        assert!(
+            matches!(dependent, "ordu-sim" | "ordu-tests"),
+            "{dependent} must not depend on madsim"
+        );
     }
     assert!(
         metadata.dependents("madsim-tokio").is_empty(),

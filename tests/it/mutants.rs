@@ -45,7 +45,7 @@ fn every_mutant_names_an_existing_detector() {
             }
             Detector::CoreTests(name) => check_module(mutant, "core/src", name),
             Detector::OrduTests(name) => check_module(mutant, "ordu/src", name),
-            Detector::ClusterTests(name) => check_module(mutant, "sim/tests/shell", name),
+            Detector::ClusterTests(name) => check_module(mutant, "tests/shell", name),
             Detector::ScenarioTests(name) => {
                 let scenarios = root().join("sim/tests/scenarios").join(name).with_extension("rs");
                 assert!(scenarios.is_file(), "{}: missing {}", mutant.name, scenarios.display());
@@ -95,7 +95,10 @@ fn outdated_or_incomplete_mutant_is_rejected() {
 /// Checks that the module `name`, which contains the tests for `mutant`, exists below `sources`.
 fn check_module(mutant: &Mutant, sources: &str, name: &str) {
     let module = root().join(sources).join(name.replace("::", "/"));
-    let is_there = module.is_dir() || module.with_extension("rs").is_file();
+    let file = std::fs::read_to_string(module.parent().unwrap().with_extension("rs"));
+    let function = format!("fn {}(", module.file_name().unwrap().display());
+    let is_test = file.is_ok_and(|text| text.contains(&function));
+    let is_there = is_test || module.is_dir() || module.with_extension("rs").is_file();
     assert!(is_there, "{}: missing {}", mutant.name, module.display());
 }
 

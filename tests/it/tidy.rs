@@ -51,12 +51,14 @@ fn crates_use_only_allowed_dependencies() {
 
 #[test]
 fn only_simulator_uses_madsim() {
-    for path in sources(&root(), &["toml"]).into_iter().filter(|path| !is_in(path, "sim")) {
+    let simulates = |path: &Path| is_in(path, "sim") || is_in(path, "tests/shell");
+    let may_depend = |path: &Path| simulates(path) || path == root().join("tests/Cargo.toml");
+    for path in sources(&root(), &["toml"]).into_iter().filter(|path| !may_depend(path)) {
         let manifest = read(&path);
         let names_it = dependencies(&manifest).any(|name| name.starts_with("madsim"));
         assert!(!names_it, "{} must not depend on madsim", path.display());
     }
-    for path in sources(&root(), &["rs"]).into_iter().filter(|path| !is_in(path, "sim")) {
+    for path in sources(&root(), &["rs"]).into_iter().filter(|path| !simulates(path)) {
         let code = read(&path);
         let uses_it = code.contains(concat!("madsim", "::")) || code.contains("cfg(shell\u{73}im");
         assert!(!uses_it, "{} must not use madsim", path.display());

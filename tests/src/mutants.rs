@@ -24,7 +24,7 @@
 //! * `SCENARIO: bootstrap` names a test scenario of the simulator: random schedules do not reach
 //!   the bug.
 //! * `SHELL: engine` names a test of `ordu`: the bug is outside of the core.
-//! * `CLUSTER: entities` names a test in `sim/tests/shell`: the bug needs several real nodes.
+//! * `CLUSTER: entities` names a test in `tests/shell`: the bug needs several real nodes.
 //!
 //! A mutant may have several blocks and change several files. The original lines of a block must
 //! occur exactly once in their file, and only the bodies of functions may change. A mutant survives

@@ -111,8 +111,3 @@ async fn ensure_succeeds_if_the_child_ends_at_once() {
         assert_eq!(brief.ping().await, Ok(()));
     }
 }
-
-#[test]
-fn wrong_uses_of_the_attribute_say_what_to_do() {
-    trybuild::TestCases::new().compile_fail("tests/ui/wrong_uses.rs");
-}

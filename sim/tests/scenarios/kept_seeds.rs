@@ -12,7 +12,8 @@ use std::{env, fs};
 
 use ordu_sim::SEED_VARIABLE;
 
-const REGRESSIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/regressions");
+/// Two packages compile this file.
+const REGRESSIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sim/tests/regressions");
 
 #[test]
 fn seeds_that_failed_pass_now() {

@@ -178,8 +178,8 @@ impl Workspace {
             .env("CARGO_TARGET_DIR", ours.join("build"))
             .args(["test", "--no-run", "--locked", "--quiet"])
             .args(["--message-format", "json-render-diagnostics"])
-            .args(["-p", "ordu-core", "-p", "ordu", "-p", "ordu-sim", "--no-default-features"])
-            .args(["--lib", "--test", "scenarios", "--test", "shell"])
+            .args(["-p", "ordu-core", "-p", "ordu", "-p", "ordu-sim", "-p", "ordu-tests"])
+            .args(["--no-default-features", "--lib", "--test", "scenarios", "--test", "shell"])
             .output()
             .map_err(|error| format!("cannot run cargo: {error}"))?;
         let errors = String::from_utf8_lossy(&output.stderr);

@@ -2,9 +2,9 @@
 
 #![allow(clippy::print_stdout, reason = "the test prints sums, and reads the output of its nodes")]
 
-#[path = "../../../../sim/tests/shell/entities/history.rs"]
+#[path = "../../../shell/entities/history.rs"]
 mod history;
-#[path = "../../../../sim/tests/shell/entities/load.rs"]
+#[path = "../../../shell/entities/load.rs"]
 mod load;
 mod node;
 mod proxy;

@@ -10,9 +10,9 @@ mod discovery;
 mod entities;
 mod errors;
 #[allow(dead_code, reason = "a real process needs no encoding of its own")]
-#[path = "../kit/cart.rs"]
+#[path = "../../sim/tests/kit/cart.rs"]
 mod items;
-#[path = "../scenarios/kept_seeds.rs"]
+#[path = "../../sim/tests/scenarios/kept_seeds.rs"]
 mod kept_seeds;
 mod mail;
 mod moves;

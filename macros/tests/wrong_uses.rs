@@ -1,0 +1,7 @@
+//! Compiles wrong uses of the attribute. The test is in this crate because trybuild checks all
+//! dependencies of the package again.
+
+#[test]
+fn wrong_uses_of_the_attribute_say_what_to_do() {
+    trybuild::TestCases::new().compile_fail("tests/ui/wrong_uses.rs");
+}
