@@ -502,6 +502,8 @@ impl NodeBuilder {
                 symptoms,
                 call_ids: CallIds::default(),
                 shards: AtomicU32::new(1),
+                store_id: self.entities.store_id(),
+                has_entities: self.entities.has_kinds(),
                 entities: EntityGauges::default(),
                 embedded_store: self.entities.embedded_store(),
             }),

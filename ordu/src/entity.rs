@@ -23,6 +23,7 @@ use ordu_core::placement::Placement;
 use ordu_core::transport::Runtime;
 use ordu_core::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
+use tokio::sync::SetOnce;
 
 use crate::call::entity::{SHARD_METHOD, SHARDS};
 use crate::encoding::EncodingError;
@@ -74,6 +75,8 @@ pub(crate) struct EntitySettings {
 pub(crate) struct EntitySetup {
     settings: EntitySettings,
     store: Option<Arc<dyn Store>>,
+    /// Known from the start of the node, unless the store is embedded.
+    store_id: Arc<SetOnce<u64>>,
     sites: Vec<Arc<Site>>,
 }
 
@@ -81,7 +84,7 @@ impl EntitySetup {
     pub(crate) fn new() -> Self {
         let (sleep_after, awake_bytes_max) = (Duration::from_secs(60), 256 << 20);
         let settings = EntitySettings { shards: 64, sleep_after, awake_bytes_max };
-        Self { settings, store: None, sites: Vec::new() }
+        Self { settings, store: None, store_id: Arc::default(), sites: Vec::new() }
     }
 
     pub(crate) fn settings(&mut self) -> &mut EntitySettings {
@@ -109,6 +112,14 @@ impl EntitySetup {
         Ok((Kind::new(&shard_kind(P::KIND), vec![SHARD_METHOD], env), Arc::new(code)))
     }
 
+    pub(crate) fn has_kinds(&self) -> bool {
+        !self.sites.is_empty()
+    }
+
+    pub(crate) fn store_id(&self) -> Arc<SetOnce<u64>> {
+        Arc::clone(&self.store_id)
+    }
+
     pub(crate) fn embedded_store(&self) -> Option<Arc<dyn Embedded>> {
         self.store.as_ref()?.embedded()
     }
@@ -124,7 +135,7 @@ impl EntitySetup {
         let refuse = |reason: &str| Err(StoreError::new(reason));
         let Some(store) = &self.store else {
             let advice = "there is none; add `.store(..)` to the builder";
-            return if self.sites.is_empty() { Ok(()) } else { refuse(advice) };
+            return if self.has_kinds() { refuse(advice) } else { Ok(()) };
         };
         let proposed = self.propose(cluster, &**runtime);
         if let Some(embedded) = store.embedded() {
@@ -150,7 +161,7 @@ impl EntitySetup {
         let found = store.prepare(proposed).await?;
         found.admit(proposed)?;
         refuse_unfinished_copy(store, found.shards).await?;
-        self.sites.iter().for_each(|site| drop(site.store_id().set(found.id)));
+        self.store_id.set(found.id).ok();
         Ok(())
     }
 
@@ -164,7 +175,7 @@ impl EntitySetup {
         let run_store = embedded.map(|store| store.run(Arc::new(NodePeers::new(node.clone()))));
         Arc::clone(&node.shared.runtime).spawn(Box::pin(async move {
             let run_shards = async {
-                if node.shared.embedded_store.is_some() && !self.sites.is_empty() {
+                if node.shared.embedded_store.is_some() && self.has_kinds() {
                     let proposed = self.propose(node.cluster(), &*node.shared.runtime);
                     lanes.persist(|store| self.admit(store, &proposed)).await;
                 }
@@ -185,7 +196,7 @@ impl EntitySetup {
             }
             let mut starts = Vec::new();
             for site in &self.sites {
-                let (kind, store_id) = (site.methods().name(), *site.store_id().wait().await);
+                let (kind, store_id) = (site.methods().name(), *self.store_id.wait().await);
                 for number in 0..shards {
                     let name = Shard::new(kind, number, shards).to_string();
                     if supervisor.lookup(name.as_str()).is_none() {

@@ -22,8 +22,8 @@ use ordu_core::{
 };
 use ordu_transport_tcp::{Tcp, TokioNet};
 use tokio::select;
-use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{SetOnce, oneshot};
 use tracing::Instrument as _;
 
 use crate::call_ids::CallIds;
@@ -93,6 +93,9 @@ pub(crate) struct Shared {
     pub(crate) call_ids: CallIds,
     /// The number of shards of each kind. A node without a store learns it from the first shard.
     pub(crate) shards: AtomicU32,
+    /// This node calls only shards of this store. A node without entities takes the first one.
+    pub(crate) store_id: Arc<SetOnce<u64>>,
+    pub(crate) has_entities: bool,
     pub(crate) entities: EntityGauges,
     pub(crate) embedded_store: Option<Arc<dyn Embedded>>,
 }

@@ -220,6 +220,8 @@ fn test_node_on(
             entities: <_>::default(),
             embedded_store: None,
             shards: 1.into(),
+            store_id: Arc::default(),
+            has_entities: false,
             symptoms: Symptoms::new(&config),
             tcp: std::sync::Weak::new(),
             id: config.id,

@@ -25,8 +25,13 @@ pub(crate) const SHARDS: &str = "shards";
 /// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`Verdict`].
 pub(crate) const SHARD_METHOD: &str = "entity";
 
+pub(crate) const OTHER_STORE: &str =
+    "the shard belongs to another store; stop all nodes, and start them with the same one";
+
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ShardRequest {
+    /// A shard of another store lacks what this node was told before, so it does not answer.
+    pub(crate) store_id: Option<u64>,
     pub(crate) key: Name,
     pub(crate) id: CallId,
     pub(crate) action: Action,
@@ -59,6 +64,8 @@ pub(crate) enum Verdict {
     BelowFloor(u64),
     /// The key belongs to another shard, because there are so many.
     Shards(u32),
+    /// The request does not name the store of the shard, which has this id.
+    Store(u64),
 }
 
 impl From<CallError> for Verdict {
@@ -112,6 +119,7 @@ pub(super) async fn request(
     let (mut numbered, mut is_in_doubt, mut cause) = (number(0), false, None);
     let error = loop {
         let request = ShardRequest {
+            store_id: shared.store_id.get().copied(),
             key: name.clone(),
             id: numbered.id(),
             action: action.clone(),
@@ -139,6 +147,15 @@ pub(super) async fn request(
             }
             Verdict::Shards(count) => {
                 shared.shards.store(count.max(1), Ordering::Relaxed);
+                CallError::NotFound
+            }
+            Verdict::Store(id) => {
+                if !shared.has_entities {
+                    shared.store_id.set(id).ok();
+                }
+                if shared.store_id.get().is_some_and(|own| *own != id) {
+                    return Err(CallError::StoreUnavailable { reason: OTHER_STORE.into() });
+                }
                 CallError::NotFound
             }
         };

@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures_util::future::select;
 use ordu_core::{CallError, CallFailure, Name, ProcessEvent, Time, WallTime};
 use tokio::select;
-use tokio::sync::{Semaphore, SetOnce};
+use tokio::sync::Semaphore;
 
-use crate::call::entity::{Action, ShardRequest, Verdict};
+use crate::call::entity::{Action, OTHER_STORE, ShardRequest, Verdict};
 use crate::encoding::decode;
 use crate::entity::EntitySettings;
 use crate::entity::agenda::{Alarm, PAGE};
@@ -53,8 +53,6 @@ const BACKOFF_MAX: Duration = Duration::from_millis(480);
 /// An owner that has kept its shard for this long had no rival.
 const UNDISPUTED: Duration = Duration::from_secs(10);
 
-const OTHER_STORE: &str = "the shard belongs to another store; give all nodes the same one";
-
 /// What the shards of one kind share on a node.
 pub(super) struct Site {
     methods: Arc<Kind>,
@@ -63,8 +61,6 @@ pub(super) struct Site {
     wakes: Arc<Semaphore>,
     scans: Semaphore,
     started: OnceLock<(Weak<Lanes>, EntitySettings)>,
-    /// Known from the start of the node, unless the store is embedded.
-    store_id: SetOnce<u64>,
 }
 
 impl Site {
@@ -75,16 +71,11 @@ impl Site {
             wakes: Semaphore::new(WAKES_MAX).into(),
             scans: Semaphore::new(SCANS_MAX),
             started: OnceLock::new(),
-            store_id: SetOnce::new(),
         }
     }
 
     pub(super) fn start(&self, lanes: &Arc<Lanes>, settings: EntitySettings) {
         self.started.get_or_init(|| (Arc::downgrade(lanes), settings));
-    }
-
-    pub(super) fn store_id(&self) -> &SetOnce<u64> {
-        &self.store_id
     }
 
     pub(super) fn methods(&self) -> &Kind {
@@ -111,7 +102,7 @@ pub(super) async fn run<P: Process<Args = ()>>(
         return refuse("the node has stopped");
     };
     let is_ours = |(number, id): &(u32, u64)| {
-        *number < settings.shards && site.store_id.get().is_none_or(|own| own == id)
+        *number < settings.shards && instance.node.shared.store_id.get().is_none_or(|own| own == id)
     };
     let Some((number, store_id)) = decode(&instance.args()).ok().filter(is_ours) else {
         return refuse(OTHER_STORE);
@@ -208,6 +199,9 @@ impl<P: Process<Args = ()>> Owner<P> {
             Ok(request) => request,
             Err(error) => return cell.fail(CallFailure::Malformed { reason: error.to_string() }),
         };
+        if request.store_id != Some(self.store_id) {
+            return cell.reply(Box::new(Verdict::Store(self.store_id)));
+        }
         if let Action::List { after, limit } = request.action {
             return self.tenure.spawn(Arc::clone(self).list(after, limit.min(KEYS_MAX), cell));
         }
@@ -326,7 +320,7 @@ impl<P: Process<Args = ()>> Owner<P> {
     async fn fire_timers(self: Arc<Self>, opens_at: Time) {
         let (tenure, instance) = (&self.tenure, self.tenure.instance());
         instance.node.shared.runtime.sleep_until(opens_at).await;
-        if *self.site.store_id.wait().await != self.store_id {
+        if *instance.node.shared.store_id.wait().await != self.store_id {
             return instance.end(Some(OTHER_STORE.into()));
         }
         if let Err(error) = tenure.open().await {

@@ -404,6 +404,33 @@ async fn shard_does_not_continue_on_another_store() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_is_not_answered_from_another_store() {
+    let world = World::new();
+    let a = started(world.node("a")).await;
+    let b = started(world.node("b").store(MemoryStore::new())).await;
+    let y = started(world.network.node("y").role(Role::Client).seeds(["a"])).await;
+    let z = started(world.network.node("z").role(Role::Client).seeds(["b"])).await;
+    let sides = [([&a, &y], 1), ([&b, &z], 2)];
+    for ([_, client], sum) in sides {
+        assert_eq!(client.entity::<Tally>("7").add(sum).await, Ok(sum));
+    }
+
+    let _bridge = started(world.node("c").seeds(["a", "b"])).await;
+    tokio::time::sleep(60 * SECOND).await;
+    assert!(a.members().iter().any(|member| member.node == *b.id()));
+    let mut refusals = 0;
+    for (nodes, sum) in sides {
+        for node in nodes {
+            match node.entity::<Tally>("7").sum().await {
+                Ok(found) => assert_eq!(found, sum, "through {}", node.id()),
+                Err(error) => refusals += u32::from(error.to_string().contains("another store")),
+            }
+        }
+    }
+    assert_eq!(refusals, 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn shards_spread_evenly_and_move_while_a_client_calls() {
     let world = World::new();
     let a = started(world.node("a").shards(64)).await;
