@@ -123,7 +123,10 @@ impl Client {
             if lineage.is_some_and(|lineage| lineage != identity.lineage) {
                 continue;
             }
-            if found.leads && *view.lineage.get_or_insert(identity.lineage) == identity.lineage {
+            if found.leads && view.lineage.is_none() && self.host.may_use(identity.lineage) {
+                view.lineage = Some(identity.lineage);
+            }
+            if found.leads && view.lineage == Some(identity.lineage) {
                 return Some(view.leader.insert(node).clone());
             }
             present.insert(node);
@@ -145,15 +148,21 @@ impl Client {
     fn explain_silence(&self) -> String {
         let (replicas, view) = (self.replicas(), lock(&self.view));
         let missing = &replicas - &view.present;
+        let has_data =
+            self.host.replica().is_some_and(|of| of.machine().with_head(|of| of.applied.is_some()));
         if let Some(obstacle) = self.host.obstacle() {
             obstacle
         } else if let Some(Ok(status @ Status { is_formed: false, .. })) = &view.status {
             degradation(status).unwrap_or_else(|| "it is still forming".into())
         } else if replicas.is_empty() && view.present.is_empty() {
             "no member has a replica; start them, and check the seeds".into()
+        } else if missing.is_empty() && view.present.iter().eq([self.host.node()]) && !has_data {
+            "other nodes have its data; start them, or empty this directory to begin a new store"
+                .into()
         } else if missing.is_empty() {
             let present = list(&view.present);
-            format!("it has no leader, and replicas on {present}; see the health of these nodes")
+            let advice = "see their health, and keep their round trips below 100 ms";
+            format!("it has no leader, and replicas on {present}; {advice}")
         } else {
             format!("it needs a majority of {}, and misses {}", list(&replicas), list(&missing))
         }

@@ -62,9 +62,9 @@ impl Place {
                 (Full, "free some space")
             }
             Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => (Damaged, DAMAGE),
-            Some(_) => (Other, "check the path and the disk, and restart the node"),
+            Some(_) => (Other, "check the path and the disk, and start again"),
             None if matches!(error, redb::Error::DatabaseAlreadyOpen) => {
-                (InUse, "stop the other program, or give each node its own directory")
+                (InUse, "stop the program that has it open; each node needs its own directory")
             }
             None => (Damaged, DAMAGE),
         };
@@ -101,8 +101,8 @@ impl Place {
     }
 }
 
-const DAMAGE: &str = "the file is damaged, so move it away; the node then copies the data from a \
-                      majority of the other replicas, and without one you must restore a backup";
+const DAMAGE: &str = "the file is damaged, so move it away; a node then copies the data from a \
+                      majority of the other replicas, and otherwise you need a sound backup";
 
 fn format(database: Database) -> DiskResult<Database> {
     let transaction = database.begin_write()?;

@@ -29,9 +29,6 @@ const HANG_TICKS: u32 = 15;
 const REOPEN_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-const OTHERS_HAVE_IT: &str =
-    "other nodes have its data; start them, or empty this directory to begin a new store";
-
 pub(crate) struct Host {
     node: NodeId,
     proposed: Manifest,
@@ -128,6 +125,23 @@ impl Host {
         stored.or(state.replica.as_ref().map(|of| of.identity())).map(|of| of.lineage)
     }
 
+    /// Returns whether this node may begin to use a store. A named node first binds its file to it.
+    /// Otherwise it could use that store today, and found an empty one when it is alone tomorrow.
+    pub(crate) fn may_use(&self, lineage: u64) -> bool {
+        if self.place.is_some() && self.named.contains(&self.node) {
+            self.invite(lineage);
+            return self.lineage() == Some(lineage);
+        }
+        true
+    }
+
+    /// Lets an empty file join a store.
+    fn invite(&self, lineage: u64) {
+        if let (Holding::Empty, Some(file)) = (self.holding(), &lock(&self.state).file) {
+            file.invitation.set(lineage).ok();
+        }
+    }
+
     pub(crate) fn trouble(&self) -> Option<String> {
         lock(&self.state).trouble.clone()
     }
@@ -197,10 +211,14 @@ impl Host {
                 let lineage = tokio::select! {
                     biased;
                     lineage = file.invitation.wait() => *lineage,
-                    result = self.wait_until_founder(&file.disk, wire) => result.map(|()| replica)?,
+                    () = self.wait_until_founder(wire) => replica,
                 };
                 let identity = Identity { lineage, replica };
                 file.disk.transact(move |to| write(to, "identity", &identity)).await?;
+                if lineage == replica {
+                    let has_backup = file.machine.with_head(|head| head.manifest.is_some());
+                    tracing::info!(has_backup, "this node founds a new store");
+                }
                 identity
             }
         };
@@ -218,13 +236,10 @@ impl Host {
         Ok(())
     }
 
-    /// A file remembers that it has seen a store. Otherwise the node could use that store today,
-    /// and found an empty one when it starts alone tomorrow.
-    async fn wait_until_founder(&self, disk: &Disk, wire: &Wire) -> Result<(), StoreError> {
+    async fn wait_until_founder(&self, wire: &Wire) {
         if !self.named.contains(&self.node) {
             return pending().await;
         }
-        let mut has_seen = disk.run(|from| read::<bool>(from, "has seen")).await?.is_some();
         loop {
             if let Some(members) = wire.members() {
                 let probe = async |node| {
@@ -235,19 +250,7 @@ impl Host {
                 let found = Vec::from_iter(
                     join_all(nodes.into_iter().map(probe)).await.into_iter().flatten(),
                 );
-                let sees = found.iter().any(|(_, of)| matches!(of.holding, Holding::Replica(_)));
-                let is_empty = |(node, of): &(NodeId, Presence)| {
-                    *node == self.node && matches!(of.holding, Holding::Empty)
-                };
-                if sees && !has_seen && found.iter().any(is_empty) {
-                    disk.transact(|to| write(to, "has seen", &true)).await?;
-                    has_seen = true;
-                }
-                let obstacle = match check_founder(&self.node, &self.named, &found) {
-                    Ok(()) if has_seen => Some(OTHERS_HAVE_IT.into()),
-                    Ok(()) => return Ok(()),
-                    Err(obstacle) => obstacle,
-                };
+                let Err(obstacle) = check_founder(&self.node, &self.named, &found) else { return };
                 lock(&self.state).obstacle = obstacle;
             }
             self.tick().await;
@@ -272,9 +275,7 @@ impl Host {
             (Request::Probe, _) => Some(Answer::Presence(self.presence().await)),
             (Request::Enroll(lineage), _) => {
                 let presence = self.presence().await;
-                if let (Holding::Empty, Some(file)) = (presence.holding, &lock(&self.state).file) {
-                    file.invitation.set(lineage).ok();
-                }
+                self.invite(lineage);
                 Some(Answer::Presence(presence))
             }
             (Request::Lead(lineage, operation), Some(of)) if of.identity().lineage == lineage => {
@@ -289,9 +290,15 @@ impl Host {
     }
 
     async fn presence(&self) -> Presence {
-        let (replica, file) = (self.replica(), lock(&self.state).file.clone());
-        let identity = replica.as_ref().map(|of| of.identity());
-        let holding = match (identity.or(file.as_ref().and_then(|file| file.identity)), file) {
+        let (holding, replica) = (self.holding(), self.replica());
+        let leads = if let Some(replica) = replica { replica.leads().await } else { false };
+        Presence { holding, named: self.named.clone(), leads }
+    }
+
+    fn holding(&self) -> Holding {
+        let identity = self.replica().map(|of| of.identity());
+        let file = lock(&self.state).file.clone();
+        match (identity.or(file.as_ref().and_then(|file| file.identity)), file) {
             _ if self.trouble().is_some() => Holding::Nothing,
             (Some(identity), _) => Holding::Replica(identity),
             (None, Some(file)) if file.invitation.initialized() => Holding::Nothing,
@@ -300,9 +307,7 @@ impl Host {
             }
             (None, Some(_)) => Holding::Empty,
             (None, None) => Holding::Nothing,
-        };
-        let leads = if let Some(replica) = replica { replica.leads().await } else { false };
-        Presence { holding, named: self.named.clone(), leads }
+        }
     }
 }
 

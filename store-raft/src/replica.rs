@@ -44,6 +44,7 @@ pub(crate) struct Replica {
 /// A follower waits for the longest election timeout, and then for its own: 1.0 to 1.2 s in all.
 fn config() -> Config {
     Config {
+        // Openraft ignores an answer that takes longer.
         heartbeat_interval: 100,
         election_timeout_min: 400,
         election_timeout_max: 600,

@@ -1,9 +1,9 @@
 //! The command line of the stores.
 
-#![allow(clippy::print_stdout, reason = "the output is the purpose of the program")]
-
 use std::error::Error;
-use std::path::Path;
+use std::fmt::Write as _;
+use std::io::{self, Write as _};
+use std::path::{self, Path};
 use std::process::{self, ExitCode};
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use ordu::{Node, NodeId};
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::{Backup, Raft, Status};
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+/// By default, the text to print.
+type Outcome<T = String> = Result<T, Box<dyn Error>>;
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -56,7 +57,14 @@ fn command() -> Command {
 async fn main() -> ExitCode {
     let arguments = command().get_matches();
     let (name, arguments) = arguments.subcommand().expect("a command is required");
-    let Err(error) = run(name, arguments).await else { return ExitCode::SUCCESS };
+    let error = match run(name, arguments).await {
+        Ok(report) => {
+            // The work is done, also if the reader has gone.
+            drop(io::stdout().write_all(report.as_bytes()));
+            return ExitCode::SUCCESS;
+        }
+        Err(error) => error,
+    };
     let causes = std::iter::successors(Some(&*error), |error| (*error).source());
     eprintln!("cannot {name}: {}", Vec::from_iter(causes.map(ToString::to_string)).join(": "));
     ExitCode::FAILURE
@@ -71,26 +79,35 @@ async fn run(name: &str, arguments: &ArgMatches) -> Outcome {
     match name {
         "restore" => {
             Backup::restore(text("FILE"), text("DIRECTORY")).await?;
-            println!(
-                "restored; now start this node, and the other replicas with empty directories"
-            );
+            let directory = path::absolute(text("DIRECTORY"))?;
+            let next = "start one node with exactly this directory, and the others with empty ones";
+            Ok(format!("restored into {}; {next}\n", directory.display()))
         }
-        "recover" => recover(arguments).await?,
+        "recover" => recover(arguments).await,
         "copy" => {
-            let (from, to) = (open(text("FROM"), false).await?, open(text("TO"), true).await?);
-            let shards = arguments.get_one("shards").copied();
-            let copied = copy_store(&*from, &*to, shards, tokio::time::sleep).await?;
-            println!("copied {} entities into {} shards", copied.entities, copied.manifest.shards);
+            let is_new = !text("TO").contains("://") && !Path::new(text("TO")).exists();
+            let outcome = copy(arguments).await;
+            if is_new && outcome.is_err() {
+                drop(std::fs::remove_file(text("TO")));
+            }
+            outcome
         }
         _ => {
             let raft = Raft::without_disk();
             let node = join(arguments, raft.clone()).await?;
             let outcome = operate(name, arguments, &raft).await;
             drop(node.leave().timeout(JOIN_TIMEOUT).await);
-            outcome?;
+            outcome
         }
     }
-    Ok(())
+}
+
+async fn copy(arguments: &ArgMatches) -> Outcome {
+    let from = open(text(arguments, "FROM"), false).await?;
+    let to = open(text(arguments, "TO"), true).await?;
+    let shards = arguments.get_one("shards").copied();
+    let copied = copy_store(&*from, &*to, shards, tokio::time::sleep).await?;
+    Ok(format!("copied {} entities into {} shards\n", copied.entities, copied.manifest.shards))
 }
 
 /// Joins the cluster as a client.
@@ -115,24 +132,29 @@ async fn join(arguments: &ArgMatches, raft: Raft) -> Outcome<Node> {
 }
 
 async fn operate(name: &str, arguments: &ArgMatches, raft: &Raft) -> Outcome {
+    let mut report = String::new();
     match name {
         "add" => raft.add_replica(text(arguments, "NODE")).await?,
         "remove" => raft.remove_replica(text(arguments, "NODE")).await?,
-        "backup" => println!("wrote {} records", raft.backup(text(arguments, "FILE")).await?),
+        "backup" => {
+            writeln!(report, "wrote {} records", raft.backup(text(arguments, "FILE")).await?)?
+        }
         _ => (),
     }
     let Status { leader, committed, replicas, .. } = raft.status().await?;
-    println!("{leader} leads, at entry {committed}");
+    writeln!(report, "{leader} leads, at entry {committed}")?;
     for replica in replicas {
-        println!("{}: {:?}, {} entries behind", replica.node, replica.state, replica.lag);
+        writeln!(report, "{}: {:?}, {} entries behind", replica.node, replica.state, replica.lag)?;
     }
-    Ok(())
+    Ok(report)
 }
 
 async fn recover(arguments: &ArgMatches) -> Outcome {
     let directories: Vec<&String> = arguments.get_many("DIRECTORY").into_iter().flatten().collect();
     let file = Path::new(text(arguments, "FILE"));
     let recovery = Backup::of_stopped(&directories, file).await?;
+    let mut report =
+        format!("wrote {} with all entries up to {}\n", file.display(), recovery.position);
     if !recovery.unheard.is_empty() {
         let nodes = Vec::from_iter(recovery.unheard.iter().map(NodeId::as_str)).join(", ");
         let loss = format!("{nodes} may have answered writes after entry {}", recovery.position);
@@ -140,10 +162,10 @@ async fn recover(arguments: &ArgMatches) -> Outcome {
             std::fs::remove_file(file)?;
             return Err(format!("{loss}; add their directories, or lose those by --force").into());
         }
-        println!("{loss}; the backup lacks those, and their directories must never run again");
+        let advice = "the backup lacks those, and their directories must never run again";
+        writeln!(report, "{loss}; {advice}")?;
     }
-    println!("wrote {} with all entries up to {}", file.display(), recovery.position);
-    Ok(())
+    Ok(report)
 }
 
 async fn open(place: &str, is_target: bool) -> Outcome<Box<dyn Store>> {

@@ -198,15 +198,50 @@ async fn node_that_has_used_the_store_of_another_founds_none() {
     };
     let first = start(0, &[]).await;
     add(&first, 1).await;
+    // A call must not overtake a slow write of the file.
     let second = start(1, &["a"]).await;
+    disks[1].set_delay(Duration::from_secs(1));
     add(&second, 2).await;
-    pass(3).await;
-    assert!(degradation(&second).await.starts_with("b is named as a replica, but has none"));
-
     for (node, disk) in [first, second].iter().zip(&disks) {
         disk.crash();
         network.hub.kill(node.id());
         node.abort().await;
     }
-    assert!(refusal(&start(1, &[]).await).await.starts_with("other nodes have its data"));
+    let second = start(1, &[]).await;
+    assert!(refusal(&second).await.starts_with("other nodes have its data"));
+
+    let _first = start(0, &["b"]).await;
+    add(&second, 3).await;
+    pass(3).await;
+    assert!(degradation(&second).await.starts_with("b is named as a replica, but has none"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_with_a_failed_disk_stays_stopped_until_its_node_restarts() {
+    let mut cluster = Cluster::formed().await;
+    let [leader, follower, _] = cluster.roles().await;
+    cluster.disks[leader].crash();
+    add(cluster.node(leader), 2).await;
+    pass(30).await;
+    assert!(degradation(cluster.node(leader)).await.starts_with("this replica has stopped"));
+
+    cluster.crash(leader).await;
+    cluster.start_ready(&[leader]).await;
+    cluster.crash(follower).await;
+    add(cluster.node(leader), 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_elects_and_keeps_a_leader_at_the_longest_round_trip() {
+    let mut cluster = Cluster::formed().await;
+    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
+        let (from, to) = (cluster.node(from).id(), cluster.node(to).id());
+        cluster.network.hub.delay(from, to, Duration::from_millis(48));
+    }
+    let [leader, follower, _] = cluster.roles().await;
+    pass(30).await;
+    add(cluster.node(follower), 2).await;
+    assert_eq!(cluster.roles().await[0], leader);
+    cluster.crash(leader).await;
+    add(cluster.node(follower), 3).await;
 }
