@@ -170,6 +170,7 @@ impl<T: Clone + Ord> Driver<T> {
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::Merge { .. }
+            | Output::Keep { .. }
             | Output::Reply { .. }
             | Output::Event(_)
             | Output::Exit(_) => RouterInput::Tick,

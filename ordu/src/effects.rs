@@ -118,8 +118,13 @@ impl Effects {
         self.leased.remove(&number);
         if let Some((child, _span)) = self.moves.remove(&number)
             && let ProcessEvent::Stopped { state: Some(state), .. } = event
-            && let count @ 1.. = Luggage::count_messages(state)
         {
+            self.count_moving_messages(child, state);
+        }
+    }
+
+    fn count_moving_messages(&mut self, child: ChildId, state: &[u8]) {
+        if let count @ 1.. = Luggage::count_messages(state) {
             self.moving_messages.insert(child, count);
         }
     }
@@ -149,6 +154,7 @@ impl Effects {
                     self.node.record_unmerged_state(child.map(|(_, child)| child), number);
                 }
             }
+            Output::Keep { child, state } => self.count_moving_messages(child, &state),
             Output::Reply { request_id, reply } => self.reply(request_id, reply),
             Output::View(change) => self.apply(change),
             Output::Event(event) => self.publish_event(now, event),

@@ -265,6 +265,7 @@ impl DiagramWriter {
             | Output::Disconnect { .. }
             | Output::Start(_)
             | Output::Merge { .. }
+            | Output::Keep { .. }
             | Output::Reply { .. }
             | Output::View(_)
             | Output::Event(_) => None,

@@ -57,6 +57,7 @@ impl World {
                 self.events.push((self.now, host, event));
             }
             Output::Exit(reason) => self.exit(host, reason),
+            Output::Keep { .. } => {}
         }
     }
 

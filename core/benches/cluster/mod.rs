@@ -116,6 +116,7 @@ impl<P: Probe> Cluster<P> {
             Output::Reply { reply, .. } => self.replies.push(reply),
             Output::Stop { .. }
             | Output::Merge { .. }
+            | Output::Keep { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::HangUp { .. }

@@ -100,6 +100,14 @@ pub enum Output {
     Event(Event),
     /// The node has stopped. Stop all processes of the node, and pass no more inputs to it.
     Exit(ExitReason),
+    /// This node has taken over the state of a child that cannot start, and keeps it unread. Needs
+    /// no action. [`Event::StateMoved`] or [`Event::StateLost`] tells what becomes of the state.
+    Keep {
+        /// The child.
+        child: ChildId,
+        /// The final state of its last process.
+        state: Blob,
+    },
 }
 
 /// Why a process is told to stop.

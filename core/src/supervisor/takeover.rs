@@ -4,6 +4,8 @@
 //! does. Another member then fetches the state unread, and offers it under the same id. That member
 //! is the one on which the child keeps failing, or one that the ring chooses during a quarantine.
 
+use crate::api::Output;
+use crate::effect::Effect;
 use crate::placement::Cordon;
 use crate::supervisor::child::Handover;
 use crate::supervisor::runs::RunPhase;
@@ -52,6 +54,7 @@ impl Supervisor {
     ) {
         let taken_over = Some((handover.id(), handover.generation().0.saturating_add(1)));
         let entry = HandoverEntry { taken_over, ..handover.entry };
+        self.effects.push_back(Effect::Emit(Output::Keep { child: key.1, state: state.clone() }));
         self.offer_state(context.now, (key, context.next_number()), &entry, state);
     }
 

@@ -253,6 +253,7 @@ impl Cluster {
                 assert_eq!(twin, None, "a request is answered once");
             }
             Output::Merge { .. }
+            | Output::Keep { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::Disconnect { .. }

@@ -1,7 +1,9 @@
 //! Children and entities that move between releases of their code, with callers of each release.
 
+use std::time::Duration;
+
 use ordu::store::MemoryStore;
-use ordu::{CallError, CallFailure, Node, NodeBuilder, Process, Upgrade};
+use ordu::{CallError, CallFailure, Context, Node, NodeBuilder, Process, Upgrade};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::started;
@@ -58,8 +60,9 @@ impl Extended {
         (self.coupons.clone(), self.status.clone())
     }
 
-    fn cancel(&mut self) {
+    async fn cancel(&mut self, cx: &mut Context<Self>) {
         self.status = SortedStatus::Cancelled;
+        cx.sleep(Duration::from_secs(2)).await;
     }
 }
 
@@ -200,6 +203,24 @@ async fn unreadable_state_is_kept_and_reported() {
         empty(&old).await;
         assert_eq!(by_new.pay(0, 0).await, Ok(1));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_of_an_unreadable_state_are_counted_when_it_is_dropped() {
+    let releases = Releases::of_children();
+    let (old, by_old) = releases.old_node().await;
+    let (new, by_new) = releases.join::<Extended>("new").await;
+    empty(&old).await;
+    by_new.cancel().deliver().await.unwrap();
+    pass(1).await;
+    for _ in 0..3 {
+        by_new.pay(0, 1).deliver().await.unwrap();
+    }
+    releases.stop(new).await;
+    assert_eq!(old.dropped_messages(), 0);
+    by_old.terminate().await.unwrap();
+    pass(30).await;
+    assert_eq!(old.dropped_messages(), 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -233,6 +233,7 @@ impl Pair {
                     Output::Start(_)
                     | Output::Stop { .. }
                     | Output::Merge { .. }
+                    | Output::Keep { .. }
                     | Output::Reply { .. } => panic!("unexpected output {output:?}"),
                 }
             }

@@ -363,7 +363,7 @@ impl FuzzCluster {
                 }
             }
             Output::Event(Event::Joined { .. }) => self.run.joined += 1,
-            Output::Merge { .. } | Output::View(_) | Output::Event(_) => {}
+            Output::Merge { .. } | Output::Keep { .. } | Output::View(_) | Output::Event(_) => {}
         }
     }
 

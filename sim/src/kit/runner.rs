@@ -58,6 +58,7 @@ fn explains_failures(traced: &TraceEvent) -> bool {
             | Output::HangUp { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
+            | Output::Keep { .. }
             | Output::Disconnect { .. }
             | Output::Reply { .. }
             | Output::View(_) => false,
