@@ -34,6 +34,8 @@ pub struct Postgres {
     settings: OnceLock<String>,
     /// Whether a pooler has changed the session behind a connection.
     is_pooled: AtomicBool,
+    /// The store that `prepare` has found. The URL can lead to another one later.
+    id: OnceLock<[String; 1]>,
 }
 
 impl Postgres {
@@ -43,7 +45,8 @@ impl Postgres {
     /// `sslmode=require` and `sslmode=verify-full` need the feature `tls`. Both verify the server
     /// by the root certificates of the system. Without them, connections are not encrypted.
     pub fn new(url: impl AsRef<str>) -> Self {
-        Self { pool: Pool::new(url.as_ref()), settings: OnceLock::new(), is_pooled: false.into() }
+        let (settings, is_pooled, id) = Default::default();
+        Self { pool: Pool::new(url.as_ref()), settings, is_pooled, id }
     }
 
     /// Requires TLS, and trusts only the certificates in `pem`.
@@ -80,6 +83,8 @@ impl Postgres {
         statements: &[Bound<'_>],
     ) -> Result<Vec<SimpleQueryRow>, Error> {
         let start = [start, self.settings(client).await?].concat();
+        let guard = self.id.get().map(|id| (sql::GUARD, &id[..]));
+        let statements = Vec::from_iter(guard.into_iter().chain(statements.iter().copied()));
         if !self.is_pooled.load(Ordering::Relaxed) {
             let (mut script, known) = (start.clone(), prepared.len());
             statements.iter().for_each(|of| sql::push_prepared(&mut script, *of, prepared));
@@ -127,7 +132,8 @@ impl Store for Postgres {
                  upgrade ordu-store-postgres"
             )));
         }
-        let (shards, id): (i64, i64) = (found.get("shards"), found.get("id"));
+        let (shards, id): (i64, i64) = (found.get("shards"), found.get("store"));
+        self.id.get_or_init(|| [number(id)]);
         Ok(Manifest { cluster: found.get("cluster"), shards: shards as u32, id: id as u64 })
     }
 

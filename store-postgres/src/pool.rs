@@ -152,6 +152,10 @@ pub(crate) fn explain(error: Error) -> StoreError {
     };
     let advice = match error.code().code() {
         "0A000" => "the server may be a standby; connect to a primary",
+        // Only `GUARD` divides.
+        "22012" => {
+            return StoreError::new("its URL now leads to another store; bring the first one back");
+        }
         "25006" => "connect to a primary that allows writes",
         "28000" | "28P01" => "check the user and the password in the URL, and pg_hba.conf",
         "3D000" => "create the database, or correct the URL",

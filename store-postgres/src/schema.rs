@@ -16,9 +16,10 @@ pub(crate) async fn migrate(
     steps: &[&str],
     proposed: &Manifest,
 ) -> Result<Row, Error> {
-    let mut failure = None;
+    let (mut failure, database) = (None, sql::DATABASE);
+    let find = format!("SELECT *, id # {database} AS store FROM ordu_manifest");
     loop {
-        let version = match client.query_typed_one("SELECT * FROM ordu_manifest", &[]).await {
+        let version = match client.query_typed_one(&find, &[]).await {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => 0,
             Err(error) => return Err(error),
             Ok(found) => match found.try_get::<_, i32>("version")? as usize {
@@ -33,7 +34,8 @@ pub(crate) async fn migrate(
         let (step, Manifest { cluster, shards, id }) = (steps[version], proposed);
         let script = if version == 0 {
             let (id, cluster) = (*id as i64, sql::text(cluster));
-            format!("{step} INSERT INTO ordu_manifest VALUES ({id}, 1, {cluster}, {shards})")
+            let row = format!("'{id}'::bigint # {database}, 1, {cluster}, {shards}");
+            format!("{step} INSERT INTO ordu_manifest VALUES ({row})")
         } else {
             // Concurrent nodes wait for the row, and then fail because a version cannot be null.
             format!(
@@ -69,7 +71,7 @@ mod tests {
         let later = [
             "ALTER TABLE ordu_shards ADD IF NOT EXISTS runs integer DEFAULT 0;
              UPDATE ordu_shards SET runs = runs + 1; SELECT pg_sleep(0.2)",
-            "UPDATE ordu_shards SET runs = 9; SELECT 1 / 0",
+            "UPDATE ordu_shards SET runs = 9; SELECT missing",
         ];
         let work = async {
             for epoch in 2..50 {
@@ -77,7 +79,7 @@ mod tests {
             }
         };
         tokio::join!(try_join_all((0..8).map(|_| start(&later[..1]))), work).0.unwrap();
-        assert!(start(&later).await.unwrap_err().to_string().contains("division"));
+        assert!(start(&later).await.unwrap_err().to_string().contains("missing"));
         assert_eq!(old.open(&shard).await, Ok(50));
         let found = server.sql("SELECT version || ' ' || runs FROM ordu_manifest, ordu_shards");
         assert_eq!(found, format!("{} 1", STEPS.len() + 1));

@@ -24,6 +24,16 @@ pub(crate) const SETTINGS: [(&str, &str); 7] = [
     ("plan_cache_mode", "force_generic_plan"),
 ];
 
+/// The id of a store depends on the number of its database, so that a copy is another store.
+pub(crate) const DATABASE: &str =
+    "(SELECT oid::bigint FROM pg_database WHERE datname = current_database())";
+
+/// Returns no row. Divides by zero if the session has reached another store than `$1`.
+pub(crate) const GUARD: &str = "
+    SELECT 1 FROM ordu_manifest
+    WHERE id = $1::bigint # (SELECT oid::bigint FROM pg_database WHERE datname = current_database())
+    HAVING 1 / count(*) = 0";
+
 pub(crate) const OPEN: &str = "
     INSERT INTO ordu_shards AS s (kind, shard, epoch, sequence) VALUES ($1::text, $2::bigint, 1, 0)
     ON CONFLICT (shard, kind) DO UPDATE SET epoch = s.epoch + 1, sequence = 0 RETURNING epoch";

@@ -78,6 +78,32 @@ async fn store_conforms_directly_and_through_pgbouncer() {
 }
 
 #[tokio::test]
+async fn copy_of_the_database_is_another_store_and_is_refused_under_the_same_url() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    let url = |name| format!("{}{name}", server.url().trim_end_matches("postgres"));
+    let leave = |name| {
+        server.sql(&format!(
+            "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE datname = '{name}'"
+        ))
+    };
+    server.sql("CREATE DATABASE shop");
+    let store = opened(url("shop")).await;
+    leave("shop");
+    server.sql("CREATE DATABASE twin TEMPLATE shop");
+    let proposed = Manifest { cluster: "ordu".into(), shards: 1, id: 7 };
+    assert_ne!(Postgres::new(url("twin")).prepare(&proposed).await.unwrap().id, 7);
+
+    leave("twin");
+    server.sql("ALTER DATABASE shop RENAME TO old; ALTER DATABASE twin RENAME TO shop");
+    eventually(async || {
+        commit(&store, &["7"]).await.unwrap_err().to_string().contains("another store")
+    })
+    .await;
+    assert!(store.load(&[(shard(), Key::of("7"))]).await.is_err());
+    assert!(store.open(&shard()).await.is_err());
+}
+
+#[tokio::test]
 async fn nodes_start_at_once_and_a_wrong_setup_says_what_to_do() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
     let at = |url: &str| node(Postgres::new(url));
