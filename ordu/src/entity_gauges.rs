@@ -13,6 +13,9 @@ use crate::problem::Problem;
 /// An operation of the store counts as a problem after this time.
 const SLOW: Duration = Duration::from_secs(1);
 
+const OTHER_STORE: &str =
+    "a shard belongs to another store; stop all nodes, and start them with the same one";
+
 /// The entities on one node. The numbers of shards are up to a second old.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
@@ -47,6 +50,8 @@ pub(crate) struct EntityGauges(Mutex<Readings>);
 #[derive(Default)]
 struct Readings {
     totals: EntityStats,
+    /// Only a restart of all nodes mends that.
+    has_met_other_store: bool,
     /// By the number of the process.
     shards: BTreeMap<u64, ShardReport>,
     /// The unfinished operations of the store, oldest first: the start, and the last error.
@@ -62,6 +67,16 @@ impl EntityGauges {
         let number = operations.last_key_value().map_or(0, |(last, _)| last + 1);
         operations.insert(number, (now, None));
         Unfinished(self, number)
+    }
+
+    /// Records that a shard belongs to another store than this node. Returns the advice.
+    pub(crate) fn meet_other_store(&self) -> String {
+        lock(&self.0).has_met_other_store = true;
+        OTHER_STORE.into()
+    }
+
+    pub(crate) fn store_mismatch(&self) -> Option<String> {
+        lock(&self.0).has_met_other_store.then(|| OTHER_STORE.into())
     }
 
     /// Returns why an operation of the store does not finish.
@@ -110,7 +125,8 @@ impl EntityGauges {
     }
 
     pub(crate) fn problems(&self, now: Time) -> impl Iterator<Item = Problem> {
-        let store = self.store_trouble(now).map(|reason| Problem::StoreUnavailable { reason });
+        let store = self.store_trouble(now).or_else(|| self.store_mismatch());
+        let store = store.map(|reason| Problem::StoreUnavailable { reason });
         let count = self.stats().overdue_timers;
         let overdue = lock(&self.0).shards.values().find_map(|shard| shard.overdue.clone());
         store.into_iter().chain(overdue.map(|(_, reason)| Problem::TimersOverdue { count, reason }))

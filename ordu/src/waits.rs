@@ -63,7 +63,12 @@ impl Node {
 
     /// Returns why the embedded store keeps this node from being ready.
     pub(crate) fn store_delay(&self) -> Option<String> {
-        self.shared.embedded_store.as_ref()?.delay()
+        let shared = &self.shared;
+        shared.embedded_store.as_ref()?.delay().or_else(|| {
+            let trouble = || shared.entities.store_trouble(shared.runtime.now());
+            let is_unchecked = shared.has_entities && !shared.store_id.initialized();
+            is_unchecked.then(|| trouble().unwrap_or_else(|| "this node still checks it".into()))
+        })
     }
 
     /// Waits until the whole cluster has converged: every member that is not down reports twice in

@@ -25,9 +25,6 @@ pub(crate) const SHARDS: &str = "shards";
 /// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`Verdict`].
 pub(crate) const SHARD_METHOD: &str = "entity";
 
-pub(crate) const OTHER_STORE: &str =
-    "the shard belongs to another store; stop all nodes, and start them with the same one";
-
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ShardRequest {
     /// A shard of another store lacks what this node was told before, so it does not answer.
@@ -154,7 +151,8 @@ pub(super) async fn request(
                     shared.store_id.set(id).ok();
                 }
                 if shared.store_id.get().is_some_and(|own| *own != id) {
-                    return Err(CallError::StoreUnavailable { reason: OTHER_STORE.into() });
+                    let reason = shared.entities.meet_other_store();
+                    return Err(CallError::StoreUnavailable { reason });
                 }
                 CallError::NotFound
             }
@@ -186,7 +184,8 @@ fn final_error(
         CallError::InDoubt { reason: format!("its repetition has failed: {last}") }
     } else if error == CallError::NotFound {
         let no_shard = CallError::NoShard { kind: kind.to_owned() };
-        node.store_delay().map_or(no_shard, |reason| CallError::StoreUnavailable { reason })
+        let trouble = node.store_delay().or_else(|| node.shared.entities.store_mismatch());
+        trouble.map_or(no_shard, |reason| CallError::StoreUnavailable { reason })
     } else {
         error
     }

@@ -10,7 +10,7 @@ use ordu_core::{CallError, CallFailure, Name, ProcessEvent, Time, WallTime};
 use tokio::select;
 use tokio::sync::Semaphore;
 
-use crate::call::entity::{Action, OTHER_STORE, ShardRequest, Verdict};
+use crate::call::entity::{Action, ShardRequest, Verdict};
 use crate::encoding::decode;
 use crate::entity::EntitySettings;
 use crate::entity::agenda::{Alarm, PAGE};
@@ -105,7 +105,7 @@ pub(super) async fn run<P: Process<Args = ()>>(
         *number < settings.shards && instance.node.shared.store_id.get().is_none_or(|own| own == id)
     };
     let Some((number, store_id)) = decode(&instance.args()).ok().filter(is_ours) else {
-        return refuse(OTHER_STORE);
+        return refuse(&instance.node.shared.entities.meet_other_store());
     };
     instance.report_started().await;
     let (shared, mut backoff) = (&instance.node.shared, Duration::ZERO);
@@ -321,7 +321,7 @@ impl<P: Process<Args = ()>> Owner<P> {
         let (tenure, instance) = (&self.tenure, self.tenure.instance());
         instance.node.shared.runtime.sleep_until(opens_at).await;
         if *instance.node.shared.store_id.wait().await != self.store_id {
-            return instance.end(Some(OTHER_STORE.into()));
+            return instance.end(Some(instance.node.shared.entities.meet_other_store()));
         }
         if let Err(error) = tenure.open().await {
             return instance.end(Some(format!("cannot read the record of the shard: {error}")));

@@ -399,7 +399,8 @@ async fn shard_does_not_continue_on_another_store() {
     let (a, _) = world.tally().await;
     let b = started(world.node("b").store(MemoryStore::new()).seeds(["a"])).await;
     a.abort().await;
-    assert!(b.entity::<Tally>("7").sum().timeout(60 * SECOND).await.is_err());
+    let error = b.entity::<Tally>("7").sum().timeout(60 * SECOND).await.unwrap_err();
+    assert!(error.to_string().contains("another store"), "{error}");
     assert!(format!("{:?}", b.health().await).contains("another store"));
 }
 
@@ -423,7 +424,11 @@ async fn call_is_not_answered_from_another_store() {
         for node in nodes {
             match node.entity::<Tally>("7").sum().await {
                 Ok(found) => assert_eq!(found, sum, "through {}", node.id()),
-                Err(error) => refusals += u32::from(error.to_string().contains("another store")),
+                Err(error) => {
+                    assert!(error.to_string().contains("another store"), "{error}");
+                    assert!(format!("{:?}", node.health().await).contains("another store"));
+                    refusals += 1;
+                }
             }
         }
     }
