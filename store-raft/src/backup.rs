@@ -1,7 +1,8 @@
 //! Backups: files with the records of a store, and without a log.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use futures_util::future::try_join_all;
@@ -48,12 +49,15 @@ impl Backup {
     /// Fails if the file is missing, damaged, in use, or that of a replica.
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = path.as_ref();
-        let backup = Self::load(existing(path.to_owned())?).await?;
-        if backup.identity().await?.is_some() {
+        Self::load(existing(path.to_owned())?).await?.unless_replica(path).await
+    }
+
+    async fn unless_replica(self, path: &Path) -> Result<Self, StoreError> {
+        if self.identity().await?.is_some() {
             let advice = "is the file of a replica, which can be behind; recover a backup from it";
             return Err(StoreError::new(format!("{} {advice}", path.display())));
         }
-        Ok(backup)
+        Ok(self)
     }
 
     /// Opens a backup, or creates an empty one as the target of a copy.
@@ -81,14 +85,16 @@ impl Backup {
         path: impl AsRef<Path>,
         directory: impl AsRef<Path>,
     ) -> Result<(), StoreError> {
-        let backup = Self::open(&path).await?;
-        let is_empty = backup.machine.with_head(|head| head.manifest.is_none());
-        backup.close().await;
-        if is_empty {
-            return Err(StoreError::new("the backup is empty; take one of a store that was used"));
-        }
-        let target = Place::file_in(directory.as_ref());
-        Self::draft(Some(path.as_ref()), &target).await?.seal(&target).await
+        // Only the draft is opened, so the backup can be read-only.
+        let (path, target) = (existing(path.as_ref().into())?, Place::file_in(directory.as_ref()));
+        let restore = async {
+            let draft = Self::draft(Some(&path), &target).await?.unless_replica(&path).await?;
+            if draft.machine.with_head(|head| head.manifest.is_none()) {
+                return Err(StoreError::new("the backup is empty; take one of a store in use"));
+            }
+            draft.seal(&target).await
+        };
+        restore.await.inspect_err(|_| drop(fs::remove_file(partial(&target))))
     }
 
     /// Writes a backup from the `directories` of stopped replicas, and leaves their data as it is.
@@ -213,7 +219,9 @@ impl Backup {
         let draft = partial(path);
         fs::create_dir_all(folder(path)).map_err(failure)?;
         drop(fs::remove_file(&draft));
-        source.map(|source| fs::copy(source, &draft)).transpose().map_err(failure)?;
+        // `fs::copy` would also copy the permissions.
+        let copy = |source| io::copy(&mut File::open(source)?, &mut File::create(&draft)?);
+        source.map(copy).transpose().map_err(failure)?;
         Self::load(draft).await
     }
 

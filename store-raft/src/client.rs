@@ -211,10 +211,18 @@ impl Client {
         match lock(&self.view).status.as_ref()? {
             Ok(status) => degradation(status).or_else(|| {
                 let own = self.host.node();
-                let has_none = status.replicas.iter().all(|of| of.node != *own);
-                let advice = "add its replica, or take its name from the settings";
-                (has_none && self.host.named().contains(own))
-                    .then(|| format!("{own} is named as a replica, but has none; {advice}"))
+                let replicas = Names::from_iter(status.replicas.iter().map(|of| of.node.clone()));
+                let unnamed = &replicas - self.host.named();
+                if !self.host.named().contains(own) {
+                    None
+                } else if !replicas.contains(own) {
+                    let advice = "add its replica, or take its name from the settings";
+                    Some(format!("{own} is named as a replica, but has none; {advice}"))
+                } else {
+                    let advice = "name them, or empty disks can form a new store without them";
+                    let lack = format!("the settings lack the replicas {}", list(&unnamed));
+                    (!unnamed.is_empty()).then(|| format!("{lack}; {advice}"))
+                }
             }),
             Err(error) => Some(error.to_string()),
         }

@@ -85,7 +85,7 @@ async fn run(name: &str, arguments: &ArgMatches) -> Outcome {
         }
         "recover" => recover(arguments).await,
         "copy" => {
-            let is_new = !text("TO").contains("://") && !Path::new(text("TO")).exists();
+            let is_new = !is_database(text("TO")) && !Path::new(text("TO")).exists();
             let outcome = copy(arguments).await;
             if is_new && outcome.is_err() {
                 drop(std::fs::remove_file(text("TO")));
@@ -168,8 +168,13 @@ async fn recover(arguments: &ArgMatches) -> Outcome {
     Ok(report)
 }
 
+/// PostgreSQL also accepts settings like `host=db user=shop`.
+fn is_database(place: &str) -> bool {
+    place.contains("://") || place.split(' ').any(|setting| setting.starts_with("host="))
+}
+
 async fn open(place: &str, is_target: bool) -> Outcome<Box<dyn Store>> {
-    Ok(match (place.contains("://"), is_target) {
+    Ok(match (is_database(place), is_target) {
         (true, _) => Box::new(Postgres::new(place)),
         (false, true) => Box::new(Backup::create(place).await?),
         (false, false) => Box::new(Backup::open(place).await?),

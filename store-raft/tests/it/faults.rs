@@ -37,6 +37,14 @@ async fn new_store_waits_for_all_its_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_is_not_ready_on_a_store_that_does_not_fit() {
+    let cluster = Cluster::formed().await;
+    let builder = cluster.network.builder("d", &["a"], Raft::without_disk()).shards(5);
+    let node = builder.entity::<Counter>(()).start().await.unwrap();
+    assert!(node.wait_ready().await.unwrap_err().to_string().contains("set `.shards(4)`"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn restart_of_all_with_a_late_node_loses_nothing() {
     let mut cluster = Cluster::formed().await;
     cluster.node(0).leave().await.unwrap();
@@ -184,6 +192,8 @@ async fn store_shrinks_to_one_replica_and_grows_to_five() {
     }
     let replicas = cluster.raft(4).status().await.unwrap().replicas;
     assert_eq!(Vec::from_iter(replicas.iter().map(|of| of.state)), [ReplicaState::Voting; 5]);
+    pass(3).await;
+    assert!(degradation(cluster.node(0)).await.starts_with("the settings lack the replicas d, e"));
     cluster.crash(0).await;
     cluster.crash(1).await;
     add(cluster.node(4), 3).await;
