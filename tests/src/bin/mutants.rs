@@ -343,6 +343,14 @@ fn copy_files(
     let from = root().join(directory);
     let about = |error: io::Error| format!("cannot copy {}: {error}", from.display());
     fs::create_dir_all(tree.join(directory)).map_err(about)?;
+    // Cargo would build the tests that an earlier copy has left.
+    for entry in fs::read_dir(tree.join(directory)).map_err(about)? {
+        let entry = entry.map_err(about)?;
+        if !from.join(entry.file_name()).exists() {
+            let path = entry.path();
+            fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).map_err(about)?;
+        }
+    }
     for entry in fs::read_dir(&from).map_err(about)? {
         let entry = entry.map_err(about)?;
         let (name, path) = (entry.file_name(), directory.join(entry.file_name()));
