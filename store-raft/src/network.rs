@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{Either, join, select};
+use futures_util::future::{Either, select};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -76,14 +76,8 @@ impl Route {
         let mut rows = Vec::new();
         while progress.pages == 0 || !rows.is_empty() {
             let stage = Rpc::Stage(progress, image.head().shard_count(), rows);
-            let sent = self.call(stage, SNAPSHOT_TIMEOUT);
-            let (answer, next) = if progress.pages == 0 {
-                let Answer::Done = sent.await else { return None };
-                (Answer::Done, image.page(after).await)
-            } else {
-                join(sent, image.page(after)).await
-            };
-            rows = next.ok().filter(|_| matches!(answer, Answer::Done))?;
+            let Answer::Done = self.call(stage, SNAPSHOT_TIMEOUT).await else { return None };
+            rows = image.page(after).await.ok()?;
             (after, progress.pages) = (cursor(&rows), progress.pages + 1);
         }
         let install = Rpc::Install(progress, vote, Box::new(image.head().clone()));
