@@ -93,7 +93,7 @@ async fn greet<N: Net>(shared: &Arc<Shared<N>>, mut stream: N::Stream) -> Result
         if let Outcome::Admitted { replaced: Some(replaced) } = outcome {
             replaced.end.raise();
         }
-        (Verdict { address: Some(shared.address.clone()), ..verdict }, shared.run())
+        (Verdict { address: Some(state.address.clone()), ..verdict }, shared.run())
     };
     handshake.decide(&verdict);
     if !verdict.admitted {

@@ -29,7 +29,6 @@ const ENDED_MAX: usize = 64;
 pub(crate) struct Shared<N: Net> {
     pub(crate) net: Arc<N>,
     pub(crate) identity: Arc<Identity>,
-    pub(crate) address: Address,
     pub(crate) limits: Limits,
     events: mpsc::Sender<Delivery>,
     pub(crate) messages: OnceLock<Messages<N>>,
@@ -46,6 +45,7 @@ pub(crate) struct Shared<N: Net> {
 }
 
 pub(crate) struct TransportState {
+    pub(crate) address: Address,
     pub(crate) table: Table<Arc<Session>>,
     pub(crate) dials: BTreeMap<Address, Arc<Signal>>,
     /// A session holds the lock of its peer from its `Connected` event to its `Disconnected` event.
@@ -89,14 +89,13 @@ impl<N: Net> Shared<N> {
         Self {
             net,
             identity: Arc::new(identity),
-            address,
             limits,
             events,
             messages: OnceLock::new(),
             closing: Signal::default(),
             closed: Signal::default(),
             running: Arc::new(Semaphore::new(RUNNING_MAX as usize)),
-            state: Mutex::new(TransportState { table, dials, report_locks }),
+            state: Mutex::new(TransportState { address, table, dials, report_locks }),
             routes: Mutex::default(),
             rejection_limiter: Mutex::default(),
         }

@@ -77,6 +77,11 @@ impl<N: Net> Tcp<N> {
         Ok(Self { shared, events: AsyncMutex::new((events, None)) })
     }
 
+    /// Replaces [`Transport::local_address`], which new sessions tell their peers.
+    pub fn advertise(&self, address: Address) {
+        self.shared.state().address = address;
+    }
+
     /// Replaces the credentials for new connections. Open sessions continue until
     /// [`Tcp::end_outdated_sessions`].
     ///
@@ -137,7 +142,7 @@ impl<N: Net> Tcp<N> {
 #[async_trait]
 impl<N: Net> Transport for Tcp<N> {
     fn local_address(&self) -> Address {
-        self.shared.address.clone()
+        self.shared.state().address.clone()
     }
 
     fn dial(&self, address: &Address) {
@@ -180,6 +185,14 @@ impl<N: Net> Transport for Tcp<N> {
             PushError::Full => SendError::QueueFull { peer: peer.clone() },
             PushError::Closed => no_session(),
         })
+    }
+
+    fn prepare_messages(&self, peer: &NodeId) -> bool {
+        let Some(session) = self.shared.route(peer) else { return false };
+        self.shared.messages.get().is_none() || {
+            session.second.request();
+            session.second.proof.initialized()
+        }
     }
 
     async fn next(&self) -> Option<TransportEvent> {

@@ -122,23 +122,29 @@ async fn message_waits_for_its_connection_and_the_session_goes_on() {
     let listeners = mem::take(&mut *net.listeners.lock().unwrap());
     b.send("a", &["patient", "1 heartbeat"]);
     assert_eq!(a.log_after(60_000).await, ["queued 1 heartbeat"]);
+    assert!(!b.tcp.prepare_messages(&node("a")));
     *net.listeners.lock().unwrap() = listeners;
     assert_eq!(a.log_after(60_000).await, ["patient"]);
+    assert!(b.tcp.prepare_messages(&node("a")));
 }
 
 #[tokio::test(start_paused = true)]
-async fn connection_finds_the_peer_behind_a_load_balancer() {
+async fn connection_finds_the_latest_address_behind_a_load_balancer() {
     let (net, balancer) = (VirtualNet::new(), Address::new("balancer:1").unwrap());
     let ([a, b], c) = (sides(&net, Some(net.host(2))).await, Side::start(net.host(3), "c", None));
-    let lead_to = |side: &Side| {
+    let lead = |address: &Address, side: &Side| {
         let mut listeners = net.listeners.lock().unwrap();
         let listener = listeners[side.tcp.local_address().as_str()].clone();
-        listeners.insert(balancer.to_string(), listener);
+        listeners.insert(address.to_string(), listener);
     };
-    lead_to(&b);
+    let (old, new) = (b.tcp.local_address(), Address::new("new:1").unwrap());
+    lead(&new, &b);
+    b.tcp.advertise(new);
+    net.listeners.lock().unwrap().remove(old.as_str());
+    lead(&balancer, &b);
     connect([&a, &b], &balancer).await;
     let c = c.await;
-    lead_to(&c);
+    lead(&balancer, &c);
     a.send("b", &["hello"]);
     assert_eq!(b.log_after(10).await, ["hello"]);
     assert!(c.log_after(0).await.is_empty());

@@ -141,8 +141,10 @@ impl Admin {
     /// [advertises](crate::NodeBuilder::advertise) a host name needs no call.
     ///
     /// The node must already listen there, usually because it listens on all interfaces. Its
-    /// processes go on. The news spreads as soon as the node has a session with one member.
+    /// processes go on. The news spreads as soon as the node has a session with one member. A node
+    /// that has begun to leave tells no member.
     pub async fn advertise(&self, address: Address) {
+        self.node.tcp().inspect(|tcp| tcp.advertise(address.clone()));
         self.node.set_local_addr(address.clone());
         self.node.engine().send(Mail::Input(Input::Address(address))).await;
     }
