@@ -141,48 +141,24 @@ impl From<Infallible> for VotersError {
 /// An invalid configuration of voters.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum VotersError {
     /// The name of a voter is invalid.
     #[error("invalid voter name {voter:?}")]
-    NodeId {
-        /// The invalid name.
-        voter: String,
-        /// Why the name is invalid.
-        source: IdError,
-    },
+    NodeId { voter: String, source: IdError },
     /// There are no voters, or too many.
     #[error("{count} voters configured; use 1 to {most}, preferably 3 or 5")]
-    Count {
-        /// The number of configured voters.
-        count: usize,
-        /// The maximum number of voters.
-        most: usize,
-    },
+    Count { count: usize, most: usize },
     /// The lease is too short to be renewed in time, or too long.
     #[error("lease duration {lease:?} is out of range: use {least:?} to {most:?}")]
-    Lease {
-        /// The configured duration.
-        lease: Duration,
-        /// The minimum duration.
-        least: Duration,
-        /// The maximum duration.
-        most: Duration,
-    },
+    Lease { lease: Duration, least: Duration, most: Duration },
     /// The epoch is too high. Each change of the voters increases the epoch, which must not
     /// overflow.
     #[error("voter set epoch {epoch} is too high; number voter sets from 1")]
-    Epoch {
-        /// The configured epoch.
-        epoch: u64,
-    },
+    Epoch { epoch: u64 },
     /// The configured bound on the clock rate error is too high for leases.
     #[error("clock rate error of {ppm} ppm is too high for leases; use at most {most}")]
-    RateError {
-        /// The configured bound on the clock rate error, in parts per million.
-        ppm: u32,
-        /// The maximum permitted error of the clock rate, in parts per million.
-        most: u32,
-    },
+    RateError { ppm: u32, most: u32 },
 }
 
 /// The fencing token of a lease. Later holders of the lease have higher tokens.
@@ -217,13 +193,13 @@ impl fmt::Display for FencingToken {
 
 #[cfg(test)]
 mod tests {
-    use alloc::format;
     use alloc::string::ToString as _;
 
     use super::*;
+    use crate::testing::network::id;
 
     fn voters(count: usize) -> Voters {
-        Voters::new((0..count).map(|number| NodeId::new(format!("n{number}")).unwrap()))
+        Voters::new((0..count).map(id))
     }
 
     #[test]

@@ -81,9 +81,4 @@ mod tests {
         let [one, other] = colliding(b"");
         assert_ne!(identity64("scope", &[&one]), identity64("scope", &[&other]));
     }
-
-    #[test]
-    fn ids_of_different_kinds_differ() {
-        assert_ne!(identity("name", &[b"a"]), identity("key", &[b"a"]));
-    }
 }

@@ -51,14 +51,11 @@ impl BuildHasher for TableSecret {
 #[derive(Clone)]
 pub(crate) struct Table<K, V>(HashMap<K, V, TableSecret>);
 
-impl<K, V> Table<K, V> {
-    /// Creates an empty map. `secret` seeds the hash function, to prevent hash collision attacks.
+impl<K: Clone + Eq + Hash, V: Default> Table<K, V> {
     pub(crate) const fn new(secret: TableSecret) -> Self {
         Self(HashMap::with_hasher(secret))
     }
-}
 
-impl<K: Eq + Hash, V> Table<K, V> {
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
         self.0.get(key)
     }
@@ -71,10 +68,7 @@ impl<K: Eq + Hash, V> Table<K, V> {
         }
         value
     }
-}
 
-impl<K: Clone + Eq + Hash, V: Default> Table<K, V> {
-    /// Returns the value of `key`. Inserts a default value if there is none.
     pub(crate) fn get_or_default(&mut self, key: &K) -> &mut V {
         self.0.entry(key.clone()).or_default()
     }

@@ -5,16 +5,13 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::types::{Incarnation, MemberId, NodeId};
+use crate::testing::network::member;
 
 /// The local id of the process that each node runs.
 const NUMBER: u64 = 7;
 
-/// Returns the id of the test process on node "a" (index 0) or node "b" (index 1).
 fn process(at: usize) -> ProcessId {
-    let node = NodeId::new(["a", "b"][at]).unwrap();
-    let member_id = MemberId::new(node, Incarnation { counter: 1, nonce: 1 });
-    ProcessId { member_id, number: NUMBER }
+    ProcessId { member_id: member(at, 1), number: NUMBER }
 }
 
 fn key(at: usize) -> MemberKey {

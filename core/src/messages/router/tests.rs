@@ -3,29 +3,19 @@ use alloc::vec::Vec;
 
 use super::*;
 use crate::api::{Holder, MemberStatus, MemberView};
-use crate::testing::network::{Action, Machine, Network, Signal};
-use crate::types::Incarnation;
+use crate::testing::network::{Action, Machine, Network, Signal, id, member};
 
 /// The local id of the process that each node runs.
 const NUMBER: u64 = 7;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-fn member_id(at: usize) -> MemberId {
-    MemberId::new(NodeId::new(["a", "b"][at]).unwrap(), Incarnation { counter: 2, nonce: 1 })
-}
-
-fn node(at: usize) -> NodeId {
-    member_id(at).node().clone()
-}
-
 fn process(at: usize) -> ProcessId {
-    ProcessId { member_id: member_id(at), number: NUMBER }
+    ProcessId { member_id: member(at, 2), number: NUMBER }
 }
 
-fn member(at: usize, counter: u64, status: MemberStatus) -> RouterInput<u32> {
-    let incarnation = Incarnation { counter, nonce: 1 };
-    let view = Some(MemberView::new(node(at), incarnation, status));
-    RouterInput::View(ViewChange::Member { node: node(at), view })
+fn standing(at: usize, counter: u64, status: MemberStatus) -> RouterInput<u32> {
+    let view = Some(MemberView::new(id(at), member(at, counter).incarnation(), status));
+    RouterInput::View(ViewChange::Member { node: id(at), view })
 }
 
 fn call_to(tag: u32, to: Target) -> RouterInput<u32> {
@@ -80,11 +70,11 @@ impl Net {
     fn start() -> Self {
         let mut net = Self::new(0);
         for at in 0..2 {
-            net.add(at, node(at), Router::new());
+            net.add(at, id(at), Router::new());
             for input in [
-                RouterInput::Joined(member_id(at)),
-                member(0, 2, MemberStatus::Alive),
-                member(1, 2, MemberStatus::Alive),
+                RouterInput::Joined(member(at, 2)),
+                standing(0, 2, MemberStatus::Alive),
+                standing(1, 2, MemberStatus::Alive),
                 RouterInput::Started { number: NUMBER },
             ] {
                 assert_eq!(net.handle(at, input), []);
@@ -110,7 +100,7 @@ impl Net {
     fn assert_idle(&mut self) {
         for at in 0..2 {
             assert!(self[at].served.is_empty(), "{:?}", self[at]);
-            for peer in [node(0), node(1)] {
+            for peer in [id(0), id(1)] {
                 assert_eq!(self.handle(at, RouterInput::Disconnected { peer }), []);
             }
             let router = &self[at];
@@ -148,16 +138,16 @@ fn calls_return_the_reply_of_the_process() {
         let change = ViewChange::Name { scope, name: name.clone(), holder, loss: None };
         assert_eq!(net.handle(0, RouterInput::View(change)), []);
         let outputs = net.handle(0, call_to(1, Target::Name(scope, name.clone())));
-        let id = delivered(&outputs, at);
-        let answer = RouterInput::Answer { call: id, result: Ok(Blob::from("!")) };
+        let open = delivered(&outputs, at);
+        let answer = RouterInput::Answer { call: open, result: Ok(Blob::from("!")) };
         assert_eq!(net.handle(at, answer.clone()), [reply(1, Ok("!"))]);
         assert_eq!(net.handle(at, answer), [], "a call is answered once");
 
-        let id = delivered(&net.handle(0, call(2, at)), at);
+        let open = delivered(&net.handle(0, call(2, at)), at);
         let bytes = PAYLOAD_BYTES_MAX + 1;
         let result = Ok(Blob::from(vec![0_u8; bytes]));
         let too_large = failed(2, CallFailure::ReplyTooLarge { bytes }, at);
-        assert_eq!(net.handle(at, RouterInput::Answer { call: id, result }), [too_large]);
+        assert_eq!(net.handle(at, RouterInput::Answer { call: open, result }), [too_large]);
     }
     net.assert_idle();
 }
@@ -173,21 +163,18 @@ fn calls_fail_when_their_process_or_session_ends() {
         assert_eq!(net.handle(0, call(3, at)), [failed(3, CallFailure::NoProcess, at)]);
         assert_eq!(net.handle(at, RouterInput::Started { number: NUMBER }), []);
     }
-    let id = delivered(&net.handle(0, call(4, 1)), 1);
+    let open = delivered(&net.handle(0, call(4, 1)), 1);
     assert_eq!(net.after(Net::disconnect), [failed(4, CallFailure::Ended, 1)]);
-    assert_eq!(
-        net.handle(0, call(5, 1)),
-        [reply(5, Err(CallError::Unreachable { node: node(1) }))]
-    );
+    assert_eq!(net.handle(0, call(5, 1)), [reply(5, Err(CallError::Unreachable { node: id(1) }))]);
     assert_eq!(net.after(Net::connect), []);
     // The call was made in the previous session, so its reply reaches no caller.
     let result = Ok(Blob::from("late"));
-    assert_eq!(net.handle(1, RouterInput::Answer { call: id, result }), []);
+    assert_eq!(net.handle(1, RouterInput::Answer { call: open, result }), []);
 
     delivered(&net.handle(0, call(6, 1)), 1);
     let lost = [failed(6, CallFailure::Ended, 1)];
-    assert_eq!(net.handle(0, member(1, 2, MemberStatus::Down)), lost);
-    assert_eq!(net.handle(0, member(1, 3, MemberStatus::Alive)), []);
+    assert_eq!(net.handle(0, standing(1, 2, MemberStatus::Down)), lost);
+    assert_eq!(net.handle(0, standing(1, 3, MemberStatus::Alive)), []);
     assert_eq!(net.handle(0, call(7, 1)), [failed(7, CallFailure::NoProcess, 1)]);
     assert_eq!(net.handle(1, ended(EndReason::Finished)), []);
     net.assert_idle();
@@ -197,14 +184,14 @@ fn calls_fail_when_their_process_or_session_ends() {
 fn calls_time_out() {
     let mut net = Net::start();
     for at in [0, 1] {
-        let id = delivered(&net.handle(0, call(1, at)), at);
+        let open = delivered(&net.handle(0, call(1, at)), at);
         assert_eq!(net[0].poll_timeout(), Some(net.now + TIMEOUT));
         net.now = net.now + TIMEOUT;
         let timed_out = reply(1, Err(CallError::TimedOut { timeout: TIMEOUT }));
         assert_eq!(net.handle(0, RouterInput::Tick), [timed_out]);
         assert_eq!(net[0].poll_timeout(), None);
         let result = Ok(Blob::from("late"));
-        assert_eq!(net.handle(at, RouterInput::Answer { call: id, result }), []);
+        assert_eq!(net.handle(at, RouterInput::Answer { call: open, result }), []);
     }
     net.assert_idle();
 }
@@ -218,7 +205,7 @@ fn invalid_requests_are_refused() {
     };
     let not_ready = Err(RequestError::NotReady.into());
     assert_eq!(outputs(&mut router, call(1, 0)), [reply(1, not_ready)]);
-    assert_eq!(outputs(&mut router, RouterInput::Joined(member_id(0))), []);
+    assert_eq!(outputs(&mut router, RouterInput::Joined(member(0, 2))), []);
     let free = Target::Name(Scope::named("shop"), Name::new("cart").unwrap());
     assert_eq!(outputs(&mut router, call_to(1, free)), [reply(1, Err(CallError::NotFound))]);
 
@@ -257,7 +244,7 @@ fn monitors_report_one_end() {
     assert_eq!(net.handle(1, RouterInput::Started { number: NUMBER }), []);
     assert_eq!(net.handle(0, monitor(6, 1)), []);
     let down = [end(6, EndReason::NodeDown)];
-    assert_eq!(net.handle(0, member(1, 2, MemberStatus::Down)), down);
+    assert_eq!(net.handle(0, standing(1, 2, MemberStatus::Down)), down);
     assert_eq!(net.handle(0, monitor(7, 1)), [end(7, EndReason::NodeDown)]);
     assert_eq!(net.handle(1, ended(EndReason::Finished)), []);
     net.assert_idle();
@@ -308,8 +295,8 @@ fn undelivered_messages_are_reported() {
 fn invalid_frame_ends_the_session() {
     let mut net = Net::start();
     delivered(&net.handle(0, call(1, 1)), 1);
-    let frame = |bytes: [u8; 3]| RouterInput::Frame { from: node(1), frame: Blob::from(bytes) };
-    let disconnect = (0, RouterOutput::Disconnect { peer: node(1) });
+    let frame = |bytes: [u8; 3]| RouterInput::Frame { from: id(1), frame: Blob::from(bytes) };
+    let disconnect = (0, RouterOutput::Disconnect { peer: id(1) });
     let outputs = net.handle(0, frame([99, 0, 1]));
     assert_eq!(outputs, [failed(1, CallFailure::Ended, 1), disconnect]);
     assert_eq!(net.handle(0, frame([99, 0, 1])), [], "the session has ended");
