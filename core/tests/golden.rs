@@ -191,7 +191,6 @@ fn data_frames() -> [Blob; 8] {
     [call, reply.unwrap(), send, publish, monitor, ended.unwrap(), forget.unwrap(), bundle]
 }
 
-/// Decodes a frame of either plane.
 fn decode_any(frame: &[u8]) -> Result<(), WireError> {
     if plane_of(frame) == Plane::Control {
         return decode_frame(frame).map(drop);

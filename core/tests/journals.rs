@@ -18,12 +18,10 @@ use crate::follower::{Follower, JournalStep, visible_entries};
 #[path = "../../sim/src/fuzz/follower.rs"]
 mod follower;
 
-/// Returns one of five keys.
 fn keys() -> impl Strategy<Value = Blob> {
     (0..5u8).prop_map(|key| Blob::from([key]))
 }
 
-/// Returns values of up to seven bytes.
 fn values() -> impl Strategy<Value = Blob> {
     vec(any::<u8>(), 0..8).prop_map(Blob::from)
 }
@@ -57,7 +55,6 @@ fn turns() -> impl Strategy<Value = JournalStep> {
     ]
 }
 
-/// Returns journals after up to 39 writes.
 fn journals() -> impl Strategy<Value = Journal> {
     vec(writes(), 0..40).prop_map(|writes| {
         let mut follower = Follower::new(member(0, 1));

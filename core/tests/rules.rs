@@ -17,7 +17,6 @@ use proptest::test_runner::{Config as Runs, RngAlgorithm, TestError, TestRng, Te
 
 type Compare = fn(&Contender<'_>, &Contender<'_>) -> Ordering;
 
-/// A rule with the given name and comparison.
 struct Named(&'static str, Compare);
 
 impl ConflictRule for Named {

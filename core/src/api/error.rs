@@ -91,28 +91,20 @@ impl RequestError {
 /// otherwise, nothing was changed.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum WriteError {
     /// Another process holds the name. Retry when the name is free.
     #[error("name {name} is taken by process {holder}")]
-    NameTaken {
-        /// The requested name.
-        name: Name,
-        /// The process that has the name.
-        holder: ProcessId,
-    },
+    NameTaken { name: Name, holder: ProcessId },
     /// The process has stopped, so it cannot hold the name or join the group.
     #[error("process {process} has stopped")]
-    NoProcess {
-        /// The process.
-        process: ProcessId,
-    },
+    NoProcess { process: ProcessId },
     /// The process does not hold the name, or is not a member of the group. Only the holder can
     /// unregister a name or change its value.
     #[error("process {process} is not registered as {name}")]
     NotHolder {
         /// The registered name or the group that the request refers to.
         name: Name,
-        /// The process that was specified in the request.
         process: ProcessId,
     },
     /// The value of the name differs from the expected value. Retry with the current value.
@@ -128,40 +120,23 @@ pub enum WriteError {
         "the registry has {max} metadata entries, the maximum, including recently deleted ones; \
          delete some and wait, or combine several in one value"
     )]
-    TooMuchMetadata {
-        /// The maximum number of entries.
-        max: usize,
-    },
+    TooMuchMetadata { max: usize },
     /// The request would cordon a node (close it to new children), but that node is not a member.
     #[error("{node} is not a member")]
-    UnknownNode {
-        /// The node.
-        node: NodeId,
-    },
+    UnknownNode { node: NodeId },
     /// The request would upgrade the children of `kind`, but all members have its first version.
     #[error("no member has a higher version of the kind {kind}; start such a member first")]
-    NoNewVersion {
-        /// The kind.
-        kind: Name,
-    },
+    NoNewVersion { kind: Name },
     /// A rollout was requested for more than 100 percent of the children.
     #[error("a rollout of {percent} percent exceeds 100 percent")]
-    BadPercentage {
-        /// The requested percentage.
-        percent: u8,
-    },
+    BadPercentage { percent: u8 },
     /// The list of members is empty. The previous list still applies.
     #[error("the member list is empty; name at least one node")]
     NoMembers,
     /// The list of members contains more nodes than a cluster may have. The previous list still
     /// applies.
     #[error("the member list has {count} names; the maximum is {max}")]
-    TooManyMembers {
-        /// Number of nodes on the member list.
-        count: usize,
-        /// Maximum number of members.
-        max: usize,
-    },
+    TooManyMembers { count: usize, max: usize },
     /// The deadline passed before enough members reported that they had stored the change. The
     /// change may still take effect. If the request changed metadata or the member list, this node
     /// has already stored the change. In that case, repeat the request to wait for the other
@@ -184,6 +159,7 @@ pub enum WriteError {
 /// a process may have handled the message.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum CallError {
     /// The message was addressed to an unregistered name, or to a child that is not running.
     /// Nothing was delivered.
@@ -191,32 +167,22 @@ pub enum CallError {
     NotFound,
     /// This node has no session with the node of the process. Nothing was delivered.
     #[error("no connection to node {node}")]
-    Unreachable {
-        /// The node.
-        node: NodeId,
-    },
+    Unreachable { node: NodeId },
     /// The process did not receive the message, or did not reply.
     #[error("process {process} {failure}")]
     Failed {
-        /// The process.
         process: ProcessId,
         /// What went wrong, and whether the message may have been handled.
         failure: CallFailure,
     },
     /// The deadline passed. The message may have been handled.
     #[error("no reply within {timeout:?}")]
-    TimedOut {
-        /// How long the caller waited.
-        timeout: Duration,
-    },
+    TimedOut { timeout: Duration },
     /// The called process could never reply, because it is itself waiting for this call, directly
     /// or through other processes. Nothing was delivered. Make the call in a separate task, and do
     /// not wait for that task in the message handler.
     #[error("process {process} waits for this call, and cannot reply to it")]
-    WouldDeadlock {
-        /// The process.
-        process: ProcessId,
-    },
+    WouldDeadlock { process: ProcessId },
     /// The caller cannot decode the reply, because the process replies with another type. The
     /// message was handled.
     #[error("cannot decode {reason}")]
@@ -229,10 +195,7 @@ pub enum CallError {
     NotStarted(Box<StartChildError>),
     /// No node has run the shard of the entity before the deadline. Nothing was delivered.
     #[error("no node runs this entity of kind {kind:?}; check `NodeBuilder::entity`, and health")]
-    NoShard {
-        /// The kind of the entity.
-        kind: String,
-    },
+    NoShard { kind: String },
     /// The operation needs an entity, but the handle is of another process. Nothing was delivered.
     #[error("only an entity supports this; get the handle from `Node::entity`")]
     NoEntity,

@@ -15,26 +15,17 @@ use crate::wire::message::Envelope;
 
 /// An input of a [`Node`](crate::Node).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Input {
     /// A session with `peer` is open. The transport has authenticated the peer.
-    Connected {
-        /// The peer.
-        peer: NodeId,
-    },
+    Connected { peer: NodeId },
     /// The session with `peer` has ended.
-    Disconnected {
-        /// The peer.
-        peer: NodeId,
-    },
+    Disconnected { peer: NodeId },
     /// A connection to `address` was refused, because no process listens there.
-    Refused {
-        /// The dialled address.
-        address: Address,
-    },
+    Refused { address: Address },
     /// The handshake with the peer at `address` failed, for example because the peer belongs to
     /// another cluster.
     Rejected {
-        /// The dialled address.
         address: Address,
         /// Why the handshake failed, and how to solve the problem.
         reason: String,
@@ -43,7 +34,6 @@ pub enum Input {
     Message {
         /// The sender, as authenticated by the transport.
         from: NodeId,
-        /// The message.
         envelope: Envelope,
     },
     /// A request of a user. The node answers with exactly one
@@ -52,16 +42,13 @@ pub enum Input {
     Request {
         /// The id of the request. The caller must choose a new id for each request.
         request_id: u64,
-        /// The longest time that the user waits for the reply.
         timeout: Duration,
-        /// The request.
         command: Command,
     },
     /// An event of a process on this node.
     Process {
         /// Local id of the process.
         number: u64,
-        /// What happened.
         event: ProcessEvent,
     },
     /// A reading of the wall clock.
@@ -94,7 +81,11 @@ pub enum Input {
 }
 
 /// A request of a user. The reply reflects only what this node knows.
+///
+/// A field `scope` is the supervisor of a child, the registry of a name or of metadata, or the
+/// namespace of a group.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Command {
     /// Start a child, and keep it running on some member of the cluster. The node replies when the
     /// child runs.
@@ -106,115 +97,69 @@ pub enum Command {
     ///
     /// Several nodes can create a named child at the same time. It is still one child. The conflict
     /// rule chooses the specification for its later processes.
-    Start {
-        /// The supervisor.
-        scope: Scope,
-        /// The specification.
-        spec: ChildSpec,
-    },
+    Start { scope: Scope, spec: ChildSpec },
     /// Replace the process of a child, and reset the child's restart budget. If the child is
     /// waiting out a restart delay, the child starts immediately.
-    Restart {
-        /// The supervisor.
-        scope: Scope,
-        /// The child.
-        child: ChildId,
-    },
+    Restart { scope: Scope, child: ChildId },
     /// Allow a child to start again on the nodes where the child exceeded its restart budget.
-    Release {
-        /// The supervisor.
-        scope: Scope,
-        /// The child.
-        child: ChildId,
-    },
+    Release { scope: Scope, child: ChildId },
     /// Change the voter set. The node replies when the change is decided, or at the deadline.
-    ChangeVoters {
-        /// The change.
-        change: VoterChange,
-    },
+    ChangeVoters { change: VoterChange },
     /// Pause or resume the rebalancing of a supervisor's children, on all nodes.
-    PauseMoves {
-        /// The supervisor.
-        scope: Scope,
-        /// `true` pauses the rebalancing, and `false` resumes it.
-        is_paused: bool,
-    },
+    PauseMoves { scope: Scope, is_paused: bool },
     /// End a child. Only another [`Start`](Self::Start) of its name creates it again. That includes
     /// a start on another node that has not reached this node yet.
-    Terminate {
-        /// The supervisor.
-        scope: Scope,
-        /// The child.
-        child: ChildId,
-    },
+    Terminate { scope: Scope, child: ChildId },
     /// Assign an id to an unsupervised process on this node.
     Spawn {
         /// Bytes that a custom conflict rule can compare to choose the winner of two conflicting
         /// processes. The bytes do not change while the process runs.
         precedence: Precedence,
     },
-    /// Register a name for a process.
+    /// Register a name for a process, and store `value` with the name.
     Register {
-        /// The registry.
         scope: Scope,
-        /// The name.
         name: Name,
         /// The process to register. It can run on any node.
         process: ProcessId,
-        /// Bytes stored with the name.
         value: Blob,
-        /// How many members must store the change before the node replies.
         replicas: Replicas,
     },
     /// Unregister a name of a process.
     Unregister {
-        /// The registry.
         scope: Scope,
-        /// The name.
         name: Name,
         /// The process that holds the name. The request fails if this process is not the holder.
         process: ProcessId,
     },
     /// Replace the value stored with a name, if the current value equals `expected`.
     Update {
-        /// The registry.
         scope: Scope,
-        /// The name.
         name: Name,
         /// The process, which must hold the name.
         process: ProcessId,
-        /// The value that the name must currently have.
         expected: Blob,
-        /// The new value.
         value: Blob,
     },
     /// Add a process to a group. If the process is already in the group, replace its metadata.
     JoinGroup {
-        /// The namespace of the group.
         scope: Scope,
-        /// The group.
         group: Name,
         /// The process that joins the group. It can run on any node.
         process: ProcessId,
         /// Bytes to store with the process's entry in the group.
         metadata: Blob,
-        /// The members that must store the entry before the reply.
         replicas: Replicas,
     },
     /// End the membership of a process in a group.
     LeaveGroup {
-        /// The namespace of the group.
         scope: Scope,
-        /// The group.
         group: Name,
         /// The process, which must be a member of the group.
         process: ProcessId,
     },
     /// Wait until this node has received all writes that `token` identifies.
-    CatchUp {
-        /// The token.
-        token: CausalToken,
-    },
+    CatchUp { token: CausalToken },
     /// Leave the cluster. Other members take over the children of this node, with their states.
     ///
     /// The timeout restarts whenever a child has moved or a part of a state was sent. At the
@@ -228,25 +173,20 @@ pub enum Command {
     Converged,
     /// Write or delete metadata of a registry.
     WriteMeta {
-        /// The registry.
         scope: Scope,
-        /// The key of the metadata.
         key: Name,
         /// The new value, or `None` to delete the current value.
         value: Option<Blob>,
-        /// How many members must store the change before the node replies.
         replicas: Replicas,
     },
     /// Set the list of nodes that may be members. Members that are not listed leave.
     SetMembers {
         /// The nodes that may be members. `None` allows all nodes.
         members: Option<BTreeSet<NodeId>>,
-        /// How many members must store the new member list before the node replies.
         replicas: Replicas,
     },
     /// Remove a member. The node can join again as a new incarnation.
     Evict {
-        /// The member.
         node: NodeId,
         /// Whether to remove the member immediately. With `false`, a member that is up hands over
         /// its children first.
@@ -254,7 +194,6 @@ pub enum Command {
     },
     /// Restrict the placement of children on a node.
     SetCordon {
-        /// The node.
         node: NodeId,
         /// The restriction on placing children on the node. `None` removes the restriction.
         cordon: Option<Cordon>,
@@ -263,7 +202,6 @@ pub enum Command {
     /// code](crate::Config::versions). The other children run the old code. A child may use
     /// the other version if no member with the intended version can run it.
     SetRollout {
-        /// The process kind to upgrade.
         kind: Name,
         /// The percentage of children to upgrade, at most 100. `None` lets every child run either
         /// the old or the newer code.

@@ -24,30 +24,17 @@ use crate::wire::message::{ClaimKey, Envelope};
 /// An output of a [`Node`](crate::Node). The caller must carry out all outputs, in order.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[must_use]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Output {
     /// Send `envelope` to a peer. The transport may lose or duplicate the message, but not alter
     /// it.
-    Send {
-        /// The receiving peer.
-        to: NodeId,
-        /// The message.
-        envelope: Envelope,
-    },
+    Send { to: NodeId, envelope: Envelope },
     /// Dial `address` until a session is open, or until [`Output::HangUp`].
-    Dial {
-        /// The address to dial.
-        address: Address,
-    },
+    Dial { address: Address },
     /// Stop dialling `address`.
-    HangUp {
-        /// The dialled address.
-        address: Address,
-    },
+    HangUp { address: Address },
     /// End the session with `peer`, because the peer is silent or was refused by this node.
-    Disconnect {
-        /// The peer.
-        peer: NodeId,
-    },
+    Disconnect { peer: NodeId },
     /// Start a process.
     Start(Start),
     /// Tell a process to stop for `reason`. If the process still runs after `grace`, stop it by
@@ -55,9 +42,7 @@ pub enum Output {
     Stop {
         /// Local id of the process.
         number: u64,
-        /// Why the process is stopped.
         reason: StopReason,
-        /// Time that the process may take to stop.
         grace: Duration,
     },
     /// Extend the leases of all processes on this node, except the processes listed in `except`. A
@@ -75,7 +60,6 @@ pub enum Output {
     Persist {
         /// Id of this output. Pass the same id in [`Input::Persisted`](crate::Input::Persisted).
         number: u64,
-        /// The record to store.
         record: VoterRecord,
     },
     /// Give a running process the final state of another process. This happens when the other
@@ -84,16 +68,10 @@ pub enum Output {
     Merge {
         /// Local id of the running process.
         number: u64,
-        /// The state to merge: the final state of a process that has stopped.
         state: Blob,
     },
     /// Answer a request.
-    Reply {
-        /// Id of the request.
-        request_id: u64,
-        /// The answer.
-        reply: Reply,
-    },
+    Reply { request_id: u64, reply: Reply },
     /// Update the local tables in which users look up names and members.
     View(ViewChange),
     /// Publish an event.
@@ -103,7 +81,6 @@ pub enum Output {
     /// This node has taken over the state of a child that cannot start, and keeps it unread. Needs
     /// no action. [`Event::StateMoved`] or [`Event::StateLost`] tells what becomes of the state.
     Keep {
-        /// The child.
         child: ChildId,
         /// The final state of its last process.
         state: Blob,
@@ -240,20 +217,20 @@ pub struct StartedChild {
 
 /// A change to this node's tables of members, names, groups, children and metadata. These tables
 /// answer the lookups of users.
+///
+/// A field `scope` has the same meaning as in a [`Command`](crate::Command).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ViewChange {
     /// A member was added, has changed, or was removed.
     Member {
-        /// The member.
         node: NodeId,
         /// The new state of the member; `None` if it was removed.
         view: Option<MemberView>,
     },
     /// A registered name now belongs to a different process (or to none), or its value has changed.
     Name {
-        /// The registry.
         scope: Scope,
-        /// The name.
         name: Name,
         /// The new holder; `None` if the name is free.
         holder: Option<Holder>,
@@ -262,11 +239,8 @@ pub enum ViewChange {
     },
     /// A process has joined a group, changed its metadata there, or left the group.
     Group {
-        /// The namespace of the group.
         scope: Scope,
-        /// The group.
         group: Name,
-        /// The process.
         process: ProcessId,
         /// The bytes that are stored with the process's entry in the group; `None` if the process
         /// has left the group.
@@ -274,18 +248,14 @@ pub enum ViewChange {
     },
     /// A child was added, has changed, or has ended.
     Child {
-        /// The supervisor.
         scope: Scope,
-        /// The child.
         child: ChildId,
         /// The new state of the child; `None` if it has ended.
         view: Option<ChildView>,
     },
     /// Metadata of a registry was added, changed or deleted.
     Meta {
-        /// The registry.
         scope: Scope,
-        /// The key of the metadata.
         key: Name,
         /// The new value; `None` if it was deleted.
         value: Option<Blob>,

@@ -54,23 +54,15 @@ pub trait Runtime: Send + Sync + 'static {
 
 /// An event that a transport reports to its node.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum TransportEvent {
     /// A session with `peer` has started. Both sides have proven that they belong to the cluster.
-    Connected {
-        /// The peer.
-        peer: NodeId,
-    },
+    Connected { peer: NodeId },
     /// The session with `peer` has ended. Frames that were sent but not delivered are lost.
-    Disconnected {
-        /// The peer.
-        peer: NodeId,
-    },
+    Disconnected { peer: NodeId },
     /// The connection to `address` was refused, because no process listens there. A timeout is not
     /// reported as a refusal.
-    Refused {
-        /// The dialled address.
-        address: Address,
-    },
+    Refused { address: Address },
     /// The handshake with a peer failed, for example because the peer belongs to another cluster.
     Rejected {
         /// The dialled address, or `None` if the peer connected to this node.
@@ -83,13 +75,9 @@ pub enum TransportEvent {
         reason: String,
     },
     /// The node has dialled itself at `address`. The transport has stopped dialling this address.
-    OwnAddress {
-        /// The dialled address.
-        address: Address,
-    },
+    OwnAddress { address: Address },
     /// A frame from `peer` has arrived.
     Frame {
-        /// The sending peer.
         peer: NodeId,
         /// The frame, exactly as it was sent.
         frame: Blob,
@@ -175,27 +163,17 @@ pub trait Transport: Send + Sync + 'static {
 /// Why a frame was dropped before it was sent.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum SendError {
     /// There is no session with the peer. The node reconnects, and sends missing journal entries
     /// again.
     #[error("no session with node {peer}")]
-    NoSession {
-        /// The peer.
-        peer: NodeId,
-    },
+    NoSession { peer: NodeId },
     /// The peer reads more slowly than this node sends. If the peer misses journal entries as a
     /// result, this node sends them again later.
     #[error("the queue to node {peer} is full")]
-    QueueFull {
-        /// The peer.
-        peer: NodeId,
-    },
+    QueueFull { peer: NodeId },
     /// The frame is longer than the limit, and must be split.
     #[error("a frame of {bytes} bytes exceeds the limit of {max}")]
-    TooLong {
-        /// The length of the frame in bytes.
-        bytes: usize,
-        /// The limit in bytes.
-        max: usize,
-    },
+    TooLong { bytes: usize, max: usize },
 }

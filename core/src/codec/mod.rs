@@ -176,21 +176,14 @@ impl Writer for BoundedWriter<'_> {
 /// The reason why bytes could not be decoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum WireError {
     /// The frame is shorter than its header.
     #[error("frame of {bytes} bytes is shorter than its header")]
-    Truncated {
-        /// The length of the frame in bytes.
-        bytes: usize,
-    },
+    Truncated { bytes: usize },
     /// The input is longer than the limit.
     #[error("{bytes} bytes exceed the limit of {max}")]
-    TooLong {
-        /// The length of the input in bytes.
-        bytes: usize,
-        /// The limit in bytes.
-        max: usize,
-    },
+    TooLong { bytes: usize, max: usize },
     /// The message type is unknown, and the flags of the frame do not allow the receiver to skip
     /// the message. The peer runs a newer version of Ordu.
     #[error("unknown message type {kind} from a newer peer; upgrade this node")]
@@ -203,8 +196,5 @@ pub enum WireError {
     Malformed,
     /// The message is followed by unexpected bytes.
     #[error("{bytes} unexpected bytes after the message")]
-    TrailingBytes {
-        /// The number of unexpected bytes.
-        bytes: usize,
-    },
+    TrailingBytes { bytes: usize },
 }

@@ -78,7 +78,6 @@ pub enum Applied {
 }
 
 impl JournalCopy {
-    /// Creates an empty copy.
     pub fn new() -> Self {
         Self::default()
     }
@@ -316,7 +315,6 @@ impl JournalCopy {
 }
 
 impl From<Journal> for JournalCopy {
-    /// Creates a `JournalCopy` with the given journal as its readable content.
     fn from(closed: Journal) -> Self {
         Self { closed, ..Self::default() }
     }

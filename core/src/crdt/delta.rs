@@ -37,15 +37,12 @@ pub struct Delta {
     pub entries: Vec<DeltaEntry>,
 }
 
-/// One entry of a [`Delta`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DeltaEntry {
     /// The version of this entry minus the version of the previous entry. For the first entry of a
     /// delta, the step is the entry's version minus [`Delta::from`].
     pub step: Version,
-    /// The key.
     pub key: Blob,
-    /// The value or tombstone that was written.
     pub written: Written,
 }
 
@@ -54,7 +51,6 @@ pub struct DeltaEntry {
 pub enum Written {
     /// A tombstone. The byte encodes why the writer deleted the entry.
     Deleted(u8),
-    /// A value.
     Value(Blob),
 }
 
@@ -145,7 +141,6 @@ pub struct Change {
     /// The version of the write. A key can also vanish without a write, when a copy of the journal
     /// is removed or replaced. In that case, this field holds the latest version of the journal.
     pub version: Version,
-    /// The key.
     pub key: Blob,
     /// The previous value, or `None` if the key did not exist.
     pub before: Option<Blob>,

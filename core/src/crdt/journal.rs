@@ -98,12 +98,10 @@ impl Journal {
         self.places.len() - self.tombstones.len()
     }
 
-    /// Returns the number of tombstones.
     pub fn tombstone_count(&self) -> usize {
         self.tombstones.len()
     }
 
-    /// Returns the value of `key`.
     pub fn get(&self, key: &[u8]) -> Option<&Blob> {
         self.last_write(key)?.1.value()
     }

@@ -38,9 +38,7 @@ pub struct HeldWrite {
     /// The member that has the write in its own journal. This member either made the write or
     /// copied it from another journal.
     pub holder: MemberId,
-    /// The id of the write.
     pub dot: Dot,
-    /// The content of the write.
     pub write: Write,
 }
 

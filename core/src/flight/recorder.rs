@@ -94,7 +94,6 @@ struct Segment {
     state: Option<Vec<u8>>,
     /// The encoded inputs. No input is split between two chunks.
     chunks: Vec<Vec<u8>>,
-    /// The number of inputs in the segment.
     count: u64,
 }
 

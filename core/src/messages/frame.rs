@@ -19,7 +19,6 @@ use crate::types::{Blob, MemberKey, Name, Scope};
 use crate::wire::message::CallFailure;
 use crate::wire::{decode_frame_with, frame_header};
 
-/// Maximum bytes of the header of a frame.
 const HEADER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAYLOAD_BYTES_MAX;
 /// Maximum bytes of a string in a frame, such as the reason for a failure. The sender truncates
 /// longer strings.
@@ -139,7 +138,6 @@ macro_rules! headers {
             $($(#[$about])* $name { $($field: $type,)* },)*
         }
 
-        /// Encodes a frame.
         pub(super) fn encode(sequence: u64, header: &Header, payload: &[u8]) -> Blob {
             let mut frame = Vec::with_capacity(INITIAL_CAPACITY + payload.len());
             match header {
@@ -204,7 +202,6 @@ struct Body {
     payload_bytes: usize,
 }
 
-/// A decoded frame.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Frame {
     pub(super) sequence: u64,

@@ -7,7 +7,10 @@ use crate::wire::message::CallFailure;
 
 /// An input of a [`Router`](crate::messages::Router). `T` is the type of the tag that identifies a
 /// request and its answer. The caller must give each unanswered request a different tag.
+///
+/// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum RouterInput<T> {
     /// This node has joined the cluster as a new incarnation
     /// ([`Event::Joined`](crate::Event::Joined)).
@@ -16,151 +19,88 @@ pub enum RouterInput<T> {
     /// ([`Output::View`](crate::Output::View)).
     View(ViewChange),
     /// A session with `peer` is open.
-    Connected {
-        /// The peer.
-        peer: NodeId,
-    },
+    Connected { peer: NodeId },
     /// The session with `peer` has ended.
-    Disconnected {
-        /// The peer.
-        peer: NodeId,
-    },
+    Disconnected { peer: NodeId },
     /// A frame of the [data plane](crate::wire::plane_of) has arrived.
     Frame {
         /// The sender, as authenticated by the transport.
         from: NodeId,
-        /// The frame.
         frame: Blob,
     },
     /// A user calls a process. [`RouterOutput::Reply`] answers the call, at the latest when the
     /// call times out.
     Call {
-        /// The tag that identifies this request and its answer.
         tag: T,
-        /// The process.
         to: Target,
         /// The metadata of the call. [`CallInfo::remaining`] is the timeout.
         info: CallInfo,
-        /// The message.
         payload: Blob,
     },
     /// A user sends a message to a process, and expects no reply. [`RouterOutput::Sent`] answers
     /// the request at once.
-    Send {
-        /// The tag that identifies this request and its answer.
-        tag: T,
-        /// The process.
-        to: Target,
-        /// The message.
-        payload: Blob,
-    },
+    Send { tag: T, to: Target, payload: Blob },
     /// A user sends a message to all members of a group. [`RouterOutput::Sent`] answers the request
     /// at once.
     Publish {
-        /// The tag that identifies this request and its answer.
         tag: T,
         /// The namespace of the group.
         scope: Scope,
-        /// The group.
         group: Name,
-        /// The message.
         payload: Blob,
     },
     /// A user waits for a process to end. [`RouterOutput::Ended`] answers the request.
     Monitor {
-        /// The tag that identifies this request and its answer.
         tag: T,
         /// The process to monitor. It can run on any node.
         process: ProcessId,
     },
     /// Cancels a call or monitor, because the user has stopped waiting for it. If the deadline of
     /// the call has already passed, the router still reports the timeout.
-    Cancel {
-        /// The user's tag that identifies the call or monitor.
-        tag: T,
-    },
+    Cancel { tag: T },
     /// A process of this node has started, and can receive messages.
-    Started {
-        /// Local id of the process.
-        number: u64,
-    },
+    Started { number: u64 },
     /// A process of this node was told to stop. It receives no more messages, but can still answer
     /// its open calls.
-    Stopping {
-        /// Local id of the process.
-        number: u64,
-    },
+    Stopping { number: u64 },
     /// A process of this node has ended. Unanswered calls to the process fail with
     /// [`CallFailure::Ended`].
-    Ended {
-        /// Local id of the process.
-        number: u64,
-        /// Why the process ended.
-        reason: EndReason,
-    },
+    Ended { number: u64, reason: EndReason },
     /// A process of this node answers a call ([`RouterOutput::Deliver`]).
-    Answer {
-        /// The id of the call.
-        call: CallId,
-        /// The reply, or why there is none.
-        result: Result<Blob, CallFailure>,
-    },
+    Answer { call: CallId, result: Result<Blob, CallFailure> },
     /// Only time has passed. The router handles expired deadlines.
     Tick,
 }
 
 /// An output of a [`Router`](crate::messages::Router). The caller must carry out all outputs, in
 /// order.
+///
+/// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum RouterOutput<T> {
     /// Send a frame to a peer. The frames to one peer must keep their order.
-    Send {
-        /// The peer.
-        to: NodeId,
-        /// The frame.
-        frame: Blob,
-    },
+    Send { to: NodeId, frame: Blob },
     /// End the session with a peer that has sent an invalid frame.
-    Disconnect {
-        /// The peer.
-        peer: NodeId,
-    },
+    Disconnect { peer: NodeId },
     /// Put a message into the mailbox of a process of this node.
     Deliver {
-        /// Local id of the process.
         number: u64,
-        /// The message.
         payload: Payload,
         /// The call to answer with [`RouterInput::Answer`]; `None` if the sender expects no reply.
         call: Option<CallId>,
     },
     /// The result of a call.
-    Reply {
-        /// The tag that the user gave to the call.
-        tag: T,
-        /// The reply, or why there is none.
-        result: Result<Payload, CallError>,
-    },
+    Reply { tag: T, result: Result<Payload, CallError> },
     /// The result of sending a message to a process or a group.
     Sent {
-        /// The tag of the request.
         tag: T,
         /// How many processes the message was sent to, or why it was not sent.
         result: Result<Published, CallError>,
     },
     /// A monitored process has ended.
-    Ended {
-        /// The tag that the user gave to the monitor.
-        tag: T,
-        /// Why the process ended.
-        reason: EndReason,
-    },
+    Ended { tag: T, reason: EndReason },
     /// A one-way message from a peer was not delivered.
-    Dropped {
-        /// Local id of the process.
-        number: u64,
-        /// Why the message was not delivered.
-        failure: CallFailure,
-    },
+    Dropped { number: u64, failure: CallFailure },
 }

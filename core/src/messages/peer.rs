@@ -84,14 +84,15 @@ struct Open<T> {
 }
 
 /// The content of a frame received from a peer.
+///
+/// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Arrival<T> {
     /// A message for a process of this node.
     Message {
-        /// The local id of the process.
         number: u64,
-        /// The message.
         payload: Payload,
         /// The call, or `None` if the sender expects no answer. Use [`Peer::reply`] to answer it.
         call: Option<(RemoteCall, CallInfo, AnswerWhen)>,
@@ -104,51 +105,25 @@ pub enum Arrival<T> {
         is_misaddressed: bool,
     },
     /// A message for a group's processes on this node.
-    Group {
-        /// The namespace of the group.
-        scope: Scope,
-        /// The group.
-        group: Name,
-        /// The message.
-        payload: Payload,
-    },
+    Group { scope: Scope, group: Name, payload: Payload },
     /// A request to notify the peer when a process on this node ends.
     Monitor {
-        /// The local id of the process.
         number: u64,
         /// The peer's request. Answer it with [`Peer::ended`] when the process ends. If the process
         /// is not running, answer at once.
         monitor: RemoteCall,
     },
     /// The peer has canceled a call or monitor, and no longer expects an answer.
-    Forget {
-        /// The local id of the process.
-        number: u64,
-        /// The call or monitor that the peer has canceled.
-        dropped: RemoteCall,
-    },
+    Forget { number: u64, dropped: RemoteCall },
     /// The result of a call.
-    Reply {
-        /// The tag that the caller passed to identify the call.
-        tag: T,
-        /// The reply of the process, or why there is none.
-        result: Result<Payload, CallFailure>,
-    },
+    Reply { tag: T, result: Result<Payload, CallFailure> },
     /// A monitored process has ended.
-    Ended {
-        /// The tag that the caller passed when it created the monitor.
-        tag: T,
-        /// Why the process ended.
-        reason: EndReason,
-    },
+    Ended { tag: T, reason: EndReason },
     /// This node refuses a call or monitor. Either the request is addressed to another incarnation,
     /// or the peer has too many open requests. Send the contained frame to the peer.
     Refuse(Blob),
     /// A one-way message to a process of another incarnation. Count it as dropped.
-    Misaddressed {
-        /// The local id that the process had.
-        number: u64,
-    },
+    Misaddressed { number: u64 },
     /// The frame is late, repeated, of an unknown type, or for a group of another incarnation.
     Nothing,
 }

@@ -386,13 +386,11 @@ impl<T: Clone + Ord> Router<T> {
         self.send_frames(to, frame);
     }
 
-    /// Answers a call of a peer.
     fn answer(&mut self, to: &NodeId, call: RemoteCall, result: Result<&[u8], CallFailure>) {
         let frame = self.peers.get_mut(to).and_then(|peer| peer.reply(call, result));
         self.send_frames(to, frame);
     }
 
-    /// Ends the call `tag`, and queues its result as a `Reply` output for the user.
     fn finish_call(&mut self, tag: T, result: Result<Payload, CallFailure>) {
         if let Some(wait) = self.remove_wait(&tag) {
             let result = result.map_err(|failure| failure.at(wait.process));
@@ -400,7 +398,6 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Ends the monitor `tag`, and queues an `Ended` output for the user.
     fn finish_monitor(&mut self, tag: T, reason: EndReason) {
         if self.remove_wait(&tag).is_some() {
             self.outputs.push_back(RouterOutput::Ended { tag, reason });

@@ -79,7 +79,6 @@ impl<T> Slab<T> {
     }
 }
 
-/// Returns the index of the slot of `key`.
 fn index_of(key: u64) -> usize {
     key as u32 as usize
 }

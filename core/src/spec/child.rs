@@ -123,29 +123,21 @@ pub enum Restart {
 /// Why a child has ended permanently.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Outcome {
     /// The child was terminated on request.
     Terminated,
     /// The process exited normally, and the restart policy allows no restart.
     Finished,
     /// The process failed, and the restart policy allows no restart.
-    Failed {
-        /// Why the process failed.
-        reason: String,
-    },
+    Failed { reason: String },
     /// The first start of the child failed.
-    StartFailed {
-        /// Why the start failed.
-        reason: String,
-    },
+    StartFailed { reason: String },
     /// The start function declined to start a process.
     Ignored,
     /// Another node has created a child of another kind under the same name at the same time, and
     /// the conflict rule has chosen that child.
     Superseded,
     /// The parent of the child has ended.
-    ParentEnded {
-        /// The id of the parent.
-        parent: ChildId,
-    },
+    ParentEnded { parent: ChildId },
 }

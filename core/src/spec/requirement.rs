@@ -10,21 +10,12 @@ use crate::types::{Labels, NodeId};
 /// A requirement on the member that runs a child.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Requirement {
     /// The member has this label.
-    Label {
-        /// The key of the label.
-        key: String,
-        /// The required value.
-        value: String,
-    },
+    Label { key: String, value: String },
     /// The member does not have this label.
-    NoLabel {
-        /// The key of the label.
-        key: String,
-        /// The excluded value.
-        value: String,
-    },
+    NoLabel { key: String, value: String },
     /// The member has this node id.
     Node(NodeId),
 }

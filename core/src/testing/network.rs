@@ -17,7 +17,6 @@ pub fn id(number: usize) -> NodeId {
     NodeId::new(format!("n{number}")).expect("the id is valid")
 }
 
-/// Returns the address of the machine with the id [`id`]`(number)`.
 pub fn address(number: usize) -> Address {
     Address::new(id(number).as_str()).expect("the address is valid")
 }

@@ -48,7 +48,6 @@ impl Blob {
 }
 
 impl Default for Blob {
-    /// Returns an empty blob.
     fn default() -> Self {
         Self(Bytes::Inline(0, [0; INLINE_MAX]))
     }

@@ -154,7 +154,6 @@ impl fmt::Display for Incarnation {
 #[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct MemberId(Arc<MemberIdData>);
 
-/// The shared data of a [`MemberId`].
 #[derive(Eq, Hash, Ord, PartialEq, PartialOrd)]
 struct MemberIdData {
     node: NodeId,
@@ -356,31 +355,21 @@ impl Life {
 }
 
 /// Why an id, an address, a label or a `Precedence` is invalid.
+///
+/// A field `what` is the kind of the value, such as "node id".
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum IdError {
     /// The value is empty.
     #[error("{what} is empty")]
-    Empty {
-        /// The kind of the value, such as "node id".
-        what: &'static str,
-    },
+    Empty { what: &'static str },
     /// The value is too long.
     #[error("{what} of {bytes} bytes exceeds the limit of {max}")]
-    TooLong {
-        /// The kind of the value, such as "node id".
-        what: &'static str,
-        /// The size in bytes.
-        bytes: usize,
-        /// The limit in bytes.
-        max: usize,
-    },
+    TooLong { what: &'static str, bytes: usize, max: usize },
     /// The value contains a control character, which would garble logs. Remove the character.
     #[error("{what} contains a control character")]
-    ControlCharacter {
-        /// The kind of the value, such as "node id".
-        what: &'static str,
-    },
+    ControlCharacter { what: &'static str },
 }
 
 /// Checks that `text` has 1 to `max` bytes and no control characters. `what` names the text in

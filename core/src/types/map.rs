@@ -212,7 +212,6 @@ impl<K: Ord, V> Map<K, V> {
         }
     }
 
-    /// Returns the value of `key`. If the key is missing, inserts the result of `make()`.
     pub(crate) fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         match self.find(&key) {
             Ok((chunk, index)) => &mut self.chunks[chunk][index].1,
@@ -220,7 +219,6 @@ impl<K: Ord, V> Map<K, V> {
         }
     }
 
-    /// Returns the value of `key`. Inserts a default value if there is none.
     pub(crate) fn get_or_default(&mut self, key: K) -> &mut V
     where
         V: Default,
@@ -252,7 +250,6 @@ impl<K: Ord, V> Map<K, V> {
     }
 }
 
-/// An iterator over the entries of a [`Map`].
 pub(crate) struct Iter<'a, K, V> {
     entries: slice::Iter<'a, (K, V)>,
     chunks: slice::Iter<'a, Vec<(K, V)>>,
@@ -284,7 +281,6 @@ impl<K, V> Clone for Iter<'_, K, V> {
     }
 }
 
-/// An iterator over the keys of a [`Map`].
 pub(crate) struct Keys<'a, K, V>(Iter<'a, K, V>);
 
 impl<'a, K, V> Iterator for Keys<'a, K, V> {

@@ -107,21 +107,14 @@ impl<'de> Deserialize<'de> for Labels {
 /// Why a label was refused. The existing labels are unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum LabelError {
     /// The key or the value is invalid.
     #[error("label {key:?} is invalid")]
-    Invalid {
-        /// The key.
-        key: String,
-        /// What is wrong with the key or the value.
-        source: IdError,
-    },
+    Invalid { key: String, source: IdError },
     /// The member already has the maximum number of labels. Remove a label first.
     #[error("too many labels: at most {max} allowed")]
-    TooMany {
-        /// The maximum number of labels.
-        max: usize,
-    },
+    TooMany { max: usize },
 }
 
 #[cfg(test)]

@@ -32,7 +32,6 @@ use crate::types::{
 /// The format version of the journal entries that this build writes.
 const FORMAT: u8 = 1;
 
-/// The key of a journal entry.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Key {
     /// The [`MemberEntry`] of the node.
@@ -286,7 +285,6 @@ pub(crate) trait Entry: Serialize + DeserializeOwned {
 
 impl<T: Serialize + DeserializeOwned> Entry for T {}
 
-/// The journal entry for a name that a process has registered.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NameEntry {
     /// The rank of the process, which decides conflicts over the name.

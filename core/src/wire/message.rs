@@ -22,13 +22,11 @@ pub use crate::spec::{Accepted, Ballot, VoterSet};
 pub struct Envelope {
     /// The sender's incarnation, or [`Incarnation::NONE`] before it has joined.
     pub incarnation: Incarnation,
-    /// The sender's heartbeat counter.
     pub heartbeat: u64,
     /// The only incarnation of the receiver that may handle the message; `None` if any incarnation
     /// may handle it. The restriction is needed because a later incarnation can reuse the ids of
     /// processes and requests.
     pub to: Option<MemberKey>,
-    /// The content of the envelope.
     pub message: Message,
 }
 
@@ -95,7 +93,6 @@ pub struct Hello {
     /// The time at which this message was sent, on the sender's monotonic clock. The receiver
     /// copies this time into the field `echo` of its reply.
     pub sent: Time,
-    /// The sender's wall clock.
     pub wall: WallTime,
     /// The name and version of the sender's conflict rule, such as `oldest/1`.
     pub rule: String,
@@ -135,7 +132,6 @@ pub struct LeaseReply {
     pub session: MemberKey,
     /// The epoch (version number) of the voter's own voter set.
     pub epoch: u64,
-    /// The number of the lease request.
     pub attempt: u64,
     /// The number of this part of the answer, counted from 0. The requester uses the answer only
     /// after all parts have arrived.
@@ -211,7 +207,6 @@ pub struct Heartbeat {
 /// What the sender of a heartbeat knows about one incarnation.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct HeartbeatRow {
-    /// The short id of the incarnation.
     pub member_id: MemberKey,
     /// The highest heartbeat counter that the sender has received for the incarnation, directly or
     /// through other members.
@@ -336,13 +331,11 @@ pub enum StateId {
 /// Identifies one chunk of a state during a transfer between nodes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ChunkId {
-    /// The state that the chunk is a part of.
     pub state: StateId,
     /// The position of the chunk in the state, counted from 0.
     pub index: u64,
 }
 
-/// A part of a state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct StateChunk {
     /// The id of this chunk, as given in the request for it.
@@ -357,82 +350,41 @@ pub struct StateChunk {
 pub struct Forward {
     /// The id of the request, chosen by the sender.
     pub id: u64,
-    /// The requested change.
     pub operation: Operation,
 }
 
 /// A change to a process or child. Only the node that runs the process or child can make the
 /// change.
+///
+/// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Operation {
     /// Registers a name for a process of the receiver.
-    Register {
-        /// The registry of the name.
-        scope: Scope,
-        /// The name to register.
-        name: Name,
-        /// The local id of the process.
-        number: u64,
-        /// Bytes stored with the name.
-        value: Blob,
-    },
+    Register { scope: Scope, name: Name, number: u64, value: Blob },
     /// Unregisters a name that a process on the receiving node holds.
-    Unregister {
-        /// The registry of the name.
-        scope: Scope,
-        /// The name to remove.
-        name: Name,
-        /// The local id of the process.
-        number: u64,
-    },
+    Unregister { scope: Scope, name: Name, number: u64 },
     /// Replaces the value stored with a name. A process on the receiver must hold the name.
     Update {
-        /// The registry of the name.
         scope: Scope,
-        /// The name to update.
         name: Name,
-        /// The local id of the process.
         number: u64,
         /// The expected current value. The receiver refuses the update if `name` has a different
         /// value.
         expected: Blob,
-        /// The new value.
         value: Blob,
     },
     /// Adds a process on the receiver to a group.
-    JoinGroup {
-        /// The namespace of the group. Groups in different namespaces are independent.
-        scope: Scope,
-        /// The group to join.
-        group: Name,
-        /// The local id of the process.
-        number: u64,
-        /// The metadata of the process in this group.
-        metadata: Blob,
-    },
+    JoinGroup { scope: Scope, group: Name, number: u64, metadata: Blob },
     /// Removes a process of the receiver from a group.
-    LeaveGroup {
-        /// The namespace of the group. Groups in different namespaces are independent.
-        scope: Scope,
-        /// The group to leave.
-        group: Name,
-        /// The local id of the process.
-        number: u64,
-    },
+    LeaveGroup { scope: Scope, group: Name, number: u64 },
     /// Restarts the process of a child on the receiver. The answer does not wait for the new
     /// process to start.
-    RestartChild {
-        /// The supervisor of the child.
-        scope: Scope,
-        /// The child to restart.
-        child: ChildId,
-    },
+    RestartChild { scope: Scope, child: ChildId },
 }
 
 /// The answer to a [`Forward`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Forwarded {
-    /// The id of the request.
     pub id: u64,
     /// The result of the forwarded operation. `Ok` contains the version of the sender's journal
     /// that includes the operation. `Err` says why the sender refused the operation.
@@ -445,10 +397,7 @@ pub enum Refusal {
     /// The process does not run on the refusing node, or no other variant fits.
     NoProcess,
     /// Another process has the name.
-    NameTaken {
-        /// The process that has the name.
-        holder: ProcessId,
-    },
+    NameTaken { holder: ProcessId },
     /// The process does not hold the name, or is not a member of the group.
     NotHolder,
     /// The value stored with the name is not the expected value.
@@ -480,12 +429,7 @@ pub enum CallFailure {
     },
     /// The process has a different kind than the sender expects. The message was not delivered.
     #[error("is of kind {kind:?}, not {expected:?}")]
-    OtherKind {
-        /// The kind of the process.
-        kind: String,
-        /// The process kind that the sender expects.
-        expected: String,
-    },
+    OtherKind { kind: String, expected: String },
     /// The code of the process lacks the method. The message was not delivered.
     #[error("has no method {method:?}; call a new method only when all nodes have it")]
     UnknownMethod {
@@ -501,10 +445,7 @@ pub enum CallFailure {
     /// The reply exceeds the size limit. The called process did handle the message. Send a smaller
     /// reply, or a reference to the data.
     #[error("replied with {bytes} bytes, over the limit of {PAYLOAD_BYTES_MAX}")]
-    ReplyTooLarge {
-        /// The size of the reply in bytes.
-        bytes: usize,
-    },
+    ReplyTooLarge { bytes: usize },
 }
 
 /// Asks the receiver for its [`Condition`]: a hash of its state and the number of its operations in
@@ -542,7 +483,6 @@ pub enum Lane {
 pub struct Proposal {
     /// The epoch (version number) of the voter set that the proposal would replace.
     pub epoch: u64,
-    /// The ballot of the proposal.
     pub ballot: Ballot,
     /// The proposed voters; `None` in the first phase of Paxos. In that phase, the proposer asks
     /// only for a promise and for the last accepted proposal.
@@ -555,32 +495,20 @@ pub struct Proposal {
 pub struct Vote {
     /// The epoch (version number) of the voter set that the proposal would replace.
     pub epoch: u64,
-    /// The ballot of the proposal.
     pub ballot: Ballot,
-    /// The answer of the voter.
     pub answer: VoteAnswer,
 }
 
-/// The content of a [`Vote`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum VoteAnswer {
     /// The voter promises to reject lower ballots, and reports the last proposal that it accepted.
-    Promised {
-        /// The last proposal that the voter accepted; `None` if there is none.
-        accepted: Option<Accepted>,
-    },
+    Promised { accepted: Option<Accepted> },
     /// The voter has accepted the proposal.
     Accepted,
     /// The voter rejects the proposal, because it has already made a promise for a higher ballot.
-    Rejected {
-        /// The ballot of the voter's promise. The voter rejects all lower ballots.
-        ballot: Ballot,
-    },
+    Rejected { ballot: Ballot },
     /// The voter does not vote yet, because leases of the previous voter set may still be valid.
-    TooEarly {
-        /// How many milliseconds remain until all leases of the previous voter set have expired.
-        remaining_ms: u64,
-    },
+    TooEarly { remaining_ms: u64 },
     /// The voter cannot vote, because it has no persistent store.
     NoStore,
     /// The voter failed to persist its answer.

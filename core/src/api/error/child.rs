@@ -14,49 +14,31 @@ use crate::types::{ChildId, NodeId};
 /// Why a child was not started.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum StartChildError {
     /// A child with this name exists, but its kind differs from the requested kind. Nothing was
     /// started. Choose another name, or request the existing kind.
     #[error("child {child} has this name, but is of kind {kind:?}, not {expected:?}")]
-    OtherKind {
-        /// The child.
-        child: ChildId,
-        /// The kind of the child.
-        kind: String,
-        /// The requested kind.
-        expected: String,
-    },
+    OtherKind { child: ChildId, kind: String, expected: String },
     /// The start function returned an error, panicked or timed out. The child has ended.
     #[error("the child did not start: {reason}")]
-    Failed {
-        /// The error.
-        reason: String,
-    },
+    Failed { reason: String },
     /// The child's start function returned no process to run. The child has ended.
     #[error("the start function of the child returned nothing to run")]
     Ignored,
     /// The child ended before this node learned that the child was running.
     #[error("the child ended at once: {outcome:?}")]
-    Ended {
-        /// How the child ended.
-        outcome: Outcome,
-    },
+    Ended { outcome: Outcome },
     /// The deadline passed. The child stays pending, and starts once a member can run it. Wait for
     /// the child, or terminate it by its id.
     #[error(
         "child {child} did not start in time; it is kept and will start when a member can run it"
     )]
-    TimedOut {
-        /// The child.
-        child: ChildId,
-    },
+    TimedOut { child: ChildId },
     /// No live member can run this kind of child: none lists the kind in `Config::kinds`. Nothing
     /// was started. Correct the kind, or start a node that lists it.
     #[error("no member has code for kind {kind:?}; correct it, or start a node with the code")]
-    UnknownKind {
-        /// The requested kind.
-        kind: String,
-    },
+    UnknownKind { kind: String },
     /// No member can run the child. The child stays pending, and starts once a member can run it.
     /// To resolve the error, reduce the child's requirements, free some capacity, or terminate the
     /// child. If no member supports the child's kind, start a node that lists the kind in
@@ -66,7 +48,6 @@ pub enum StartChildError {
     /// comes at once only if the child existed before the request and no member supports its kind.
     #[error("child {child} is kept, but no member can run it: {}", listed(members))]
     NoEligibleMember {
-        /// The child.
         child: ChildId,
         /// For each member that is up, the reason why that member cannot run the child.
         members: Vec<(NodeId, Exclusion)>,
@@ -78,17 +59,13 @@ pub enum StartChildError {
         nodes_with_reasons(given_up)
     )]
     Quarantined {
-        /// The child.
         child: ChildId,
         /// The nodes on which the child exceeded its restart budget, each with the last failure.
         given_up: Vec<GivenUp>,
     },
     /// The parent of the child has ended, or is unknown to this node. Nothing was started.
     #[error("parent {parent} has ended or is unknown to this node")]
-    NoParent {
-        /// The parent.
-        parent: ChildId,
-    },
+    NoParent { parent: ChildId },
     /// The [`Mode`](crate::Mode) of the supervisor requires a quorum, and this node sees too few
     /// members or voters. If the `child` field is `None`, nothing was started. Ask a node that sees
     /// more members, repair the network, or wait.
@@ -111,6 +88,7 @@ pub enum StartChildError {
 /// unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ChildError {
     /// The request names one process or a registered name, and no child.
     #[error("the handle does not refer to a child; get one from the supervisor")]
@@ -118,31 +96,19 @@ pub enum ChildError {
     /// This node does not know the child. The child has ended, or this node has not yet learned
     /// that the child was started.
     #[error("unknown child {child}: it has ended, or its start has not reached this node yet")]
-    Unknown {
-        /// The child.
-        child: ChildId,
-    },
+    Unknown { child: ChildId },
     /// The child has failed too often, and is in quarantine. Only `Command::Release` can restart
     /// it.
     #[error("child {child} is in quarantine; release it to start it")]
-    Quarantined {
-        /// The child.
-        child: ChildId,
-    },
+    Quarantined { child: ChildId },
     /// The child cannot restart, because this node has no session with the node that runs the
     /// child. Ask another node, or try again.
     #[error("no connection to the node that runs child {child}")]
-    Unreachable {
-        /// The child.
-        child: ChildId,
-    },
+    Unreachable { child: ChildId },
     /// The deadline passed. After a terminate request, the child may still be stopping, but does
     /// not start again. After a restart request, the child may still start later.
     #[error("child {child} did not stop or restart in time")]
-    TimedOut {
-        /// The child.
-        child: ChildId,
-    },
+    TimedOut { child: ChildId },
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),

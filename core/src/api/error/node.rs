@@ -64,22 +64,17 @@ pub enum LeaveError {
 /// Why the voter set was not changed.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ChangeVotersError {
     /// No voters are configured in this cluster.
     #[error("the cluster has no voters; configure some on all nodes")]
     NoVoters,
     /// The node to add is not a member, or is down. Start it first.
     #[error("{node} is not a member; start it before it becomes a voter")]
-    Unknown {
-        /// The node to add.
-        node: NodeId,
-    },
+    Unknown { node: NodeId },
     /// The cluster has the maximum number of voters. Remove one first.
     #[error("there are already {max} voters, the maximum; remove one first")]
-    TooMany {
-        /// Maximum number of voters.
-        max: usize,
-    },
+    TooMany { max: usize },
     /// The last voter cannot be removed, because only voters can grant leases. Add a new voter
     /// first.
     #[error("the last voter cannot be removed; add another one first")]
@@ -119,27 +114,19 @@ fn missing_answers(silent: &[NodeId], leases_expire_in: Option<Duration>) -> Str
 /// Why a member was not evicted, or not cleanly.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum EvictError {
     /// The node is not a member. Nothing was changed.
     #[error("{node} is not a member; nothing was changed")]
-    Unknown {
-        /// The node to evict.
-        node: NodeId,
-    },
+    Unknown { node: NodeId },
     /// The evicted node had not left by the deadline. The eviction still applies. Wait longer, or
     /// request an immediate eviction.
     #[error("{node} has not left in time; wait longer, or evict it at once")]
-    TimedOut {
-        /// The node to evict.
-        node: NodeId,
-    },
+    TimedOut { node: NodeId },
     /// The node has left, but has [lost](crate::Event::StateLost) the states of some children, in
     /// its leave or in a drain that was still in force.
     #[error("the node has left, but {children} children lost their state; its log has the reasons")]
-    StateLost {
-        /// Number of children that lost their state.
-        children: usize,
-    },
+    StateLost { children: usize },
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -148,21 +135,14 @@ pub enum EvictError {
 /// Why a wait for a condition of the node or the cluster failed. Waiting has no side effects.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum WaitError {
     /// No seed has answered yet. The node continues to dial its seeds.
     #[error("the node did not join within {timeout:?}; check its seeds and the network")]
-    NotJoined {
-        /// How long the caller waited.
-        timeout: Duration,
-    },
+    NotJoined { timeout: Duration },
     /// The node has joined, and continues to copy the state of the cluster.
     #[error("the node is not ready after {timeout:?}: {progress}")]
-    Bootstrapping {
-        /// How long the caller waited.
-        timeout: Duration,
-        /// How much has arrived.
-        progress: BootstrapProgress,
-    },
+    Bootstrapping { timeout: Duration, progress: BootstrapProgress },
     /// The node has stopped, and will never be ready.
     #[error("the node has stopped: {}", reason_text(reason.as_ref()))]
     Stopped {
@@ -182,10 +162,7 @@ pub enum WaitError {
     },
     /// The deadline passed while work was still in progress in the cluster.
     #[error("the cluster has not converged: {reason}")]
-    NotConverged {
-        /// The work that was in progress.
-        reason: String,
-    },
+    NotConverged { reason: String },
     /// No majority of the members was up by the deadline.
     #[error("no majority: {up} of {of} members are up")]
     NoMajority {
