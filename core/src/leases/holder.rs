@@ -31,14 +31,12 @@ pub(crate) struct LeaseHolder {
     /// The lease requests that voters can still answer, by id. To get a lease, this node needs
     /// grants from a majority of the voters, all in answer to the same request.
     attempts: Map<u64, LeaseAttempt>,
-    /// The claims of this node.
     claims: Map<ChildKey, HolderClaim>,
     /// The time at which the next lease request is due.
     next: Time,
     /// Whether this node has made a claim since it sent its last lease request.
     has_unsent_claims: bool,
     earliest: Option<Time>,
-    /// Outputs for the node to carry out, in order.
     pub(crate) outputs: VecDeque<LeaseOutput>,
 }
 
@@ -100,7 +98,6 @@ impl HolderClaim {
         }
     }
 
-    /// Abandons the claim, because no majority of the voters has granted its lease.
     fn give_up(&mut self, is_outbid: bool) -> LeaseOutput {
         self.state = ClaimState::Ended;
         let (number, ballot) = (self.number, self.outbid);
@@ -194,7 +191,6 @@ impl LeaseHolder {
         self.claims.remove(key);
     }
 
-    /// Returns the expiry time of the lease on `key`, if this node holds the lease.
     pub(crate) fn held_until(&self, key: &ChildKey) -> Option<Time> {
         self.claims.get(key)?.until()
     }
@@ -215,8 +211,6 @@ impl LeaseHolder {
         }
     }
 
-    /// Returns whether this node has new claims and should request their leases from the voters at
-    /// `now`.
     pub(crate) fn wants_flush(&self, now: Time) -> bool {
         let is_due = || {
             self.attempts.last_value().is_none_or(|last| {
@@ -258,7 +252,6 @@ impl LeaseHolder {
         self.send_requests(now, head);
     }
 
-    /// Returns whether there are leases to request or to renew.
     fn has_active_claims(&self) -> bool {
         self.claims.values().any(|claim| claim.state != ClaimState::Ended)
     }

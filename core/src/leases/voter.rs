@@ -234,9 +234,6 @@ impl Voter {
 
     /// Forgets stopped incarnations and ended children once this voter's promises for them have
     /// expired. The node calls this once per heartbeat interval.
-    ///
-    /// The voter forgets a child that is not active once it has been unclaimed for
-    /// `UNCLAIMED_KEY_RETENTION`.
     pub(crate) fn clean_up(&mut self, now: Time, is_active: impl Fn(&ChildKey) -> bool) {
         self.incarnations.retain(|_, own| now < own.until || !own.has_stopped);
         self.idle.retain(|key, since| {
@@ -251,7 +248,6 @@ impl Voter {
         });
     }
 
-    /// Returns whether `member_id` holds or requests a lease.
     pub(crate) fn has_claim_of(&self, member_id: &MemberId) -> bool {
         self.key_states.values().any(|key_state| key_state.claims.contains_key(member_id))
     }
@@ -261,7 +257,6 @@ impl Voter {
         self.abstains_until.since(now)
     }
 
-    /// Checks that this voter's records of claims and of promised leases are consistent.
     pub(crate) fn audit(&self) -> Result<(), &'static str> {
         for (session, own) in &self.incarnations {
             let is_claimed = |key: &ChildKey| {

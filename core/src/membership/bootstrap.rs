@@ -78,7 +78,6 @@ impl Bootstrap {
         self.reports.insert(member.clone(), Report { own_head, missing: ahead });
     }
 
-    /// Records that new data of `journal` has arrived.
     pub(crate) fn handle_progress(&mut self, now: Time, journal: &MemberId) {
         if self.lacks(journal) {
             self.progressed = now;
@@ -137,7 +136,6 @@ impl Bootstrap {
         self.announced.iter().map(|(journal, head)| (journal, *head))
     }
 
-    /// Returns whether the bootstrap has made no progress for the duration `patience`.
     pub(crate) fn is_stuck(&self, now: Time, patience: Duration) -> bool {
         patience <= now.since(self.progressed)
     }

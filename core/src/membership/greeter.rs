@@ -83,8 +83,7 @@ impl Greeter {
         Some((late, most < ahead || most < behind))
     }
 
-    /// Converts the monotonic `time` to wall-clock time, based on the last reading of the wall
-    /// clock.
+    /// Converts the monotonic `time`, based on the last reading of the wall clock.
     fn wall_at(&self, time: Time) -> Option<WallTime> {
         let (read, wall) = self.wall?;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);

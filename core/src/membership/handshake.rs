@@ -25,7 +25,6 @@ const HEARTBEAT_GAP_PER_PEER: Duration = Duration::from_micros(500);
 const GREETING_INTERVAL: u32 = 20;
 
 impl Membership {
-    /// Handles a new session with `peer`, and sends it a `Hello` message.
     pub(crate) fn handle_connected(&mut self, peer: &NodeId) {
         let now = self.now;
         assert!(*peer != self.settings.id, "the transport connected the node with itself");
@@ -44,7 +43,6 @@ impl Membership {
         self.members.check();
     }
 
-    /// Handles the end of the session with `peer`, and schedules a redial.
     pub(crate) fn handle_disconnected(&mut self, peer: &NodeId) {
         self.peers.handle_disconnected(self.now, peer, &self.settings);
     }
@@ -76,8 +74,6 @@ impl Membership {
         self.members.check();
     }
 
-    /// Replaces the seeds with `addresses`. Dials each seed that is not the address of a connected
-    /// peer, and stops dialling removed seeds.
     pub(crate) fn handle_seeds(&mut self, addresses: &[Address]) {
         if !matches!(self.phase, JoinPhase::Stopped) {
             let others = addresses.iter().filter(|&address| *address != self.settings.address);
@@ -150,7 +146,6 @@ impl Membership {
         self.send(from, Message::Welcome(Welcome { counter, stamp, members, replaces }));
     }
 
-    /// Handles the answer of the peer `from` to [`Message::Join`].
     pub(crate) fn handle_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
         // To join through a peer that is joining too would start a cluster.
         let has_joined = welcome.members.iter().any(|(node, _)| node == from);
@@ -232,7 +227,6 @@ impl Membership {
         }
     }
 
-    /// Stores the address of `node`, and dials that address if there is no session with `node`.
     pub(super) fn learn_address(&mut self, node: &NodeId, address: &Address) {
         let is_own = *node == self.settings.id || *address == self.settings.address;
         if !is_own && self.make_room(node, Duration::ZERO, false) {
@@ -345,8 +339,6 @@ impl Membership {
         }
     }
 
-    /// Marks the session with `peer` as open, after `peer` has answered this node's `Hello`
-    /// message.
     fn open(&mut self, peer: &NodeId) {
         if !self.peers.session_mut(peer).is_some_and(PeerSession::verify) {
             return;

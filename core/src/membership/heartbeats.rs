@@ -74,7 +74,6 @@ impl Membership {
         status
     }
 
-    /// Handles a heartbeat of the member `from`.
     pub(crate) fn handle_heartbeat(&mut self, from: &MemberId, heartbeat: &Heartbeat) {
         self.handle_rows(&heartbeat.rows);
         self.members.set_link_reports(self.now, from, heartbeat);
@@ -171,13 +170,10 @@ impl Membership {
         self.members.check();
     }
 
-    /// Records that this node has copied the journal of `member_id` without gaps up to the version
-    /// `head`. For this node's own journal, `head` is the version of the last write.
     pub(crate) fn handle_closed(&mut self, member_id: &MemberId, head: Version) {
         self.members.handle_closed(member_id, head, &mut self.timeouts, &mut self.outputs);
     }
 
-    /// Records that a part of the journal of `member_id` has arrived.
     pub(crate) fn handle_progress(&mut self, member_id: &MemberId) {
         self.members.handle_progress(self.now, member_id);
     }

@@ -58,7 +58,6 @@ impl Joining {
         }
     }
 
-    /// Handles a frame with `incarnation` as its sender.
     pub(super) fn handle_sender(&mut self, incarnation: Incarnation) {
         self.has_met_member |= 0 < incarnation.counter;
     }

@@ -149,7 +149,6 @@ pub(crate) struct Membership {
     outputs: Outputs,
 }
 
-/// Settings from [`Config`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct MembershipSettings {
     id: NodeId,
@@ -278,7 +277,6 @@ impl Membership {
         self.outputs.pop_front()
     }
 
-    /// Handles all timers that have expired.
     pub(crate) fn handle_tick(&mut self) {
         let now = self.now;
         if matches!(self.phase, JoinPhase::Stopped) {
@@ -339,8 +337,6 @@ impl Membership {
         }
     }
 
-    /// Returns whether this node may report another event about a fault of `peer`. These events are
-    /// rate-limited, so that a faulty peer cannot flood the log.
     pub(crate) fn may_complain(&mut self, peer: &NodeId) -> bool {
         self.peers.may_complain(self.now, peer)
     }
@@ -349,7 +345,6 @@ impl Membership {
         &self.members
     }
 
-    /// Returns the heartbeat counter of this node.
     pub(crate) fn heartbeat(&self) -> u64 {
         self.heartbeat
     }
@@ -359,7 +354,6 @@ impl Membership {
         matches!(self.phase, JoinPhase::Joined)
     }
 
-    /// Returns whether this node has started its own cluster, and has had no session since.
     pub(crate) fn is_alone(&self) -> bool {
         self.is_alone
     }
@@ -378,17 +372,14 @@ impl Membership {
         self.is_joined() && self.timeouts.may_take_over(now)
     }
 
-    /// Returns whether this node has recently sent a heartbeat late.
     pub(crate) fn is_starved(&self) -> bool {
         self.timeouts.is_starved()
     }
 
-    /// Returns how long this node waits before it marks a silent incarnation as down.
     pub(crate) fn down_after(&self) -> Duration {
         self.timeouts.down_after()
     }
 
-    /// Returns the nodes that are allowed to be members, or `None` if all nodes are allowed.
     pub(crate) fn listed(&self) -> Option<&BTreeSet<NodeId>> {
         self.policy.listed()
     }
@@ -402,17 +393,14 @@ impl Membership {
         self.peers.is_open(node)
     }
 
-    /// Iterates over the active members, ordered by id.
     pub(crate) fn live(&self) -> impl Iterator<Item = (&NodeId, &MemberEntry)> {
         self.members.live(self.is_joined())
     }
 
-    /// Returns the links between all members that are up.
     pub(crate) fn links(&self) -> Vec<LinkView> {
         self.members.links(self.now, &self.peers, self.timeouts.suspect_after())
     }
 
-    /// Returns whether `incarnation` of `node` could still reappear in the cluster.
     pub(crate) fn remembers(&self, node: &NodeId, incarnation: Incarnation) -> bool {
         self.members.remembers(node, incarnation, self.now, self.settings.forget_after)
     }

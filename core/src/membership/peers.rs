@@ -26,7 +26,6 @@ pub(super) struct Peers {
     nodes: Map<NodeId, NodeRecord>,
     /// The seed addresses, and whether each seed has refused a connection or a handshake.
     seeds: Map<Address, bool>,
-    /// The time at which this node next dials a disconnected peer.
     next_redial: Option<Time>,
 }
 
@@ -267,7 +266,6 @@ impl Peers {
         });
         let seeds = seeds.collect();
         for address in mem::replace(&mut self.seeds, seeds).into_keys() {
-            // Stop dialling `address`, unless it is still a seed or belongs to a known node.
             self.hang_up(address, outputs);
         }
         self.dial_seeds(outputs);

@@ -14,7 +14,6 @@ use crate::types::{Incarnation, Map, NodeId};
 use crate::wire::entry::EvictionEntry;
 use crate::wire::message::Excluded;
 
-/// The member list and the evictions that operators have set.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Policy {
     /// The nodes that may be members; `None` permits all.

@@ -51,7 +51,6 @@ impl Rivals {
         self.rival.as_ref().map(|rival| rival.member_id.key())
     }
 
-    /// Returns the rival if it now counts as stopped.
     pub(super) fn take_stopped(
         &mut self,
         now: Time,

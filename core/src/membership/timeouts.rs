@@ -24,7 +24,6 @@ pub(super) struct Timeouts {
     /// A score for how late this node sent its recent heartbeats. With a higher value, this node
     /// waits longer before it considers a silent member failed.
     lateness: u32,
-    /// The time of the next check for silent members.
     next_check: Time,
     /// This node marks no member as down before this time.
     grace_until: Time,
@@ -87,7 +86,6 @@ impl Timeouts {
         is_due
     }
 
-    /// Schedules a check for silent members no later than `at`.
     pub(super) fn check_at(&mut self, at: Time) {
         self.next_check = self.next_check.min(at);
     }

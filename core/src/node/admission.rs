@@ -71,7 +71,6 @@ pub(super) fn write_error(refusal: Refusal, name: Name, process: ProcessId) -> W
     }
 }
 
-/// Checks requests against the state of a node.
 pub(super) struct Admission<'a>(pub(super) &'a Cluster<'a>);
 
 impl Admission<'_> {

@@ -41,7 +41,6 @@ pub(super) struct Adoption {
     /// members: their keys and total size.
     unknown_keys: Set<Blob>,
     unknown_bytes: usize,
-    /// Effects that the node has not carried out yet, in order.
     pub(super) effects: VecDeque<Effect>,
 }
 
@@ -64,8 +63,6 @@ struct InactiveWriter {
 }
 
 impl Adoption {
-    /// Counts the entries that live members must still copy from the journals of stopped or silent
-    /// members.
     pub(super) fn pending(&self) -> usize {
         self.writers.values().map(|writer| writer.orphans.len()).sum()
     }
@@ -116,9 +113,8 @@ impl Adoption {
         self.writers.get(member_id).map(|writer| !writer.orphans.is_empty())
     }
 
-    /// Copies entries from the journals of stopped or silent members to this node's journal. Copies
-    /// only entries that must outlive their writer, such as child specifications. Deletes the
-    /// journal of a stopped member once the journal is no longer needed. Runs at every heartbeat.
+    /// Copies the entries for which it is this node's turn. Deletes the journal of a stopped member
+    /// once the journal is no longer needed. Runs at every heartbeat.
     ///
     /// Returns the writers with entries that this node cannot copy, each with the reason.
     pub(super) fn adopt(
@@ -212,9 +208,7 @@ impl Adoption {
         })
     }
 
-    /// Starts to copy entries from the journals of members that have been silent for a quarter of
-    /// `forget_after`. Only entries that must outlive their writer are copied, such as child
-    /// specifications.
+    /// Starts to adopt from the members that have been silent for a quarter of `forget_after`.
     fn adopt_from_silent(&mut self, cluster: &Cluster<'_>) {
         let (table, long) = (cluster.membership.table(), cluster.config.forget_after / 4);
         for member_id in table.not_forgotten().filter(|of| !table.is_visible(of)) {
@@ -227,7 +221,6 @@ impl Adoption {
 }
 
 impl InactiveWriter {
-    /// Returns whether the copies of this writer's entries have reached all members.
     fn is_adopted_everywhere(&mut self, cluster: &Cluster<'_>) -> bool {
         // If a member in `adopted_at` goes down, its journal may never reach all members. Rebuild
         // the list from the live members in that case.

@@ -12,7 +12,6 @@ use crate::wire::entry::Key;
 
 type StartResult = Result<StartedChild, StartChildError>;
 
-/// Computes replies from the state of a node.
 #[derive(Clone, Copy)]
 pub(super) struct Answers<'a>(pub(super) &'a Cluster<'a>);
 

@@ -16,7 +16,6 @@ use crate::wire::entry::{
 };
 use crate::wire::message::ClaimKey;
 
-/// Compares what a node has derived with its journals.
 pub(super) struct Audit<'a>(pub(super) &'a Cluster<'a>);
 
 impl Audit<'_> {

@@ -274,7 +274,6 @@ impl<'a> Cluster<'a> {
 /// However large the journal is, the node still deletes entries and records the status changes of
 /// its children.
 impl Cluster<'_> {
-    /// Checks that the journal of `writer` is not full, so that a request can add entries.
     pub(super) fn check_room(self, writer: &MemberId) -> Result<(), RequestError> {
         let max = self.config.journal_limit();
         if self.replication.journal(writer).is_some_and(|journal| max <= journal.size()) {
@@ -305,7 +304,6 @@ impl Cluster<'_> {
     }
 }
 
-/// Returns the bytes that an entry adds to the size of a journal.
 pub(super) fn entry_bytes(key: &Blob, value: &Blob) -> usize {
     ENTRY_OVERHEAD_BYTES + key.len() + value.len()
 }

@@ -27,13 +27,11 @@ const ROUND: Duration = Duration::from_secs(1);
 /// The delay before the next round of probes if the cluster has not converged.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The state of the convergence check. All waiting requests share one check. A request succeeds
-/// once two successive rounds of probes find all members idle and in the same state. Both rounds
-/// must have started after the request arrived.
+/// All waiting requests share one check. A request counts only the rounds that have started after
+/// it arrived.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ConvergenceCheck {
-    /// The sequence number of the last round in which this node asked all members for a hash of
-    /// their state.
+    /// The number of the last round.
     round: u64,
     /// The hash of this node's state at the start of the current round of probes. All members must
     /// report this hash.
@@ -55,7 +53,6 @@ impl ConvergenceCheck {
         self.next
     }
 
-    /// Returns the error for a request that has timed out.
     pub(super) fn error(&self) -> WaitError {
         WaitError::NotConverged { reason: self.reason.clone() }
     }
@@ -68,9 +65,8 @@ impl ConvergenceCheck {
         Wait::Converged { since: self.round }
     }
 
-    /// Starts the next round of the convergence check, and returns its probes. Every
-    /// member reports its state hash and how many operations it has in progress. A round fails
-    /// immediately if this node has operations in progress, or lacks a session with a member.
+    /// Starts the next round, and returns its probes. A round fails immediately if this node has
+    /// operations in progress, or lacks a session with a member.
     pub(super) fn handle_timeout(
         &mut self,
         cluster: &Cluster<'_>,
@@ -109,7 +105,6 @@ impl ConvergenceCheck {
         self.missing.iter().map(|peer| (peer.clone(), probe.clone())).collect()
     }
 
-    /// Handles a member's answer to a probe. Probes check whether the cluster has converged.
     pub(super) fn handle_condition(
         &mut self,
         now: Time,
@@ -166,9 +161,8 @@ fn not_down<'a>(cluster: &Cluster<'a>) -> impl Iterator<Item = (&'a MemberId, Me
     members.filter_map(|(node, member)| Some((table.current(node)?, member)))
 }
 
-/// Returns the requests that wait for convergence, filtered by `is_wanted`. The node probes for
-/// convergence in numbered rounds. For each request, `is_wanted` receives the round number that
-/// was current when the request arrived.
+/// Returns the requests that wait for convergence. `is_wanted` receives the round that was current
+/// when the request arrived.
 fn converging(requests: &Requests, is_wanted: impl Fn(u64) -> bool) -> Vec<u64> {
     requests.ids(|wait| matches!(wait, Wait::Converged { since } if is_wanted(*since)))
 }

@@ -13,7 +13,6 @@ use crate::node::waits::Wait;
 use crate::types::{MemberId, NodeId, Time};
 use crate::wire::entry::{Key, Presence};
 
-/// The leave of this node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Departure {
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.

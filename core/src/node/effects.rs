@@ -300,7 +300,6 @@ impl Node {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Carries out the next step of the backlog. Returns `false` if there is none.
     pub(super) fn carry_out_backlog(&mut self) -> bool {
         let Some(output) = self.view.backlog_mut().pop() else { return false };
         self.carry_out_replication(output);
@@ -713,7 +712,6 @@ impl Node {
         self.check_child_requests(key);
     }
 
-    /// Tells the supervisor that the child `key` has changed.
     fn reconcile(&mut self, key: ChildKey) {
         let parents = self.children.take_changed_parents();
         let shown = self.with_supervisor(|own, context| own.reconcile(context, key, parents));
@@ -1072,7 +1070,6 @@ impl Node {
         true
     }
 
-    /// Starts to leave the cluster. When the node exits, it reports `reason`.
     fn leave_with_reason(&mut self, reason: ExitReason) {
         self.departure.set_reason(reason);
         self.begin_leave();
@@ -1089,9 +1086,6 @@ impl Node {
         }
     }
 
-    /// Performs the next step of leaving the cluster. The node hands over all children, and then
-    /// announces that it has left. The node exits once two conditions hold: its connected peers
-    /// have acknowledged the announcement, and the exit would lose no journal entries.
     fn check_leave(&mut self) {
         if self.departure.finish_handover(&cluster!(self), &self.leasing) {
             self.write_member(Presence::Left);

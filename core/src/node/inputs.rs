@@ -147,7 +147,6 @@ impl Node {
         }
     }
 
-    /// Deletes the entries of this node's journal that are no longer needed.
     pub(super) fn collect(&mut self) {
         let (cluster, registry) = (cluster!(self), &self.registry);
         self.conflicts.collect(|loser, number, merged| {
@@ -601,7 +600,6 @@ impl Node {
         }
     }
 
-    /// Applies an operation to a process or child on this node.
     fn apply_operation(&mut self, operation: Operation) -> Result<(), Refusal> {
         let Operation::RestartChild { scope, child } = operation else {
             let me = self.me.as_ref().expect("only a node that has joined runs processes");
@@ -611,7 +609,6 @@ impl Node {
         if restarts { Ok(()) } else { Err(Refusal::NoProcess) }
     }
 
-    /// Forwards an operation of the request `request_id` to another member.
     fn forward(&mut self, request_id: u64, to: &MemberId, operation: Operation) {
         let message = Message::Forward(Forward { id: request_id, operation });
         self.send_to_incarnation(to, message);
@@ -632,7 +629,6 @@ impl Node {
         reply.ok_or(Wait::Written { journal, version, replicas })
     }
 
-    /// Answers each request in `request_ids` that has a result.
     pub(super) fn check_requests(&mut self, request_ids: impl IntoIterator<Item = u64>) {
         for request_id in request_ids {
             if let Some((key, life, reason)) =

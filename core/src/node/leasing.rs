@@ -24,7 +24,6 @@ pub(super) struct Leasing {
     /// Stores the voter set, and the proposals for a new voter set that this node has accepted. The
     /// field is `None` if no voters are configured.
     acceptor: Option<Acceptor>,
-    /// Carries out the changes to the voter set that users requested on this node.
     proposer: Proposer,
     holder: LeaseHolder,
     /// The last time at which this node had sessions with a majority of the voters.
@@ -37,7 +36,6 @@ pub(super) enum Response {
     /// Report that the sender is faulty.
     Refuse(MemberId, &'static str),
     Emit(Output),
-    /// Switch to a newer voter set.
     Adopt(VoterSet),
 }
 
@@ -167,8 +165,6 @@ impl Leasing {
             && membership.table().staying().any(|member| voter.has_claim_of(member))
     }
 
-    /// Reads the claims that need a lease from the members' journals, and passes them to the new
-    /// `voter`.
     fn add_claims_to_voter(&self, cluster: &Cluster<'_>, voter: &mut Voter) {
         let journals = cluster.replication.writers();
         for member_id in journals.filter(|of| !cluster.view.has_stopped(of)) {
@@ -212,7 +208,6 @@ impl Leasing {
         }
     }
 
-    /// Tells the voter that `member_id` has stopped.
     pub(super) fn handle_stopped(&mut self, cluster: &Cluster<'_>, member_id: &MemberId) {
         let Some(voter) = &mut self.voter else { return };
         // The voter still knows a claim while its deletion waits in the backlog.
@@ -264,21 +259,17 @@ impl Leasing {
         &mut self.proposer
     }
 
-    /// Cancels a request to change the voter set, after its timeout. Returns the error to reply
-    /// with.
     pub(super) fn cancel_change(&mut self, now: Time, request_id: u64) -> ChangeVotersError {
         let Some(acceptor) = &self.acceptor else { return ChangeVotersError::NoVoters };
         self.proposer.cancel(now, request_id, acceptor.voter_set())
     }
 
-    /// Proposes a requested change of the voter set, or retries an undecided proposal.
     pub(super) fn handle_proposer_timeout(&mut self, cluster: &Cluster<'_>) {
         if let (Some(acceptor), Some(me)) = (&self.acceptor, cluster.me) {
             self.proposer.handle_timeout(cluster.now, me.key(), acceptor.voter_set());
         }
     }
 
-    /// Returns the time at which this node next proposes a change of the voter set.
     pub(super) fn next_proposal(&self) -> Option<Time> {
         self.proposer.next
     }
@@ -310,8 +301,6 @@ impl Leasing {
         }
     }
 
-    /// Handles the result of an [`Output::Persist`]. If a vote on a change of the voters was
-    /// waiting for this disk write, sends the vote.
     pub(super) fn handle_persisted(&mut self, number: u64, is_stored: bool) -> Option<Response> {
         let (to, vote) = self.acceptor.as_mut()?.handle_stored(number, is_stored)?;
         Some(Response::Send(to, Message::Vote(vote)))

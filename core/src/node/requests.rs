@@ -66,7 +66,6 @@ impl Requests {
         self.open.get(&request_id).map(|pending| &pending.wait)
     }
 
-    /// Returns the requests with a `Wait` that satisfies `is_wanted`, in ascending order.
     pub(super) fn ids(&self, is_wanted: impl Fn(&Wait) -> bool) -> Vec<u64> {
         let wanted = self.open.iter().filter(|(_, pending)| is_wanted(&pending.wait));
         wanted.map(|(request_id, _)| *request_id).collect()
@@ -127,7 +126,6 @@ impl Requests {
         Some(pending)
     }
 
-    /// Checks that the index matches the open requests.
     pub(super) fn audit(&self) -> Result<(), &'static str> {
         let mut index = WaitIndex::default();
         self.open.iter().for_each(|(request_id, pending)| index.set(*request_id, pending, true));
@@ -149,7 +147,6 @@ impl Requests {
         outputs.append(&mut self.replies);
     }
 
-    /// Answers the request if it has a result.
     pub(super) fn check(&mut self, cluster: &Cluster<'_>, request_id: u64) {
         let Some(reply) = self.completed(cluster, request_id) else { return };
         let reports_run = matches!(reply, Reply::Start(Ok(_)) | Reply::Restart(Ok(_)));

@@ -82,7 +82,6 @@ impl Roster {
         self.candidates.update(now, &members, cluster_health)
     }
 
-    /// Reports to users each member that has changed.
     pub(super) fn show_members(&mut self, membership: &Membership, outputs: &mut VecDeque<Output>) {
         let members =
             membership.table().members().map(|(node, view)| (node.clone(), view)).collect();

@@ -61,7 +61,6 @@ impl View {
         &mut self.backlog
     }
 
-    /// Returns whether `member_id` is a stopped member with a journal that this node still keeps.
     pub(super) fn has_stopped(&self, member_id: &MemberId) -> bool {
         self.stopped.contains(member_id)
     }
@@ -153,7 +152,6 @@ pub(super) fn child_claimant(member_id: &MemberId, entry: &ClaimEntry) -> Claima
     Claimant { rank, running: entry.running, value: Blob::default() }
 }
 
-/// Returns the `Claimant` for the process in `entry`.
 pub(super) fn name_claimant(member_id: &MemberId, entry: NameEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
     Claimant { rank, running: true, value: entry.value }

@@ -89,7 +89,6 @@ pub(crate) struct RecentRequests {
 }
 
 impl RecentRequests {
-    /// The maximum number of request ids kept for each incarnation.
     const EACH_MAX: usize = 1_024;
 
     /// Records the id of a request from a peer. Returns `false` if the request is a duplicate.

@@ -21,7 +21,6 @@ use crate::wire::message::{ClaimKey, Operation, Refusal};
 pub(crate) struct Registry {
     /// The processes are boxed, so that the map moves few bytes when it removes a process.
     processes: Map<u64, Box<LocalProcess>>,
-    /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
 
@@ -141,15 +140,13 @@ impl Registry {
         }
     }
 
-    /// If `is_frozen` is `true`, records that the process `number` has lost a conflict and was told
-    /// to stop. If `is_frozen` is `false`, records that the process resumes.
+    /// Records that the process has lost a conflict and was told to stop, or that it resumes.
     pub(crate) fn handle_frozen(&mut self, number: u64, is_frozen: bool) {
         if let Some(local) = self.processes.get_mut(&number) {
             local.is_frozen = is_frozen;
         }
     }
 
-    /// Iterates over the claim keys of the names that the process `number` holds.
     pub(crate) fn claim_keys(&self, number: u64) -> impl Iterator<Item = ClaimKey> {
         let local = self.processes.get(&number);
         local.into_iter().flat_map(|local| {

@@ -46,13 +46,11 @@ impl Acks {
         self.heads.remove(&by.key());
     }
 
-    /// Drops all reports of the member `by`.
     pub(super) fn remove_member(&mut self, by: &MemberId) {
         self.heads.remove(&by.key());
         self.listed.remove(&by.key());
     }
 
-    /// Drops all acknowledgements of `journal`.
     pub(super) fn remove_journal(&mut self, journal: &MemberId) {
         for heads in self.heads.values_mut() {
             heads.remove(&journal.key());

@@ -53,7 +53,6 @@ use crate::wire::message::Message;
 /// acknowledged it. A full journal waits only for the members that are up.
 const TOMBSTONES_MIN: usize = 1_024;
 
-/// Configuration of a [`Replication`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReplicationSettings {
     /// Interval at which a node sends a digest to a random peer. A shorter interval repairs lost
@@ -63,7 +62,6 @@ pub struct ReplicationSettings {
     /// for half this time, no node creates a new copy of its journal. Otherwise, such a copy could
     /// reintroduce the member to nodes that have already forgotten it.
     pub forget_after: Duration,
-    /// Maximum size of one delta.
     pub budget: DeltaLimits,
     /// The size at which a journal is full, in bytes.
     pub journal_bytes_max: usize,
@@ -119,7 +117,6 @@ pub struct Replication {
     /// For each peer, the journals that this node must acknowledge at the next flush.
     acks_due: Map<NodeId, Set<MemberId>>,
     next_digest: Option<Time>,
-    /// Actions that the node has not carried out yet, in order.
     outputs: VecDeque<ReplicationOutput>,
 }
 
@@ -226,15 +223,10 @@ impl Replication {
     }
 
     /// Sets the known members, both up and down.
-    ///
-    /// This node's journal drops a tombstone when all known members have acknowledged it. A full
-    /// journal does not wait for down members. Neither does a journal with over 1,024 tombstones
-    /// and more tombstones than values.
     pub fn set_members(&mut self, members: &[MemberId]) {
         self.members = members.iter().cloned().collect();
     }
 
-    /// Sets the members that are up, including this node. `live` must be sorted.
     pub fn set_live(&mut self, live: Vec<NodeId>) {
         assert!(live.is_sorted(), "the live members are sorted");
         self.live = live;
@@ -290,24 +282,18 @@ impl Replication {
         self.copies.forget(member_id);
     }
 
-    /// Returns whether this node refuses to copy `member_id`'s journal because of an earlier call
-    /// to [`forget`](Self::forget).
     pub fn is_forgotten(&self, member_id: &MemberId) -> bool {
         self.copies.is_forgotten(member_id)
     }
 
-    /// Returns the time at which the copy of `member_id`'s journal was created or last extended by
-    /// a delta.
     pub fn last_progress(&self, member_id: &MemberId) -> Option<Time> {
         self.copies.get(member_id).map(CopyState::last_progress)
     }
 
-    /// Returns the latest version of this node's journal.
     pub fn head(&self) -> Version {
         self.own.head()
     }
 
-    /// Returns the size of this node's journal in bytes.
     pub fn own_size(&self) -> usize {
         self.own.size()
     }
@@ -325,7 +311,6 @@ impl Replication {
         self.copies.get(member_id).map(|held| held.copy().journal())
     }
 
-    /// Returns the value of `key` in the journal of `member_id`.
     pub fn value(&self, member_id: &MemberId, key: &[u8]) -> Option<&Blob> {
         self.journal(member_id)?.get(key)
     }
@@ -351,13 +336,11 @@ impl Replication {
         self.copies.get(member_id).map_or(0, |held| held.copy().received())
     }
 
-    /// Returns the [fingerprint](Journal::fingerprint) of `member_id`'s journal, or 0 without one.
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {
         self.journal(member_id).map_or(0, Journal::fingerprint)
     }
 
-    /// Returns the version up to which the member `by` has acknowledged a journal. `journal` is the
-    /// id of the journal's owner.
+    /// Returns the version up to which the member `by` has acknowledged `journal`.
     pub fn acked(&self, journal: &MemberId, by: &MemberId) -> Version {
         if self.me.as_ref() == Some(by) {
             return self.closed_head(journal);
@@ -390,18 +373,14 @@ impl Replication {
         self.outputs.pop_front()
     }
 
-    /// Returns how many outputs wait for [`poll_output`](Self::poll_output).
     pub fn queued(&self) -> usize {
         self.outputs.len()
     }
 
-    /// Returns the time by which to call [`handle_timeout`](Self::handle_timeout).
     pub fn poll_timeout(&self) -> Option<Time> {
         self.next_digest
     }
 
-    /// Returns two counts: the journal copies with an unfinished transfer, and the pending
-    /// requests for missing entries.
     pub fn pending(&self) -> (usize, usize) {
         self.copies.pending()
     }

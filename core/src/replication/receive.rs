@@ -51,7 +51,6 @@ impl Replication {
         }
     }
 
-    /// Handles the end of the session with `peer`.
     pub fn handle_disconnected(&mut self, _now: Time, peer: &NodeId) {
         self.peers.remove(peer);
         self.acks_due.remove(peer);
@@ -104,7 +103,6 @@ impl Replication {
         self.check();
     }
 
-    /// Handles a peer's request for missing entries of a journal.
     pub fn handle_need(&mut self, now: Time, from: &MemberId, need: &Need) {
         let Some(peer) = self.peer_of(from) else { return };
         let Some(journal) = self.journal(&need.member_id) else { return };
@@ -137,7 +135,6 @@ impl Replication {
         self.send_waiting(now, &peer);
     }
 
-    /// Handles a delta of another member's journal.
     pub fn handle_delta(&mut self, now: Time, from: &MemberId, delta: Delta) {
         let Some(peer) = self.peer_of(from) else { return };
         if self.me.as_ref() == Some(&delta.member_id) {
@@ -171,8 +168,6 @@ impl Replication {
         self.check();
     }
 
-    /// Handles an acknowledgement from the member `from`. The acknowledgement lists the versions
-    /// that the member's journal copies have reached.
     pub fn handle_ack(&mut self, now: Time, from: &MemberId, ack: &Ack) {
         let Some(peer) = self.peer_of(from) else { return };
         for &(key, head) in ack.heads.iter().take(INCARNATIONS_MAX) {
@@ -359,8 +354,6 @@ impl Replication {
         self.send_need(now, &source, &row.member_id, 0);
     }
 
-    /// Requests the missing entries of `member_id`'s journal from `peer`, which has all entries up
-    /// to version `head`.
     fn request_missing(
         &mut self,
         now: Time,

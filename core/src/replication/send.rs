@@ -63,8 +63,7 @@ impl Stream {
     /// delta may take the total above this number.
     const BYTES_MAX: usize = 3 * DELTA_BYTES_MAX;
 
-    /// Creates a stream to a peer. `from` is the version up to which the peer has received all
-    /// entries.
+    /// Creates a stream to a peer that has received all entries up to `from`.
     pub(super) fn new(now: Time, from: Version) -> Self {
         Self { need: from, sent: from, began: now, ..Self::default() }
     }

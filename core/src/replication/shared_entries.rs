@@ -12,8 +12,7 @@ use crate::effect::Effect;
 use crate::types::{Blob, Map, MemberId, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 
-/// The shared entries in all journals on this node. A shared entry is one that every member may
-/// write.
+/// The shared entries in all journals on this node.
 ///
 /// Two invariants hold. Each entry contains at least one write. If this node's journal may contain
 /// an obsolete write of a key, then the key is in `cleanup_candidates` or in `changed`.
@@ -28,7 +27,6 @@ pub(crate) struct SharedEntries {
     /// key.
     changed: Set<SharedKey>,
     pending_cleanup: Option<PendingCleanup>,
-    /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
 

@@ -30,7 +30,6 @@ const MOVES_MAX: usize = 8;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct JournalEntry<E> {
-    /// The incarnation that wrote the entry.
     pub(crate) member_id: MemberId,
     pub(crate) entry: E,
     /// Whether the incarnation `member_id` is up.
@@ -464,7 +463,6 @@ impl Child {
         running.map(|claim| (claim.rank().process, claim.entry.life()))
     }
 
-    /// Returns the user-facing description of the child, with `process` as its current process.
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
         let current = self.lives.current()?;
         let ChildSpec { kind, parent, .. } = current.settings();

@@ -148,7 +148,6 @@ impl Children {
         }
     }
 
-    /// Iterates over the children that have not ended, with a description of each.
     pub(crate) fn views(&self, rule: &Rule) -> impl Iterator<Item = (Scope, ChildId, ChildView)> {
         self.iter().filter_map(move |(key, child)| {
             let view = child.view(key.1, child.shown_process(rule)?)?;

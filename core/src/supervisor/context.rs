@@ -33,7 +33,6 @@ pub(crate) struct Context<'a> {
     pub(crate) random: &'a mut Random,
     /// The last process number that this node assigned.
     pub(crate) numbers: &'a mut u64,
-    /// Effects that the node has not carried out yet, in order.
     pub(crate) effects: &'a mut VecDeque<Effect>,
 }
 

@@ -31,7 +31,6 @@ pub(crate) struct Instance {
     /// the new process's local id in the claim.
     pub(crate) claim: ClaimEntry,
     pub(crate) phase: RunPhase,
-    /// Why the current process was started.
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
@@ -91,8 +90,7 @@ impl RunPhase {
     }
 }
 
-/// What happens to an `Instance` (a child that this node has claimed) after its process has
-/// stopped.
+/// What happens to an `Instance` after its process has stopped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum AfterStop {
     /// This node removes the child's `Instance`, and deletes its claim on the child with the given
@@ -217,7 +215,6 @@ impl Instances {
         self.get(number).map(|instance| instance.key)
     }
 
-    /// Returns the key of the claim that the process `number` has on its child.
     pub(crate) fn claim_key(&self, number: u64) -> Option<ClaimKey> {
         self.child_of(number).map(|(scope, child)| ClaimKey::Child(scope, child))
     }
@@ -292,7 +289,6 @@ impl Instances {
         self.by_number.get_mut(&number).expect("the process is on this node")
     }
 
-    /// Applies `change` to the instance `number`, and updates the indexes.
     pub(super) fn change(&mut self, number: u64, change: impl FnOnce(&mut Instance)) {
         let instance = self.by_number.get_mut(&number).expect("the process is on this node");
         self.index.set_phase(number, instance, false);
@@ -351,8 +347,6 @@ struct InstanceIndex {
 }
 
 impl InstanceIndex {
-    /// Adds the instance `number` to the indexes if `is_present` is `true`, and removes it
-    /// otherwise.
     pub(super) fn set(&mut self, number: u64, instance: &Instance, is_present: bool) {
         let (before, expected) = if is_present {
             (self.by_child.insert(instance.key, number), None)

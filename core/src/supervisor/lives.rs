@@ -88,7 +88,6 @@ impl Creation {
         SpecEntry::name_and_args(&self.bytes).0
     }
 
-    /// Returns the whole specification.
     pub(crate) fn spec(&self) -> ChildSpec {
         let (name, args) = SpecEntry::name_and_args(&self.bytes);
         ChildSpec { name, args, ..self.settings().clone() }

@@ -87,7 +87,6 @@ impl Supervisor {
         &mut self.runs
     }
 
-    /// Returns the unclaimed children for which the placement strategy chose no member.
     pub(crate) fn declined(&self) -> &Set<ChildKey> {
         self.placer.declined()
     }
@@ -239,7 +238,6 @@ impl Supervisor {
         self.runs.claim(context, key, self.placer.contention().refused_ballot(key));
     }
 
-    /// Returns whether a child is due to move, and the window has room for it.
     pub(crate) fn may_move(&self, config: &Config) -> bool {
         self.moves.may_move(config)
     }
@@ -263,7 +261,6 @@ impl Supervisor {
         self.placer.check_all(context);
     }
 
-    /// Handles a change of the members that can run children.
     pub(crate) fn handle_candidates(&mut self, context: &mut Context<'_>, change: CandidateChange) {
         match change {
             // Capacity can change every second, so a new wait could postpone rebalancing forever.
@@ -319,8 +316,6 @@ impl Supervisor {
         }
     }
 
-    /// Starts the process with the local id `number`, because its lease was granted. The argument
-    /// `until` is the expiry time of the lease.
     pub(crate) fn handle_granted(&mut self, context: &mut Context<'_>, number: u64, until: Time) {
         let Some(instance) = self.runs.instances().get(number) else { return };
         if instance.phase != RunPhase::AwaitingLease {
@@ -374,8 +369,6 @@ impl Supervisor {
         }
     }
 
-    /// Removes all processes, because this incarnation of the node has ended. Returns their
-    /// numbers.
     pub(crate) fn abandon(&mut self, context: &mut Context<'_>) -> Vec<u64> {
         self.placer.abandon();
         self.moves.abandon();

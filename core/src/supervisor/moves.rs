@@ -27,7 +27,6 @@ use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{ChildKey, Map, Set, Time};
 use crate::wire::message::ClaimKey;
 
-/// The moves of children off this node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Moves {
     /// The processes that wait for room in the window. Each is checked again in its turn.
@@ -59,7 +58,6 @@ impl Moves {
         *self = Self { misplaced_since: self.misplaced_since, ..Self::default() };
     }
 
-    /// Iterates over the local ids of the processes of misplaced children.
     fn misplaced(
         &self,
         mut planner: MovePlanner<'_>,

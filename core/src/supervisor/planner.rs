@@ -14,7 +14,6 @@ use crate::supervisor::placer::describe_candidates;
 use crate::types::{ChildKey, NodeId, hash64};
 use crate::wire::entry::SharedKey;
 
-/// Determines the node to which each running child should move, if any.
 pub(super) struct MovePlanner<'a> {
     children: &'a Children,
     candidate_set: &'a CandidateSet,

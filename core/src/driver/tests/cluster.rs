@@ -160,14 +160,11 @@ impl Cluster {
         names.find(|(_, other, _)| **other == name(text)).map(|(.., holder)| holder.process)
     }
 
-    /// Returns node `a`'s copy of the journal of the member `of`. Node `a` is the node that the
-    /// tests attack.
+    /// Returns the copy of the journal of `of` on node `a`.
     pub(super) fn copy(&self, of: &MemberId) -> &Journal {
         self.node("a").journal(of).expect("the victim has the journal")
     }
 
-    /// Counts the control messages that the attacker has received and that match the filter
-    /// `counts`.
     pub(super) fn received(&self, counts: impl Fn(&Message) -> bool) -> usize {
         self.seen.messages.iter().filter(|message| counts(message)).count()
     }
@@ -188,7 +185,6 @@ impl Cluster {
         self.marked == self.state()
     }
 
-    /// Encodes the journals, members, names and voters of the attacked node `a`.
     fn state(&self) -> Vec<u8> {
         let node = self.node("a");
         let mut state = encode(&node.voter_set());
@@ -244,12 +240,10 @@ impl Cluster {
         self.write_member("x", Presence::Active);
     }
 
-    /// Wraps `message` in an envelope from the attacker `x`.
     pub(super) fn envelope(&self, message: Message) -> Envelope {
         Envelope { incarnation: self.x.incarnation(), heartbeat: self.heartbeat, to: None, message }
     }
 
-    /// Sends `message` from the attacker `x` to node `a`.
     pub(super) fn send(&mut self, message: Message) {
         self.send_as(self.x.incarnation(), message);
     }

@@ -85,8 +85,7 @@ const FORGERIES: &[Row] = &[
     }),
 ];
 
-/// Returns the total size of the journals on `node`, except the journals of the correct nodes `a`
-/// and `b`.
+/// Returns the total size of the journals on `node`, except those of the correct nodes.
 fn foreign_bytes(c: &Cluster, node: &str) -> usize {
     let foreign = c.node(node).journals().filter(|(of, _)| **of != c.a && **of != c.b);
     foreign.map(|(_, journal)| journal.size()).sum()

@@ -64,7 +64,6 @@ enum Expect {
     Harms,
 }
 
-/// Runs all test cases in `rows`, and panics with the names of those that fail.
 fn run(rows: &[Row]) {
     let fails = |row: &&Row| {
         eprintln!("{} {}: {:?}", row.0, row.1, row.2);
@@ -143,13 +142,11 @@ fn child(key: &str) -> ChildId {
 }
 
 impl Cluster {
-    /// Writes the specification of the child `key` to the journal of the attacker `x`.
     fn write_spec(&mut self, key: &str, spec: ChildSpec) {
         let entry = SpecEntry { spec, parent_life: None };
         self.write(&Key::Spec(scope(), child(key), Life::default()), entry.encode());
     }
 
-    /// Stores `write` for `key` in the journal of the attacker `x`.
     fn write_shared(&mut self, key: SharedKey, stamp: u64, write: &Write) {
         let dot = Dot { stamp: Stamp::from_u64(stamp), writer: self.x.key() };
         self.write(&Key::SharedEntry(key, dot), write.encode());

@@ -51,7 +51,6 @@ pub(crate) struct Proposer {
     unfinished: Option<BTreeSet<NodeId>>,
     /// The time by which all leases of the previous voter set have expired, as reported by voters.
     lease_expiry: Option<Time>,
-    /// Outputs for the node to carry out, in order.
     pub(crate) outputs: VecDeque<ProposerOutput>,
 }
 
@@ -91,7 +90,6 @@ impl Proposer {
         }
     }
 
-    /// Adds a request for `change` to the end of the queue.
     pub(crate) fn ask(&mut self, now: Time, request_id: u64, change: VoterChange) {
         self.requests.push_back((request_id, change));
         if self.attempt.is_none() && self.next.is_none() {
@@ -155,8 +153,6 @@ impl Proposer {
         }
     }
 
-    /// Repeats the current proposal or starts the next attempt, if the deadline in `self.next` has
-    /// passed.
     pub(crate) fn handle_timeout(&mut self, now: Time, me: MemberKey, voter_set: &VoterSet) {
         if self.next.is_none_or(|at| now < at) {
             return;
@@ -218,7 +214,6 @@ impl Proposer {
                 attempt.answers.insert(from.clone(), None);
                 self.advance(now);
             }
-            // Ignore a vote for a Paxos phase other than the current one.
             VoteAnswer::Promised { .. } | VoteAnswer::Accepted => (),
             VoteAnswer::Rejected { ballot } => {
                 self.round = self.round.max(ballot.round.min(EPOCHS_MAX));

@@ -20,7 +20,6 @@ fn first(count: usize) -> VoterSet {
     VoterSet { epoch: 1, nodes: (0..count).map(id).collect(), lineage: Vec::new() }
 }
 
-/// Returns the number and the record from an `Output::Persist`.
 fn written(output: Output) -> (u64, VoterRecord) {
     let Output::Persist { number, record } = output else { panic!("nothing to persist") };
     (number, record)
@@ -79,7 +78,6 @@ impl Member {
         }
     }
 
-    /// Writes the oldest waiting record to the disk.
     fn save(&mut self) {
         if self.saving.is_empty() {
             return;
@@ -160,7 +158,6 @@ impl Model {
         self.network.with(at, |member, now| member.proposer.ask(now, request_id, change));
     }
 
-    /// Checks that no other voter set was decided for the same epoch.
     fn check_decided(&mut self, voter_set: &VoterSet) {
         let known = self.decided.iter().find(|known| known.epoch == voter_set.epoch);
         match known {
@@ -235,8 +232,6 @@ fn one_voter_set_is_decided_per_epoch() {
     assert!(changes > 120, "only {changes} changes were decided");
 }
 
-/// If a proposer fails after some voters have accepted its change, the next proposer completes the
-/// change.
 #[test]
 fn accepted_change_is_completed_by_next_proposer() {
     let mut voters =
@@ -375,7 +370,6 @@ fn voter_set_recognises_its_ancestors() {
     assert!(next.is_sound());
 }
 
-/// A change that would produce an invalid voter set is refused before any voter is asked.
 #[test]
 fn invalid_voter_changes_are_refused() {
     let one = first(1);

@@ -177,7 +177,6 @@ impl Members {
         has_row.then_some(HeartbeatRow { member_id, counter, age_ms, head, link, silent_ms })
     }
 
-    /// Returns the state of the session with the node of `record`.
     fn link(&self, record: &IncarnationRecord, peers: &Peers) -> Link {
         if self.is_own(record) || peers.is_open(record.member_id.node()) {
             Link::Open

@@ -194,7 +194,6 @@ impl Members {
         true
     }
 
-    /// Removes the incarnation of `node`, if there is one.
     pub(super) fn forget(&mut self, node: &NodeId, outputs: &mut Outputs) {
         let record = self.current.remove(node).and_then(|key| self.incarnations.remove(&key));
         let Some(IncarnationRecord { member_id, state, .. }) = record else { return };
@@ -288,7 +287,6 @@ impl Members {
         }
     }
 
-    /// Stores the state of the links that `from` reports in its `heartbeat`.
     pub(super) fn set_link_reports(&mut self, now: Time, from: &MemberId, heartbeat: &Heartbeat) {
         if let Some(reporter) = self.record_mut(from).filter(|record| record.state.is_up()) {
             reporter.link_reports.handle_heartbeat(now, heartbeat);
@@ -342,7 +340,6 @@ impl Members {
         record.revive(now, timeouts, outputs);
     }
 
-    /// Handles a new session with `node`.
     pub(super) fn handle_connected(&mut self, node: &NodeId) {
         if let Some(record) = self.present_mut(node).filter(|record| record.is_unreachable) {
             (record.is_unreachable, record.isolated) = (false, None);

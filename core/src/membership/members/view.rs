@@ -167,7 +167,6 @@ impl Members {
         })
     }
 
-    /// Returns whether `member_id` has announced that it has left.
     pub(crate) fn has_left(&self, member_id: &MemberId) -> bool {
         let entry = self.record(member_id).and_then(|record| record.entry.as_ref());
         entry.is_some_and(|entry| entry.presence == Presence::Left)
@@ -306,7 +305,6 @@ impl Members {
 }
 
 impl IncarnationRecord {
-    /// Returns the status of the incarnation, or `None` if it was permanently removed.
     fn status(&self) -> Option<MemberStatus> {
         match self.state {
             Liveness::Retired => None,

@@ -241,7 +241,6 @@ impl TestCluster {
         self.with(number, |member, now| member.write(now, writes));
     }
 
-    /// Writes the `MemberEntry` of the node `number`.
     pub(super) fn publish_entry(&mut self, number: usize, presence: Presence, role: Role) {
         self.with(number, |member, now| member.publish_entry(now, presence, role));
     }
@@ -306,7 +305,6 @@ impl TestCluster {
         self.downs(member_id).into_iter().find(|(_, node)| *node == number).unwrap().0
     }
 
-    /// Counts how often the node `number` has returned `output`.
     pub(super) fn count(&self, number: usize, output: &MembershipOutput) -> usize {
         self.log.iter().filter(|(_, node, other)| (*node, other) == (number, output)).count()
     }

@@ -4,7 +4,6 @@ use super::*;
 
 const START: Time = Time::from_millis(5);
 
-/// Returns a node that has just started, with the given `seeds`.
 fn joiner(seeds: &[usize], change: impl FnOnce(&mut Config)) -> Membership {
     let mut config = Config::new(id(1), address(1));
     config.seeds = seeds.iter().copied().map(address).collect();
@@ -14,7 +13,6 @@ fn joiner(seeds: &[usize], change: impl FnOnce(&mut Config)) -> Membership {
     membership
 }
 
-/// Returns the reason for the refusal, if `membership` has exited with `ExitReason::Refused`.
 fn failure(membership: &Membership) -> Option<&str> {
     membership.outputs.iter().find_map(|output| {
         let MembershipOutput::Exit(ExitReason::Refused { reason }) = output else { return None };

@@ -54,13 +54,11 @@ fn relayed(of: &MemberId, counter: u64, age_ms: u64, link: Link) -> Message {
 }
 
 impl Membership {
-    /// Advances the time to `now`, as the node does before each input.
     fn at(&mut self, now: Time) -> &mut Self {
         self.advance(now);
         self
     }
 
-    /// Fires the next timer, and returns its time.
     fn fire(&mut self) -> Time {
         let at = self.poll_timeout().unwrap().max(self.now);
         self.at(at).handle_tick();

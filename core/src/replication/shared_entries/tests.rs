@@ -96,7 +96,6 @@ impl Simulation {
         self.carry_out(at);
     }
 
-    /// Applies the pending effects of the given node to that node's journal.
     fn carry_out(&mut self, at: usize) {
         while let Some(effect) = self.sites[at].entries.effects.pop_front() {
             let site = &mut self.sites[at];

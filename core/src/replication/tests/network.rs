@@ -47,7 +47,6 @@ fn steps() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Returns size limits for deltas, most of them small.
 fn budgets() -> impl Strategy<Value = DeltaLimits> {
     let tight = (1..6usize, 1..100usize);
     let tight = tight.prop_map(|(entries, bytes)| DeltaLimits { entries, bytes });

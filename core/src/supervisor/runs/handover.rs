@@ -84,9 +84,8 @@ impl Runs {
         self.kept.send_chunk(context, &mut self.leave_timer, to, id);
     }
 
-    /// Starts the process with the local id `number`. First fetches the state of the child's
-    /// earlier process, if that state is needed. `until` is the expiry time of the lease, if the
-    /// process needs one.
+    /// Starts the process `number`. First fetches the state of the child's earlier process, if that
+    /// state is needed. `until` is the expiry time of the lease, if the process needs one.
     pub(super) fn start_or_fetch(
         &mut self,
         context: &mut Context<'_>,

@@ -133,8 +133,6 @@ impl Runs {
         self.start_or_fetch(context, number, Some(until));
     }
 
-    /// Starts the process with the given `number`. If the process needs a lease, `until` is the
-    /// expiry time of the lease.
     fn emit_start(&mut self, context: &mut Context<'_>, number: u64, until: Option<Time>) {
         let instance = self.instances.edit(number);
         let rank_inputs = instance.claim.rank_inputs.clone();
@@ -296,7 +294,6 @@ impl Runs {
         }
     }
 
-    /// Restarts or stops the processes that have reached their deadlines.
     pub(super) fn handle_timeout(&mut self, context: &mut Context<'_>) {
         while let Some(&(at, number)) = self.instances.timers().first()
             && at <= context.now

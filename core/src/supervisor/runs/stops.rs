@@ -15,8 +15,6 @@ use crate::types::{Blob, ChildKey, Scope, Time};
 use crate::wire::entry::{DeletionReason, Key};
 
 impl Runs {
-    /// Tells the process `number` to stop. The argument `then` determines what happens once the
-    /// process has stopped.
     fn stop(
         &mut self,
         context: &mut Context<'_>,
@@ -81,8 +79,7 @@ impl Runs {
         }
     }
 
-    /// Stops the process with the local id `number` permanently, after all its nested children have
-    /// stopped.
+    /// Stops the process `number` permanently, after all its nested children have stopped.
     ///
     /// The node waits for the nested children only up to a time limit. The limit is the failure
     /// timeout plus one grace period per nesting level, the longest of that level. The failure
@@ -303,7 +300,6 @@ impl Runs {
         self.await_restart(context, number, Time::ZERO);
     }
 
-    /// Removes the process `number`, and deletes its claim for `reason`.
     pub(super) fn drop_instance(
         &mut self,
         context: &mut Context<'_>,
