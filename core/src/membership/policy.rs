@@ -31,10 +31,7 @@ impl Policy {
     }
 
     pub(super) fn set_evicted(&mut self, node: &NodeId, evicted: Option<EvictionEntry>) {
-        match evicted {
-            Some(evicted) => self.evicted.insert(node.clone(), evicted),
-            None => self.evicted.remove(node),
-        };
+        self.evicted.set(node.clone(), evicted);
     }
 
     pub(super) fn permits(&self, node: &NodeId) -> bool {

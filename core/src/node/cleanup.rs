@@ -17,7 +17,7 @@ use crate::types::{Blob, MemberId, MemberKey, NodeId, Time};
 use crate::wire::entry::{Entry as _, EvictionEntry, GivenUpEntry, Key, Presence, SharedKey};
 
 /// Tracks which versions of this node's journal are old enough for deletions.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Cleanup {
     mark: RetentionMark,
     round: Round,
@@ -37,24 +37,17 @@ pub(super) struct Cleanup {
 /// The watermark advances in rounds. In each round, every member must acknowledge this node's
 /// journal, then send a heartbeat, and then acknowledge all journals. An unresponsive member blocks
 /// the watermark until this node forgets that member.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 enum Round {
+    #[default]
     Idle,
     /// Waits until every member holds this node's journal up to the version in `own`.
-    AwaitingAcks {
-        own: Version,
-    },
+    AwaitingAcks { own: Version },
     /// Waits until every member has sent a heartbeat after the time `since`. At that time, all
     /// members held this node's journal up to version `own`.
-    AwaitingHeartbeats {
-        own: Version,
-        since: Time,
-    },
+    AwaitingHeartbeats { own: Version, since: Time },
     /// Waits until every member holds each journal up to the version that `heads` lists for it.
-    AwaitingOtherJournals {
-        own: Version,
-        heads: Vec<(MemberId, Version)>,
-    },
+    AwaitingOtherJournals { own: Version, heads: Vec<(MemberId, Version)> },
 }
 
 /// The watermark counts as stuck if it has not advanced for this long. It normally advances much
@@ -63,12 +56,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 impl Cleanup {
     pub(super) fn new(now: Time) -> Self {
-        Self {
-            mark: RetentionMark::default(),
-            round: Round::Idle,
-            advanced_at: now,
-            unshared_until: now,
-        }
+        Self { advanced_at: now, unshared_until: now, ..Self::default() }
     }
 
     /// Handles a new incarnation of this node, which starts with an empty journal.
@@ -222,9 +210,7 @@ pub(super) fn is_merge_needed(
         return false;
     }
     let value = replication.value(incarnation, &merged_loser.claim);
-    let (Some(key), Some(value)) = (Key::decode(&merged_loser.claim), value) else {
-        return false;
-    };
+    let (Some(key), Some(value)) = (Key::decode(&merged_loser.claim), value) else { return false };
     claim(incarnation, &key, value)
         .is_some_and(|(_, claimant)| claimant.rank.process.number == number)
 }

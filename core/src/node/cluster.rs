@@ -289,9 +289,7 @@ impl Cluster<'_> {
     /// Returns whether this node's journal is full and the entries of ended children use at least
     /// an eighth of its size limit. Takes O(n) time for a full journal of n entries.
     pub(super) fn is_full_of_ends(self) -> bool {
-        let Some(me) = self.me.filter(|me| self.check_room(me).is_err()) else {
-            return false;
-        };
+        let Some(me) = self.me.filter(|me| self.check_room(me).is_err()) else { return false };
         let ends = self.replication.entries(me).filter(|(key, ..)| Key::is_end_key(key));
         let bytes: usize = ends.map(|(key, _, value)| entry_bytes(key, value)).sum();
         self.config.journal_limit() / 8 <= bytes

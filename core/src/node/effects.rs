@@ -126,7 +126,7 @@ impl Node {
                 && self.supervisor.may_move(&self.config)
             {
                 self.steps += 1;
-                self.with_supervisor(|supervisor, context| supervisor.move_next(context));
+                self.with_supervisor(Supervisor::move_next);
             } else if !self.readiness.is_copying()
                 // Do not place children while the list of eligible members is outdated.
                 && !self.roster.has_changed()
@@ -136,7 +136,7 @@ impl Node {
             {
                 self.steps += 1;
                 self.supervisor.set_journal_full(self.cluster().reserve_bytes() == 0);
-                self.with_supervisor(|supervisor, context| supervisor.place(context));
+                self.with_supervisor(Supervisor::place);
             } else {
                 return true;
             }
@@ -388,9 +388,7 @@ impl Node {
     fn carry_out_lease_output(&mut self, output: LeaseOutput) {
         match output {
             LeaseOutput::Granted { number, until } => {
-                self.with_supervisor(|supervisor, context| {
-                    supervisor.handle_granted(context, number, until);
-                });
+                self.with_supervisor(|own, context| own.handle_granted(context, number, until));
             }
             LeaseOutput::Renewed { until, mut except } => {
                 except.extend(self.supervisor.runs().previous_processes().values());
@@ -400,8 +398,8 @@ impl Node {
                 self.with_runs(|runs, context| runs.handle_lease_expired(context, number));
             }
             LeaseOutput::Ungranted { number, ballot, is_outbid } => {
-                self.with_supervisor(|supervisor, context| {
-                    supervisor.handle_refused(context, number, ballot, is_outbid);
+                self.with_supervisor(|own, context| {
+                    own.handle_refused(context, number, ballot, is_outbid);
                 });
             }
             LeaseOutput::SendRequest { to, message } => self.send_to_voter(&to, message),
@@ -656,9 +654,7 @@ impl Node {
                     // greater timestamp than `entry`.
                     self.clock.handle_stamp(entry.stamp);
                 }
-                self.update_child((scope, child), |child| {
-                    child.assign(member_id, entry, is_visible);
-                });
+                self.update_child((scope, child), |of| of.assign(member_id, entry, is_visible));
             }
             Key::Handover(scope, child, number) => {
                 let entry: Option<HandoverEntry> = decode(after);
@@ -939,9 +935,7 @@ impl Node {
             (self.membership.table().seen(self.membership.listed()), self.leasing.voters());
         for (scope, tally, is_new) in self.quorums.update(self.now, &seen, voters) {
             let Tally { is_met: met, up, of, .. } = tally;
-            self.with_supervisor(|supervisor, context| {
-                supervisor.handle_quorum(context, scope, tally)
-            });
+            self.with_supervisor(|own, context| own.handle_quorum(context, scope, tally));
             if is_new {
                 let event = Event::Quorum { supervisor: Some(scope), met, up, of };
                 self.outputs.push_back(Output::Event(event));
@@ -1082,7 +1076,7 @@ impl Node {
         } else if !self.announcement.is_leaving() {
             self.readiness.cancel();
             self.write_member(Presence::Leaving);
-            self.with_supervisor(|supervisor, context| supervisor.handle_leave(context));
+            self.with_supervisor(Supervisor::handle_leave);
         }
     }
 

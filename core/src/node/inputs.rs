@@ -22,6 +22,7 @@ use crate::node::creator::NewLife;
 use crate::node::waits::Wait;
 use crate::replication::shared_entries::JournalView;
 use crate::spec::{ChildSpec, Outcome};
+use crate::supervisor::Supervisor;
 use crate::types::{ChildId, ChildKey, MemberId, NodeId, ProcessId, Scope};
 use crate::wire::entry::{DeletionReason, Entry as _, Key, Presence, RankInputs, SharedKey};
 use crate::wire::message::{
@@ -37,7 +38,7 @@ impl Node {
             Input::Connected { peer } => self.membership.handle_connected(&peer),
             Input::Disconnected { peer } => {
                 self.membership.handle_disconnected(&peer);
-                self.replication.handle_disconnected(now, &peer);
+                self.replication.handle_disconnected(&peer);
             }
             Input::Refused { address } => self.membership.handle_refused(&address),
             Input::Rejected { address, reason } => {
@@ -91,7 +92,7 @@ impl Node {
             self.update_silence();
             self.replication.handle_timeout(now);
         }
-        self.with_supervisor(|supervisor, context| supervisor.handle_timeout(context));
+        self.with_supervisor(Supervisor::handle_timeout);
         while let Some((request_id, wait)) = self.requests.pop_expired(now) {
             self.expire(request_id, &wait);
         }
@@ -130,9 +131,7 @@ impl Node {
         self.announce(self.supervisor.is_full(&self.config), can_lease);
         let is_informed = self.roster.candidates().cluster_health().is_informed;
         let may_rebalance = is_informed && !self.readiness.is_copying();
-        self.with_supervisor(|supervisor, context| {
-            supervisor.handle_heartbeat(context, may_rebalance)
-        });
+        self.with_supervisor(|own, context| own.handle_heartbeat(context, may_rebalance));
     }
 
     /// Asks for the acknowledgements and digests that a small cluster sends often enough by itself.
@@ -187,9 +186,7 @@ impl Node {
     fn handle_process(&mut self, number: u64, event: ProcessEvent) {
         let has_started = event == ProcessEvent::Started;
         if !self.registry.is_unsupervised(number) {
-            self.with_supervisor(|supervisor, context| {
-                supervisor.handle_process(context, number, event);
-            });
+            self.with_supervisor(|own, context| own.handle_process(context, number, event));
         } else if let ProcessEvent::Stopped { state, is_state_lost } = event
             && self.conflicts.frozen.contains_key(&number)
         {
@@ -311,13 +308,8 @@ impl Node {
         }
         let silence = self.membership.table().silence(&highest, self.now);
         let silence = silence.unwrap_or(self.config.forget_after);
-        let row = DigestRow {
-            member_id: highest,
-            head: 0,
-            fingerprint: 0,
-            floor: 0,
-            silence_ms: u64::try_from(silence.as_millis()).unwrap_or(u64::MAX),
-        };
+        let silence_ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
+        let row = DigestRow { member_id: highest, head: 0, fingerprint: 0, floor: 0, silence_ms };
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
@@ -585,9 +577,7 @@ impl Node {
             return;
         }
         for request_id in self.requests.of_child(key) {
-            let Some(Wait::Found { spec, .. }) = self.requests.wait(request_id) else {
-                continue;
-            };
+            let Some(Wait::Found { spec, .. }) = self.requests.wait(request_id) else { continue };
             let wait = if self.announcement.presence() == Presence::Active {
                 self.create(key.0, spec.as_ref().clone())
             } else {

@@ -149,9 +149,7 @@ impl Leasing {
     /// Another voter counts once it has been up for longer than it abstains, and knows of this
     /// leave. Of two voters that know of each other's leave, the lower id goes first.
     pub(super) fn is_needed_as_voter(&self, cluster: &Cluster<'_>, unaware: &[NodeId]) -> bool {
-        let (Some(voters), Some(voter)) = (&self.voters, &self.voter) else {
-            return false;
-        };
+        let (Some(voters), Some(voter)) = (&self.voters, &self.voter) else { return false };
         let (me, membership) = (&cluster.config.id, cluster.membership);
         let remains = |node: &&NodeId| {
             let has_abstained = |since| since + voters.promise() <= cluster.now;

@@ -197,9 +197,7 @@ impl Requests {
         cluster: &Cluster<'_>,
         request_id: u64,
     ) -> Option<(ChildKey, Life, String)> {
-        let Some(&Wait::Start { key, life, .. }) = self.wait(request_id) else {
-            return None;
-        };
+        let Some(&Wait::Start { key, life, .. }) = self.wait(request_id) else { return None };
         Some((key, life, cluster.children.child(&key)?.start_failure(life)?.into()))
     }
 

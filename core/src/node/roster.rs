@@ -49,11 +49,11 @@ impl Roster {
     }
 
     pub(super) fn set_cordon(&mut self, node: NodeId, cordon: Option<Cordon>) {
-        set(&mut self.candidates.restrictions.cordons, node, cordon);
+        self.candidates.restrictions.cordons.set(node, cordon);
     }
 
     pub(super) fn set_rollout(&mut self, kind: &Name, percent: Option<u8>) {
-        set(&mut self.candidates.restrictions.rollouts, Blob::from(kind), percent);
+        self.candidates.restrictions.rollouts.set(Blob::from(kind), percent);
     }
 
     /// Updates the candidates, which are the members that can run children. Returns `None` if
@@ -117,11 +117,4 @@ impl Roster {
             outputs.push_back(Output::View(change));
         }
     }
-}
-
-fn set<K: Ord, V>(map: &mut Map<K, V>, key: K, value: Option<V>) {
-    match value {
-        Some(value) => map.insert(key, value),
-        None => map.remove(&key),
-    };
 }

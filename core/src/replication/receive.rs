@@ -51,7 +51,7 @@ impl Replication {
         }
     }
 
-    pub fn handle_disconnected(&mut self, _now: Time, peer: &NodeId) {
+    pub fn handle_disconnected(&mut self, peer: &NodeId) {
         self.peers.remove(peer);
         self.acks_due.remove(peer);
         self.copies.cancel_requests(peer, |_| true);

@@ -62,11 +62,7 @@ impl SharedEntries {
         while let Some(key) = self.changed.pop_first() {
             self.find_obsolete(me, &key);
             let value = self.entries.get(&key).and_then(SharedEntry::value).cloned();
-            let before = match &value {
-                Some(value) => self.reported.insert(key.clone(), value.clone()),
-                None => self.reported.remove(&key),
-            };
-            if value != before {
+            if self.reported.set(key.clone(), value.clone()) != value {
                 return Some((key, value));
             }
         }

@@ -76,7 +76,7 @@ impl Machine for Replica {
             }
             Signal::Disconnected(peer) => {
                 self.peers.remove(&peer);
-                self.handle_disconnected(now, &peer);
+                self.handle_disconnected(&peer);
             }
             Signal::Frame(from, message) => match message {
                 Message::Digest(digest) => self.handle_digest(now, &member(from), &digest),

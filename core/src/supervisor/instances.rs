@@ -64,15 +64,12 @@ pub(crate) enum RunPhase {
     Fetching,
     /// The process is executing its start function.
     Starting,
+    /// The start function has succeeded.
     Running,
     /// No process runs. The child waits for its next start on this node.
-    Waiting {
-        until: Time,
-    },
+    Waiting { until: Time },
     /// The process was told to stop.
-    Stopping {
-        then: AfterStop,
-    },
+    Stopping { then: AfterStop },
     /// The process has lost a conflict and stopped. The winner has not merged this process's state
     /// yet.
     Frozen,

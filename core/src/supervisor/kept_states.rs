@@ -125,9 +125,7 @@ impl KeptStates {
             let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
             target != to && (is_recent || has_claim())
         });
-        let Some(send) = send_chunk(to, id, &state.bytes).filter(|_| !is_reserved) else {
-            return;
-        };
+        let Some(send) = send_chunk(to, id, &state.bytes).filter(|_| !is_reserved) else { return };
         state.target = Some((to.clone(), context.now));
         if state.chunks_sent <= id.index {
             state.chunks_sent = id.index.saturating_add(1);

@@ -236,6 +236,14 @@ impl<K: Ord, V> Map<K, V> {
         Some(self.remove_at(position).1)
     }
 
+    /// Inserts `value`, or removes `key` if there is none. Returns the previous value.
+    pub(crate) fn set(&mut self, key: K, value: Option<V>) -> Option<V> {
+        match value {
+            Some(value) => self.insert(key, value),
+            None => self.remove(&key),
+        }
+    }
+
     pub(crate) fn range<R: RangeBounds<K>>(&self, range: R) -> impl Iterator<Item = (&K, &V)> {
         let (chunk, index) = match range.start_bound() {
             Bound::Unbounded => (0, 0),

@@ -14,7 +14,7 @@ use self::cluster::TestCluster;
 use crate::api::{Config, Event, ExitReason, MemberStatus, Output};
 use crate::membership::{Membership, MembershipOutput, SenderStatus};
 use crate::placement::Ring;
-use crate::testing::network::{address, id};
+use crate::testing::network::{address, id, member};
 use crate::types::{Incarnation, MemberId, Random, Role, Stamp, Time, WallTime};
 use crate::wire::ProtocolRange;
 use crate::wire::entry::{MemberEntry, Presence};
@@ -32,10 +32,6 @@ const fn ms(ms: u64) -> Duration {
 /// Returns a converged cluster of `nodes` for each of the first `seeds` seeds.
 fn clusters(seeds: u64, nodes: usize) -> impl Iterator<Item = TestCluster> {
     (0..seeds).map(move |seed| TestCluster::converged(seed, nodes))
-}
-
-fn member(number: usize, counter: u64) -> MemberId {
-    MemberId::new(id(number), Incarnation { counter, nonce: 1 })
 }
 
 /// Returns a `Hello`. If it answers an earlier one, `echo` is the send time of that one.

@@ -5,8 +5,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
 use super::*;
-use crate::testing::network::id;
-use crate::types::{Incarnation, Name, Random};
+use crate::testing::network::member;
+use crate::types::{Name, Random};
 
 const SITES: usize = 4;
 const KEYS: u64 = 2;
@@ -52,7 +52,7 @@ fn parts(key: &Blob) -> WriteId {
 impl Simulation {
     fn new(seed: u64) -> Self {
         let site = |number: usize| Site {
-            me: MemberId::new(id(number), Incarnation { counter: 1, nonce: 1 }),
+            me: member(number, 1),
             entries: SharedEntries::default(),
             history: vec![Entries::new()],
             copies: [0; SITES],

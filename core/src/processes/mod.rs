@@ -1,3 +1,0 @@
-pub(crate) mod names;
-
-pub(crate) use crate::processes::names::Registry;
