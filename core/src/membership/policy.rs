@@ -14,7 +14,6 @@ use crate::types::{Incarnation, Map, NodeId};
 use crate::wire::entry::EvictionEntry;
 use crate::wire::message::Excluded;
 
-/// The member list and the evictions that operators have set.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Policy {
     /// The nodes that may be members; `None` permits all.
@@ -32,10 +31,7 @@ impl Policy {
     }
 
     pub(super) fn set_evicted(&mut self, node: &NodeId, evicted: Option<EvictionEntry>) {
-        match evicted {
-            Some(evicted) => self.evicted.insert(node.clone(), evicted),
-            None => self.evicted.remove(node),
-        };
+        self.evicted.set(node.clone(), evicted);
     }
 
     pub(super) fn permits(&self, node: &NodeId) -> bool {

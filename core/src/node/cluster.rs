@@ -274,7 +274,6 @@ impl<'a> Cluster<'a> {
 /// However large the journal is, the node still deletes entries and records the status changes of
 /// its children.
 impl Cluster<'_> {
-    /// Checks that the journal of `writer` is not full, so that a request can add entries.
     pub(super) fn check_room(self, writer: &MemberId) -> Result<(), RequestError> {
         let max = self.config.journal_limit();
         if self.replication.journal(writer).is_some_and(|journal| max <= journal.size()) {
@@ -290,9 +289,7 @@ impl Cluster<'_> {
     /// Returns whether this node's journal is full and the entries of ended children use at least
     /// an eighth of its size limit. Takes O(n) time for a full journal of n entries.
     pub(super) fn is_full_of_ends(self) -> bool {
-        let Some(me) = self.me.filter(|me| self.check_room(me).is_err()) else {
-            return false;
-        };
+        let Some(me) = self.me.filter(|me| self.check_room(me).is_err()) else { return false };
         let ends = self.replication.entries(me).filter(|(key, ..)| Key::is_end_key(key));
         let bytes: usize = ends.map(|(key, _, value)| entry_bytes(key, value)).sum();
         self.config.journal_limit() / 8 <= bytes
@@ -305,7 +302,6 @@ impl Cluster<'_> {
     }
 }
 
-/// Returns the bytes that an entry adds to the size of a journal.
 pub(super) fn entry_bytes(key: &Blob, value: &Blob) -> usize {
     ENTRY_OVERHEAD_BYTES + key.len() + value.len()
 }

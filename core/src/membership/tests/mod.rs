@@ -14,7 +14,7 @@ use self::cluster::TestCluster;
 use crate::api::{Config, Event, ExitReason, MemberStatus, Output};
 use crate::membership::{Membership, MembershipOutput, SenderStatus};
 use crate::placement::Ring;
-use crate::testing::network::{address, id};
+use crate::testing::network::{address, id, member};
 use crate::types::{Incarnation, MemberId, Random, Role, Stamp, Time, WallTime};
 use crate::wire::ProtocolRange;
 use crate::wire::entry::{MemberEntry, Presence};
@@ -34,10 +34,6 @@ fn clusters(seeds: u64, nodes: usize) -> impl Iterator<Item = TestCluster> {
     (0..seeds).map(move |seed| TestCluster::converged(seed, nodes))
 }
 
-fn member(number: usize, counter: u64) -> MemberId {
-    MemberId::new(id(number), Incarnation { counter, nonce: 1 })
-}
-
 /// Returns a `Hello`. If it answers an earlier one, `echo` is the send time of that one.
 fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     let wall = WallTime::from_millis(WALL_MS);
@@ -54,13 +50,11 @@ fn relayed(of: &MemberId, counter: u64, age_ms: u64, link: Link) -> Message {
 }
 
 impl Membership {
-    /// Advances the time to `now`, as the node does before each input.
     fn at(&mut self, now: Time) -> &mut Self {
         self.advance(now);
         self
     }
 
-    /// Fires the next timer, and returns its time.
     fn fire(&mut self) -> Time {
         let at = self.poll_timeout().unwrap().max(self.now);
         self.at(at).handle_tick();
