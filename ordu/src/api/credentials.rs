@@ -168,7 +168,6 @@ pub(crate) struct CredentialWatcher {
 }
 
 impl CredentialWatcher {
-    /// Reads the first credentials of a node.
     pub(crate) async fn load(files: CredentialFiles) -> Result<(Self, Credentials), String> {
         let applied = files.read().await?;
         let credentials = files.credentials(&applied)?;

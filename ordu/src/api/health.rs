@@ -107,7 +107,6 @@ fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
     problems
 }
 
-/// Returns the members that are alive or suspect, and have a session with this node.
 fn connected_members(node: &Node) -> Vec<MemberView> {
     let mut members = node.members();
     members.retain(|member| {
@@ -117,7 +116,6 @@ fn connected_members(node: &Node) -> Vec<MemberView> {
     members
 }
 
-/// Returns the problems with the children of the supervisor `scope`, which is named `supervisor`.
 fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> Vec<Problem> {
     let mut problems = Vec::new();
     let summary = |mut children: Vec<ChildId>| {

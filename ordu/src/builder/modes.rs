@@ -63,7 +63,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Checks that there are voters if a supervisor is exclusive.
     pub(super) fn check_voters(&self) -> Result<(), StartNodeError> {
         let is_exclusive = |scope| self.config.modes.get(&scope) == Some(&Mode::Exclusive);
         match self.domains.supervisors.iter().find(|(_, scope)| is_exclusive(*scope)) {
@@ -74,7 +73,6 @@ impl NodeBuilder {
         }
     }
 
-    /// Starts the watchdog if a supervisor is configured with [`OnLeaseExpiry::Abort`].
     pub(super) fn watchdog(
         &self,
         runtime: &Arc<dyn Runtime>,

@@ -133,7 +133,6 @@ impl NodeBuilder {
     }
 }
 
-/// Returns the tokio runtime of the caller.
 pub(super) fn runtime() -> Result<Arc<TokioNet>, StartNodeError> {
     let handle = Handle::try_current()
         .map_err(|source| StartNodeError::NoRuntime { source: source.into() })?;

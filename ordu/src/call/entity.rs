@@ -81,7 +81,6 @@ impl From<CallError> for Verdict {
     }
 }
 
-/// Returns the operation that brings `action` to the entity `to`, and decodes the reply.
 pub(crate) fn operation<T: Data>(
     node: &Node,
     to: To,

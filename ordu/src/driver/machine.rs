@@ -34,7 +34,6 @@ impl Machine {
     /// Minimum change of the wall clock, in milliseconds, that is reported to the core.
     const WALL_STEP_MS: u64 = 50;
 
-    /// Time that processes have to stop after their node has stopped.
     const EXIT_GRACE: Duration = Duration::from_secs(1);
 
     pub(crate) fn new(

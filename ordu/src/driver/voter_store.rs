@@ -114,16 +114,12 @@ pub(crate) async fn load(store: &dyn RecordStore) -> io::Result<VoterStore> {
 pub(crate) struct RecordSaver {
     /// The records to save, each with the number by which the state machine identifies it.
     records: mpsc::UnboundedSender<(u64, VoterRecord)>,
-    /// Completes when the background task has ended.
     finished: oneshot::Receiver<()>,
 }
 
 impl RecordSaver {
-    /// How long a stopping node waits for pending saves.
     const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Starts the background task, which saves records to `store` and reports each result to
-    /// `node`.
     pub(crate) fn new(store: Arc<dyn RecordStore>, node: Node) -> Self {
         let (records, mut given) = mpsc::unbounded_channel::<(u64, VoterRecord)>();
         let (ends, finished) = oneshot::channel();

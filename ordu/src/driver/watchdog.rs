@@ -51,7 +51,6 @@ impl Watchdog {
     /// expire.
     const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-    /// Starts the thread that watches the processes of the supervisors `scopes`.
     pub(crate) fn start(scopes: BTreeSet<Scope>, runtime: Arc<dyn Runtime>) -> io::Result<Self> {
         let (started, new) = mpsc::channel();
         let thread = thread::Builder::new().name("ordu-watchdog".into());
@@ -120,10 +119,8 @@ fn is_polled(instance: &Weak<Instance>) -> bool {
     instance.upgrade().is_some_and(|instance| instance.is_polled())
 }
 
-/// How long to wait for the last log message before the program is aborted.
 const LOG_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Logs the reason and aborts the program.
 fn abort(process: &ProcessId) -> ! {
     let text = format!(
         "ordu: aborting: the lease of process {process} expired during a poll, and another \

@@ -49,7 +49,6 @@ impl Lifecycle {
         lock(&self.phase).clone()
     }
 
-    /// Returns whether the phase is [`Phase::Ready`]. Takes no lock.
     pub(crate) fn is_ready(&self) -> bool {
         self.is_ready.load(Ordering::Acquire)
     }
@@ -92,7 +91,6 @@ impl Lifecycle {
         *lock(&self.leave_loss) = Some(loss);
     }
 
-    /// Waits until the node has joined or stopped, and returns its phase.
     pub(crate) async fn joined(&self) -> Phase {
         let joined = |phase: &mut Phase| (*phase != Phase::Joining).then(|| phase.clone());
         wait_for(&self.phase, &self.changed, joined).await
@@ -134,7 +132,6 @@ mod tests {
 
     const READY: Phase = Phase::Ready { is_alone: false };
 
-    /// Tokio's watch channel would fail this test, because it wakes tasks in random order.
     #[tokio::test]
     async fn waiting_tasks_are_woken_in_order_and_a_stop_is_final() {
         let (node, _) = test_node();

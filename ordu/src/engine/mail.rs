@@ -7,7 +7,6 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::telemetry::flight::Flight;
 
-/// A function that reads the state machine, and its flight recorder if there is one.
 pub(crate) type InspectFn = Box<dyn FnOnce(&ordu_core::Node, Option<&Flight>) + Send>;
 
 /// Starts an unsupervised process, which has this id.
@@ -24,7 +23,6 @@ pub(crate) enum Mail {
         launch: Option<Launch>,
         answer: oneshot::Sender<Reply>,
     },
-    /// Call a function that reads the state machine between two inputs.
     Inspect(InspectFn),
     /// Stop the node at once, as in a crash.
     Abort,

@@ -33,7 +33,6 @@ use crate::util::locks::{lock, try_lock, wait_for};
 
 /// A state machine that handles mails of type `M`, one at a time.
 pub(crate) trait MailHandler<M>: Send {
-    /// Handles `mail`, and carries out the outputs.
     fn handle(&mut self, mail: M);
 
     /// Does the work of the keeper: handles expired timers, and flushes if necessary.
@@ -77,7 +76,6 @@ struct Queue<M> {
     urgent: usize,
 }
 
-/// A state machine that was started.
 struct Running<M> {
     handler: Box<dyn MailHandler<M>>,
     /// When the timer of the keeper expires; `None` if the timer is not set.
@@ -87,7 +85,6 @@ struct Running<M> {
 }
 
 impl<M> Running<M> {
-    /// Calls `act` with the state machine, and catches a panic.
     fn run(&mut self, act: impl FnOnce(&mut dyn MailHandler<M>)) {
         self.panic = catch_unwind(AssertUnwindSafe(|| act(&mut *self.handler))).err();
     }
@@ -115,7 +112,6 @@ impl<M> Engine<M> {
     /// Maximum capacity of an empty queue.
     const SPARE_MAX: usize = 64;
 
-    /// Maximum number of mails that one caller handles.
     const CALLER_MAILS_MAX: usize = 32;
 
     /// Maximum number of mails that the keeper handles before it flushes.
@@ -227,7 +223,6 @@ impl<M> Engine<M> {
         }
     }
 
-    /// Adds `mail` to the queue. Returns `false` if the node has stopped.
     fn push(&self, mail: M) -> bool {
         // A rejected mail is dropped after the lock, because its destructor can run user code.
         let mut queue = lock(&self.queue);
@@ -314,7 +309,6 @@ impl<M: Send + 'static> Engine<M> {
     }
 }
 
-/// The task that fires timers, flushes, and ends the state machine.
 struct Keeper<M>(Arc<Engine<M>>);
 
 impl<M> Keeper<M> {

@@ -100,7 +100,6 @@ impl Requests {
     }
 }
 
-/// Returns whether the state machine accepts `command` before the node is ready.
 fn works_while_joining(command: &Command) -> bool {
     matches!(command, Command::Leave | Command::AwaitMajority)
 }
@@ -111,7 +110,6 @@ pub(crate) trait RequestResult: Sized {
     fn from_reply(reply: Result<Reply, RequestError>) -> Self;
 }
 
-/// Implements [`RequestResult`] for the content of each variant of [`Reply`].
 macro_rules! request_results {
     ($($($variant:ident)|+ ($result:ty);)*) => {
         $(impl RequestResult for $result {

@@ -11,7 +11,6 @@ use crate::util::locks::lock;
 /// The name of the registry and of the namespace of groups that exist without a declaration.
 const DEFAULT: &str = "default";
 
-/// The declared names of registries, or of namespaces of groups, with their scopes.
 #[derive(Clone, Debug)]
 pub(crate) struct Scopes(BTreeMap<String, Scope>);
 

@@ -17,7 +17,6 @@ use crate::util::panics::catch_future;
 /// How many commits a node has in progress, and how many loads.
 const LANES: usize = 2;
 
-/// How many records one load reads.
 const LOADS_MAX: usize = 128;
 
 /// When the node gives an attempt up. The time doubles, so that a slow store still makes progress.

@@ -39,7 +39,6 @@ use crate::process::runner::ProcessFn;
 use crate::process::supervisor::Supervisor;
 use crate::store::{Manifest, Shard, Store, StoreError};
 
-/// How long the start of a node waits for its store.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a node creates the shards that are missing.
@@ -107,7 +106,6 @@ impl EntitySetup {
         !self.sites.is_empty()
     }
 
-    /// Returns what the node knows about the store at its start.
     pub(crate) fn entity_store(&self) -> EntityStore {
         let embedded = self.store.as_ref().and_then(|store| store.embedded());
         EntityStore::new(Arc::clone(&self.store_id), self.has_kinds(), embedded)

@@ -32,7 +32,6 @@ use crate::util::locks::lock;
 /// How many full mailboxes a shard holds.
 const MAILBOXES_MAX: usize = 4;
 
-/// How many entities of a shard go to sleep at a time.
 const SLEEPS_MAX: usize = 1_024;
 
 const KEYS_MAX: usize = 1_000;
@@ -83,7 +82,6 @@ impl<P: Process<Args = ()>> Awake for Entity<P> {
 
 type Load = for<'a> fn(&'a Tenure, &'a Key) -> BoxFuture<'a, Result<Box<dyn Awake>, CallError>>;
 
-/// Returns the code of the shards of `P`.
 pub(super) fn code<P: Process<Args = ()>>(site: Arc<Site>) -> Arc<ProcessFn> {
     code_with(site, |tenure, key| {
         Box::pin(async { Ok(Entity::<P>::load(tenure, key).await? as _) })

@@ -39,7 +39,6 @@ const REPLY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
 /// What an awake entity costs beside its record.
 const AWAKE_BYTES: usize = 768;
 
-/// An entity in memory.
 pub(super) struct Entity<P> {
     /// `None` until the first turn that needs it.
     value: Option<Contained<P>>,
@@ -414,7 +413,6 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         }))
     }
 
-    /// Tells the observer of a simulation that a turn begins.
     fn begin(&mut self, work: impl FnOnce() -> Work) {
         self.watch = self.entity.cx.node().watch(|| {
             let (process, key) =

@@ -23,7 +23,6 @@ thread_local! {
     static CURRENT: RefCell<Option<Caller>> = const { RefCell::new(None) };
 }
 
-/// A process in the path of a call.
 type PathEntry = (MemberKey, u64);
 
 /// A process that runs one of its methods, and can make calls there.
@@ -57,7 +56,6 @@ impl Waiting {
 }
 
 impl Caller {
-    /// Returns the caller for a method that runs while `waiting` waits for its result.
     pub(crate) fn new(process: &ProcessId, waiting: Option<Waiting>) -> Self {
         Self { process: entry(process), waiting, gate: None }
     }
@@ -100,7 +98,6 @@ pub(crate) fn current_call<T>(read: impl FnOnce(&Waiting) -> T) -> Option<T> {
     CURRENT.with_borrow(|caller| Some(read(caller.as_ref()?.waiting.as_ref()?)))
 }
 
-/// Returns the process that runs the method that the current task polls, if any.
 pub(crate) fn current_process() -> Option<PathEntry> {
     CURRENT.with_borrow(|caller| Some(caller.as_ref()?.process))
 }

@@ -9,7 +9,6 @@ use crate::encoding::message::{AnyData, Message, encode_reply};
 use crate::instance::current::Waiting;
 use crate::links::Link;
 
-/// A message in the mailbox of a process.
 pub(crate) struct Delivery {
     pub(crate) message: Message,
     /// The result of [`Kind::accept`](crate::instance::kind::Kind::accept), which the mailbox sets.
@@ -65,7 +64,6 @@ enum ReplyTo {
 }
 
 impl ReplyCell {
-    /// Returns the cell for a call of this node, and the receiver of the answer.
     #[inline]
     pub(crate) fn local(waiting: Waiting) -> (Self, oneshot::AsyncReceiver<LocalAnswer>) {
         let (answer, answered) = oneshot::async_channel();

@@ -23,13 +23,13 @@ pub(crate) const ASK_ROOM: &[u8] = &[255, 2];
 
 const SHOWN_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum number of questions that wait for one process.
 const QUESTIONS_MAX: usize = 16;
 
 /// Why an [`Inspection`](crate::inspect::Inspection) contains no state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum NoState {
     /// [`Process::inspect`](crate::Process::inspect) has returned `None`, or the process is an
     /// `async fn`.
@@ -40,10 +40,7 @@ pub enum NoState {
     Busy,
     /// The text exceeds the limit.
     #[error("the state has {bytes} bytes, over the limit of {SHOWN_BYTES_MAX}; show a summary")]
-    TooLarge {
-        /// The length of the text.
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// [`Process::inspect`](crate::Process::inspect) has panicked. The process continues.
     #[error("`Process::inspect` has panicked; see the log of the node")]
     Panicked,
@@ -121,7 +118,6 @@ impl WaitingSenders {
     }
 }
 
-/// Checks the result of the hook `inspect`.
 pub(crate) fn shown_state(inspect: impl FnOnce() -> Option<String>) -> Result<String, NoState> {
     match catch(inspect) {
         Ok(Some(text)) if text.len() <= SHOWN_BYTES_MAX => Ok(text),

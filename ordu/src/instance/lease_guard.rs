@@ -23,8 +23,6 @@ impl Expiry {
     /// The value of an expired lease, which cannot be renewed.
     pub(super) const PASSED: Self = Self(Some(Time::ZERO));
 
-    /// Extends the lease to `ends_at`, unless it already lasts longer. Returns `false` if the lease
-    /// has expired.
     fn extend(&mut self, ends_at: Time, runtime: &dyn Runtime) -> bool {
         if self.has_passed(runtime) {
             return false;
@@ -64,7 +62,6 @@ impl InstanceState {
         self.told_at = (hands_over && self.stop_by.is_none()).then(|| runtime.now());
     }
 
-    /// Returns whether a running process has a deadline or a lease.
     pub(super) fn has_limit(&self) -> bool {
         self.stop_by.is_some() || self.lease.0.is_some()
     }
@@ -82,11 +79,8 @@ impl InstanceState {
     }
 }
 
-/// The lease guard. A process and all tasks that it has spawned are polled until the earliest of
-/// these times:
-///
-/// * the deadline for the start of the process, or the end of its grace period;
-/// * the expiry of the lease under which the process runs.
+/// A process and its tasks are polled until its lease expires, or until the deadline of its start
+/// or the end of its grace period.
 impl Instance {
     /// Extends the lease to `ends_at`, unless it already lasts longer. Returns `false` if the lease
     /// has expired.
@@ -119,7 +113,6 @@ impl Instance {
         Some(read(&self.polls))
     }
 
-    /// Waits until the process must not be polled any more.
     async fn closed(&self) {
         loop {
             // Subscribe before the check, so that no change between the check and the wait is

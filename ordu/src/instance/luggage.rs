@@ -17,7 +17,6 @@ const WITH_MESSAGES: u8 = 255;
 /// Covers the length of one message, and its share of the other lengths.
 const OVERHEAD_BYTES: usize = 32;
 
-/// The state and the unread messages of a process.
 #[derive(Default)]
 pub(crate) struct Luggage {
     state: Option<Blob>,

@@ -36,7 +36,6 @@ use crate::links::Link;
 use crate::util::locks::{lock, wait_for};
 use crate::util::panics::catch;
 
-/// What a process takes from its inbox.
 pub(crate) enum Incoming {
     Message(Delivery),
     /// An inspection that asks for the state.
@@ -71,7 +70,6 @@ pub(crate) struct Instance {
     is_limited: AtomicBool,
     /// Whether the process was told to stop, or has ended. Handles then look for its successor.
     is_stopping: AtomicBool,
-    /// The name of the child.
     name: Option<Name>,
     /// Read-locked during each poll while `is_limited` is set, so that another thread can detect a
     /// poll in progress.
@@ -113,9 +111,7 @@ struct InstanceState {
     luggage: Luggage,
     /// Set if the last request to stop was for a move.
     departure: Option<Departure>,
-    /// States of losers of conflicts, which this process has not merged yet.
     loser_states: VecDeque<Blob>,
-    /// Whether the full mailbox of a subscriber has dropped its oldest message.
     has_overflowed: bool,
     questions: Questions,
     senders: WaitingSenders,
@@ -154,7 +150,6 @@ impl Instance {
     /// Maximum capacity of an empty message queue.
     const SPARE_MAX: usize = 64;
 
-    /// Creates a process that has not started yet.
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
         messages_max: usize,
@@ -230,7 +225,6 @@ impl Instance {
         std::mem::take(&mut lock(&self.state).has_overflowed)
     }
 
-    /// Returns the parent of the child that the process runs.
     pub(crate) fn parent(&self) -> Option<(Scope, ChildId)> {
         self.start.as_ref().and_then(|start| Some((start.scope, start.parent?)))
     }
@@ -276,8 +270,6 @@ impl Instance {
         Ending { event, dropped, unmerged, watchers }
     }
 
-    /// Returns the event that tells the node how the process ended. `last` is the last state of the
-    /// process, and `outcome` the result of [`Instance::guarded`].
     fn final_event(
         &self,
         mut last: InstanceState,
@@ -408,7 +400,6 @@ impl Instance {
         (state.messages.len(), now.since(since.unwrap_or(now)))
     }
 
-    /// Makes [`Instance::next`] return questions for the state.
     pub(crate) fn accept_questions(&self) {
         lock(&self.state).questions.accept();
     }
@@ -450,7 +441,6 @@ impl Instance {
         state.watchers.push(watcher);
     }
 
-    /// Removes a monitor of a peer.
     pub(crate) fn unwatch(&self, peer: &Arc<Link>, dropped: RemoteCall) {
         lock(&self.state).watchers.remove(peer, dropped);
     }
@@ -536,12 +526,10 @@ impl Instance {
         lock(&self.state).has_state = true;
     }
 
-    /// Saves the state that the process hands over when it is told to stop.
     pub(crate) fn save_state(&self, state: Option<Blob>) {
         lock(&self.state).saved_state = state;
     }
 
-    /// Returns whether the process was told to stop because its child moves.
     pub(crate) fn is_moving(&self) -> bool {
         self.is_limited.load(Ordering::Acquire) && lock(&self.state).departure.is_some()
     }
@@ -575,7 +563,6 @@ impl Instance {
         Some(next)
     }
 
-    /// Takes the state that an earlier process of the child has passed on.
     pub(crate) fn take_initial_state(&self) -> Option<Blob> {
         lock(&self.state).luggage.take_state()
     }

@@ -42,14 +42,12 @@ impl Processes {
         }
     }
 
-    /// Adds a process, which must not be in the map.
     pub(crate) fn insert(&self, instance: &Arc<Instance>) {
         let processes = self.by_number.pin();
         let before = processes.insert(instance.process.number, Arc::downgrade(instance));
         assert!(before.is_none(), "process {} is already running", instance.process);
     }
 
-    /// Removes a process. Returns `false` if it was not in the map.
     pub(crate) fn remove(&self, number: u64) -> bool {
         self.by_number.pin().remove(&number).is_some()
     }

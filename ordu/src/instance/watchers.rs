@@ -16,7 +16,6 @@ pub(crate) enum Watcher {
 impl Watcher {
     pub(crate) fn report(self, reason: &EndReason) {
         match self {
-            // The send fails if the task no longer waits.
             Self::Local(owner) => drop(owner.send(reason.clone())),
             Self::Remote { link, monitor } => link.report_end(monitor, reason),
         }
@@ -30,14 +29,12 @@ impl Watcher {
     }
 }
 
-/// The tasks that wait for the end of one process.
 #[derive(Default)]
 pub(crate) struct Watchers(Vec<Watcher>);
 
 impl Watchers {
     pub(super) fn push(&mut self, watcher: Watcher) {
         if self.0.len() == self.0.capacity() {
-            // Before the list grows, remove the tasks that no longer wait.
             self.0.retain(Watcher::is_waiting);
         }
         self.0.push(watcher);

@@ -31,7 +31,6 @@ use crate::util::locks::{lock, read, write};
 /// No further answer waits behind a bundle once the waiting frames have this size.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
-/// How long a sender waits before it tries again if the queue to a peer is full.
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
 
 /// Calls to this process, which never exists, go to the [embedded](crate::store::Embedded) store.
@@ -105,7 +104,6 @@ impl Links {
         read(&self.links).get(to).into_iter().for_each(|link| link.sent.add(bytes));
     }
 
-    /// Like [`Links::count_sent`], for a frame that has arrived.
     pub(crate) fn count_received(&self, from: &NodeId, bytes: usize) {
         read(&self.links).get(from).into_iter().for_each(|link| link.received.add(bytes));
     }
@@ -155,7 +153,6 @@ impl Links {
         }
     }
 
-    /// Removes the links that are neither used nor needed.
     fn prune(&self) {
         // While the map is locked, only a task that already has a link can use it.
         write(&self.links).retain(|_, link| {
@@ -174,7 +171,6 @@ impl Links {
         }
     }
 
-    /// Returns the link to the node of `process`.
     pub(crate) fn to(&self, process: &ProcessId) -> Result<Arc<Link>, CallError> {
         let link = self.get(process.node());
         link.ok_or_else(|| CallError::Unreachable { node: process.node().clone() })
@@ -210,7 +206,6 @@ impl Links {
     }
 }
 
-/// The messages between this node and one peer.
 pub(crate) struct Link {
     pub(crate) node: NodeId,
     transport: Arc<dyn Transport>,
@@ -281,7 +276,6 @@ pub(crate) enum Waiter {
 impl Waiter {
     /// Reports that the peer, or the session with it, has ended.
     pub(crate) fn end(self) {
-        // The send fails if the task no longer waits.
         match self {
             Self::Call(caller) | Self::Farewell(caller) => {
                 drop(caller.send(Err(CallFailure::Ended)))
@@ -459,7 +453,6 @@ impl Link {
         drop(tag);
     }
 
-    /// Answers a call of the peer.
     pub(crate) fn reply(&self, call: RemoteCall, result: Result<&[u8], CallFailure>) {
         self.send_reply(&mut lock(&self.state), call, result);
     }
@@ -550,7 +543,6 @@ impl Link {
         Ok(arrival)
     }
 
-    /// Locks the state if there is a session with the peer.
     fn connected(&self) -> Sent<MutexGuard<'_, LinkState>> {
         let state = lock(&self.state);
         if state.peer.is_connected() {

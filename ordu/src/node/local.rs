@@ -37,7 +37,6 @@ impl LocalProcess {
         &self.instance
     }
 
-    /// Starts the task of the process. `body` runs its code.
     pub(crate) fn launch(self, body: BoxFuture<ProcessEvent>) {
         let runtime = Arc::clone(self.node.runtime());
         self.node.processes().insert(&self.instance);
@@ -70,7 +69,6 @@ impl LocalProcess {
         }
     }
 
-    /// Reports that the process has refused a one-way message.
     pub(crate) fn report_dropped(&self, failure: CallFailure) {
         self.node.reporter().record_dropped_message(self.number(), failure);
     }

@@ -50,7 +50,6 @@ pub struct Node {
     parts: Arc<NodeParts>,
 }
 
-/// A [`Node`] that does not keep its parts alive.
 pub(crate) struct WeakNode(Weak<NodeParts>);
 
 /// Each part owns its state, and knows nothing of the [`Node`].
@@ -72,7 +71,6 @@ struct NodeParts {
     setup: NodeSetup,
 }
 
-/// What the builder gives to a node.
 pub(crate) struct NodeSetup {
     pub(crate) cluster: String,
     pub(crate) address: Mutex<Address>,
@@ -149,7 +147,6 @@ impl Node {
     }
 }
 
-/// The parts.
 impl Node {
     /// Creates a node without a state machine. `runtime` runs the processes, and
     /// `own_runtime` the node itself.
@@ -294,7 +291,6 @@ impl Node {
         self.is_ready() && !self.view().is_leaving(self.id()) && self.readiness_delay().is_none()
     }
 
-    /// Runs `work` until the node has stopped.
     pub(crate) async fn until_stopped(&self, work: impl Future) {
         select(pin!(self.lifecycle().stopped()), pin!(work)).await;
     }

@@ -66,7 +66,6 @@ impl<T: Send + 'static> Operation<T> {
         })
     }
 
-    /// Returns an operation that sends `command` to the state machine.
     pub(crate) fn request(node: &Node, command: Command, timeout: Duration) -> Self
     where
         T: RequestResult,

@@ -85,11 +85,9 @@ pub(crate) enum TransportCall {
     Close,
 }
 
-/// A transport that records the calls of its methods.
 #[derive(Default)]
 pub(crate) struct TestTransport {
     calls: Mutex<Vec<TransportCall>>,
-    /// Whether the queues to all peers are full.
     is_full: AtomicBool,
 }
 
@@ -143,13 +141,11 @@ impl Transport for TestTransport {
     }
 }
 
-/// Returns the id of the process `number` on the node `a`.
 pub(crate) fn process(number: u64) -> ProcessId {
     let incarnation = Incarnation { counter: 1, nonce: 2 };
     ProcessId { member_id: MemberId::new(NodeId::new("a").unwrap(), incarnation), number }
 }
 
-/// Returns the process `number` as the holder of a name with this value.
 pub(crate) fn holder(number: u64, value: &str) -> Holder {
     Holder::new(process(number), Blob::from(value))
 }
@@ -176,7 +172,6 @@ pub(crate) fn envelope(heartbeat: u64, message: wire::message::Message) -> Envel
     Envelope { incarnation: Incarnation { counter: 3, nonce: 4 }, heartbeat, to: None, message }
 }
 
-/// Returns the request to start process 1.
 pub(crate) fn start() -> Start {
     Start {
         number: 1,
@@ -194,19 +189,16 @@ pub(crate) fn start() -> Start {
     }
 }
 
-/// Returns a kind with the method `m`.
 pub(crate) fn kind() -> Arc<Kind> {
     Kind::new("puppet", vec!["m"], ())
 }
 
-/// Returns an encoded message.
 pub(crate) fn message(kind: &str, method: &str, arguments: &impl serde::Serialize) -> Message {
     let mut bytes = wire::encode(&(kind, method));
     encode_onto(arguments, &mut bytes).unwrap();
     Message::Encoded(Blob::from(bytes).into())
 }
 
-/// Returns a lease with the token 77.
 pub(crate) fn lease(until: Time) -> Option<Lease> {
     Some(Lease { token: FencingToken::from_u64(77), until })
 }

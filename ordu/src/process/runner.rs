@@ -28,10 +28,8 @@ use crate::util::panics::Contained;
 /// the future is polled.
 pub(crate) type ProcessFn = dyn Fn(LocalProcess) -> BoxFuture<ProcessEvent> + Send + Sync;
 
-/// The kinds that a node can run, by name.
 pub(crate) type Kinds = BTreeMap<String, (Arc<Kind>, Arc<ProcessFn>)>;
 
-/// Returns the code of processes of type `P`.
 pub(crate) fn process_code<P: Process>() -> Arc<ProcessFn> {
     Arc::new(|local| {
         let args = local.instance().args();
@@ -39,7 +37,6 @@ pub(crate) fn process_code<P: Process>() -> Arc<ProcessFn> {
     })
 }
 
-/// Returns the code of a process that is an `async fn(Context)`.
 pub(crate) fn function_code<F, Fut>(run: F) -> Arc<ProcessFn>
 where
     F: Fn(Context) -> Fut + Send + Sync + 'static,
@@ -199,7 +196,6 @@ impl<'a, P: Process> Runner<'a, P> {
     }
 }
 
-/// Runs a process that is an `async fn(Context)`.
 pub(crate) async fn run_function<Fut>(
     local: LocalProcess,
     run: impl FnOnce(Context) -> Fut,

@@ -12,7 +12,6 @@ use crate::node::local::LocalProcess;
 use crate::node::operation::{Operation, TIMEOUT};
 use crate::process::supervisor::checked_precedence;
 
-/// The code of an unsupervised process, which runs only once.
 pub(crate) struct ProcessFnOnce {
     pub(crate) kind: Arc<Kind>,
     /// Creates the future of the process, which returns how the process ended. User code runs only

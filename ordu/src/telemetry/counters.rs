@@ -193,7 +193,6 @@ impl Counters {
     }
 }
 
-/// The last reading of the state machine.
 #[derive(Debug, Default)]
 pub(crate) struct MachineReading {
     last: Mutex<MachineStats>,

@@ -41,14 +41,12 @@ pub struct Missed {
     pub count: u64,
 }
 
-/// A broadcast from one writer to any number of listeners.
 pub(crate) struct Broadcast<T> {
     /// The sending side of the channel; `None` once the broadcast is closed.
     sender: Mutex<Option<broadcast::Sender<T>>>,
 }
 
 impl<T: Clone> Broadcast<T> {
-    /// Number of values that are buffered for slow listeners.
     const CAPACITY: usize = 1_024;
 
     pub(crate) fn new() -> Self {

@@ -85,8 +85,6 @@ pub(crate) struct Flight {
 impl Flight {
     const CONFLICT_INTERVAL: Duration = Duration::from_secs(60);
 
-    /// Creates the recorder of a state machine that is created with `config` and `seed` at
-    /// `created_at`.
     pub(crate) fn new(
         described: FlightRecorder,
         config: &Config,
@@ -128,9 +126,7 @@ impl Flight {
         }
     }
 
-    /// Writes a dump on request, and sends the path of the file to `answer`.
     pub(crate) fn dump(&self, machine: &ordu_core::Node, answer: DumpSender) {
-        // The send fails if the caller no longer waits for the answer.
         match self.recorder.dump(DumpReason::Demand, Some(machine)) {
             Ok(dump) => self.write(dump, |written| drop(answer.send(written))),
             Err(source) => drop(answer.send(Err(DumpFlightError::NothingRecorded { source }))),
@@ -157,7 +153,6 @@ pub(crate) type DumpSender = oneshot::Sender<Result<PathBuf, DumpFlightError>>;
 #[derive(Debug)]
 struct DumpFiles {
     directory: PathBuf,
-    /// The first part of each file name.
     stem: String,
     files_max: usize,
 }
@@ -165,7 +160,6 @@ struct DumpFiles {
 impl DumpFiles {
     const EXTENSION: &str = "flight";
 
-    /// Writes `dump` to a new file and logs the result.
     fn write(&self, dump: &Dump) -> Result<PathBuf, DumpFlightError> {
         let reason = dump.reason;
         let written = self.write_new(dump);
@@ -200,7 +194,6 @@ impl DumpFiles {
         }
     }
 
-    /// Returns the numbers in the names of the existing dump files.
     fn numbers(&self) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
@@ -221,7 +214,6 @@ fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     if written.is_err() {
-        // Remove the incomplete dump. An error of the removal is ignored.
         let _ = fs::remove_file(path);
     }
     written
@@ -250,6 +242,7 @@ fn stem_of(node: &NodeId) -> String {
 /// The reason why no dump was written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum DumpFlightError {
     /// The node has no flight recorder. Add one with
     /// [`NodeBuilder::flight_recorder`](crate::NodeBuilder::flight_recorder).
@@ -260,20 +253,13 @@ pub enum DumpFlightError {
     Stopped,
     /// The recorder holds no inputs.
     #[error("the flight recorder holds no inputs")]
-    NothingRecorded {
-        /// Why the recorder is empty.
-        source: DumpError,
-    },
+    NothingRecorded { source: DumpError },
     /// The directory holds the maximum number of dumps of this node. Delete some of the files.
     #[error("the directory already holds {files_max} dumps of this node; delete some")]
-    TooManyFiles {
-        /// The maximum number of dumps.
-        files_max: usize,
-    },
+    TooManyFiles { files_max: usize },
     /// The dump file cannot be written. The node and its recorder continue.
     #[error("cannot write to the directory of the flight recorder: {source}")]
     Write {
-        /// Why the file cannot be written.
         #[from]
         source: io::Error,
     },

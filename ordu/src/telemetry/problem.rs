@@ -11,10 +11,16 @@ use serde::Serialize;
 /// [code](Self::code) in the field `code`.
 ///
 /// In a refusal, `peer` is the address that this node has dialled, the IP address from which the
-/// peer has dialled, the name of the peer, or `(unknown)`.
+/// peer has dialled, the name of the peer, or `(unknown)`. `reason` has the words of the transport,
+/// or says what differs.
+///
+/// A problem of children has their `count`, and up to 16 of them in `children`. The other fields
+/// describe the first of these. `supervisor` is a name as in
+/// [`Admin::supervisors`](crate::admin::Admin::supervisors).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, thiserror::Error)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Problem {
     /// The node has stopped.
     #[error("the node has stopped: {}; restart it once the cause is removed", exit_text(.reason))]
@@ -33,10 +39,7 @@ pub enum Problem {
     },
     /// The node has joined, but does not have the state of the cluster yet.
     #[error("the node is not ready: {progress}")]
-    Bootstrapping {
-        /// How much has arrived.
-        progress: BootstrapProgress,
-    },
+    Bootstrapping { progress: BootstrapProgress },
     /// The node has started its own cluster, although it has seeds or a discovery.
     #[error(
         "the node reached no seed and runs alone{}; correct the seeds, or start their nodes",
@@ -48,17 +51,11 @@ pub enum Problem {
     },
     /// The last call of a [`Discovery`](crate::config::Discovery) has failed.
     #[error("a discovery fails: {error}; check its settings")]
-    DiscoveryFails {
-        /// The text of the error.
-        error: String,
-    },
+    DiscoveryFails { error: String },
     /// The [credential files](crate::config::CredentialFiles) have become unreadable or invalid, or
     /// their certificate has expired. The node still has the credentials that it applied last.
     #[error("the node cannot use its credential files: {error}")]
-    InvalidCredentials {
-        /// What is wrong with the files.
-        error: String,
-    },
+    InvalidCredentials { error: String },
     /// The certificate that the node uses has expired, or is in the last tenth of its validity and
     /// has at most 30 days left. Peers refuse new sessions with an expired certificate.
     #[error("the certificate of this node {}; renew it", expiry_text(*.hours_left))]
@@ -69,58 +66,29 @@ pub enum Problem {
     /// A peer has another secret, or only one of the two nodes has a secret. With secrets, the
     /// dialled node also reports this problem if only the names of the clusters differ.
     #[error("no session with {peer}: {reason}")]
-    WrongSecret {
-        /// The peer.
-        peer: String,
-        /// The words of the transport.
-        reason: String,
-    },
+    WrongSecret { peer: String, reason: String },
     /// This node has refused the certificate of a peer, or the peer has refused that of this node,
     /// or only one of the two nodes has a certificate.
     #[error("no session with {peer}: {reason}")]
-    WrongCertificate {
-        /// The peer.
-        peer: String,
-        /// The words of the transport.
-        reason: String,
-    },
+    WrongCertificate { peer: String, reason: String },
     /// A peer belongs to a cluster with another name.
     #[error("no session with {peer}: {reason}; correct the name of the cluster, or the seeds")]
-    OtherCluster {
-        /// The peer.
-        peer: String,
-        /// The words of the transport.
-        reason: String,
-    },
+    OtherCluster { peer: String, reason: String },
     /// Two programs have run under one node name at the same time.
     #[error("two nodes are named {node}; give every node a name of its own")]
-    DuplicateName {
-        /// The name.
-        node: NodeId,
-    },
+    DuplicateName { node: NodeId },
     /// A peer has another protocol version, conflict rule, voter set or mode.
     #[error("no session with {peer}: {reason}; use compatible versions and the same settings")]
-    Incompatible {
-        /// The peer.
-        peer: String,
-        /// What differs.
-        reason: String,
-    },
+    Incompatible { peer: String, reason: String },
     /// The handshake with a dialled address has failed for another reason.
     #[error("no session with {peer}: {reason}")]
-    HandshakeFailed {
-        /// The address.
-        peer: String,
-        /// The words of the transport.
-        reason: String,
-    },
+    HandshakeFailed { peer: String, reason: String },
     /// This node sees too few members or voters for a supervisor.
     #[error(
         "supervisor {supervisor:?} has no quorum, with {up} of {of} nodes up; start the missing \
          nodes, or repair the network"
     )]
     NoQuorum {
-        /// The name of the supervisor.
         supervisor: String,
         /// See [`QuorumView::up`](crate::inspect::QuorumView::up).
         up: usize,
@@ -134,16 +102,10 @@ pub enum Problem {
         .name.clone().unwrap_or_else(|| first_text(.children))
     )]
     Stranded {
-        /// The name of the supervisor, as in
-        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
         supervisor: String,
-        /// The number of these children.
         count: usize,
-        /// Up to 16 of these children.
         children: Vec<ChildId>,
-        /// The name of the first child, if it has one.
         name: Option<String>,
-        /// The kind of the first child.
         kind: String,
     },
     /// Some children do not start, although a member can run them.
@@ -151,36 +113,20 @@ pub enum Problem {
         "{count} of the children of supervisor {supervisor:?} do not start, such as {}: {}",
         first_text(.children), delay_text(*.delay)
     )]
-    Delayed {
-        /// The name of the supervisor, as in
-        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
-        supervisor: String,
-        /// The number of these children.
-        count: usize,
-        /// Up to 16 of these children.
-        children: Vec<ChildId>,
-        /// Why these children wait.
-        delay: Delay,
-    },
+    Delayed { supervisor: String, count: usize, children: Vec<ChildId>, delay: Delay },
     /// Some children of one kind have failed on this node at least three times in a row, with or
     /// without a [budget](crate::Budget). A child has recovered once it has run for
-    /// [`Config::backoff_max`](crate::Config::backoff_max).
+    /// [`Config::backoff_max`](crate::Config::backoff_max). The child that failed last comes first.
     #[error(
         "{count} of the children of kind {kind:?} of supervisor {supervisor:?} keep failing on this \
          node, last {} ({reason}); remove the cause",
         first_text(.children)
     )]
     Failing {
-        /// The name of the supervisor, as in
-        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
         supervisor: String,
-        /// The kind.
         kind: String,
-        /// The number of these children.
         count: usize,
-        /// Up to 16 of these children, starting with the one that failed last.
         children: Vec<ChildId>,
-        /// The last failure.
         reason: String,
     },
     /// Some children have failed so often that no node starts them.
@@ -189,36 +135,20 @@ pub enum Problem {
          ({reason}); remove the cause, then release them",
         first_text(.children)
     )]
-    Quarantined {
-        /// The name of the supervisor, as in
-        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
-        supervisor: String,
-        /// The number of these children.
-        count: usize,
-        /// Up to 16 of these children.
-        children: Vec<ChildId>,
-        /// A failure of the first child.
-        reason: String,
-    },
+    Quarantined { supervisor: String, count: usize, children: Vec<ChildId>, reason: String },
     /// Some children should move off this node, but stay because their states exceed 16 MiB. A
     /// drain of the node does not complete, and a leave loses these states. Each child tries to
-    /// move again when a cordon or a rollout changes.
+    /// move again when a cordon or a rollout changes. `bytes` is the size at its last attempt.
     #[error(
         "supervisor {supervisor:?} cannot move {count} of its children off this node, such as {} \
          with a state of {bytes} bytes; shrink the states to 16 MiB before the node leaves",
         .name.clone().unwrap_or_else(|| first_text(.children))
     )]
     StateTooLarge {
-        /// The name of the supervisor, as in
-        /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
         supervisor: String,
-        /// The number of these children.
         count: usize,
-        /// Up to 16 of these children.
         children: Vec<ChildId>,
-        /// The name of the first child, if it has one.
         name: Option<String>,
-        /// The size of the first child's state, when that child tried to move.
         bytes: usize,
     },
     /// A state, arguments, a message or a reply did not fit its type within the last minute.
@@ -241,12 +171,9 @@ pub enum Problem {
         /// The kind, the child and the field of the last change, and what became of the field.
         reason: String,
     },
-    /// An operation of the store fails or hangs. The node repeats it until it succeeds.
+    /// An operation of the store fails or hangs. The node repeats it, and shows the last error.
     #[error("entities wait for their store: {reason}; they continue when the store does")]
-    StoreUnavailable {
-        /// The last error.
-        reason: String,
-    },
+    StoreUnavailable { reason: String },
     /// This node is a restarted voter, and waits until the leases that it granted have expired.
     #[error("this voter has restarted, and grants no leases yet; wait a few seconds")]
     Abstaining,
@@ -258,12 +185,7 @@ pub enum Problem {
     },
     /// Timers of entities on this node keep failing, or are more than 10 s late.
     #[error("entities have overdue timers ({count} in all): {reason}; remove the cause")]
-    TimersOverdue {
-        /// The number of these entities.
-        count: usize,
-        /// Why one of them is overdue.
-        reason: String,
-    },
+    TimersOverdue { count: usize, reason: String },
     /// The wall clock of a peer differs by more than
     /// [`Config::clock_tolerance`](crate::Config::clock_tolerance).
     #[error(
@@ -271,7 +193,6 @@ pub enum Problem {
          winner; synchronise the clocks"
     )]
     ClocksApart {
-        /// The peer.
         peer: NodeId,
         /// How far the clock of the peer is at least ahead. Negative if that clock is behind.
         ahead_ms: i64,
@@ -391,7 +312,6 @@ fn expiry_text(hours_left: u64) -> String {
     }
 }
 
-/// Describes the first few seeds, in parentheses.
 fn seeds_text(seeds: &[Seed]) -> String {
     const SHOWN_MAX: usize = 4;
     let mut texts: Vec<String> = seeds.iter().take(SHOWN_MAX).map(Seed::to_string).collect();

@@ -15,10 +15,8 @@ use crate::util::locks::lock;
 /// Maximum number of stored conflicts. Thousands of conflicts can occur when a partition heals.
 const CONFLICTS_MAX: usize = 256;
 
-/// Records the events of a node.
 pub(crate) struct Reporter {
     events: Broadcast<Event>,
-    /// The latest conflicts that processes of this node won or lost, oldest first.
     conflicts: Mutex<VecDeque<Conflict>>,
     /// Number of messages that were dropped without notice to the sender.
     dropped: AtomicU64,
@@ -63,7 +61,6 @@ impl Reporter {
         self.publish(event);
     }
 
-    /// Counts a dropped message to the process `number`, and reports it in an event.
     pub(crate) fn record_dropped_message(&self, number: u64, failure: CallFailure) {
         let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
         // Log only if the count is a power of two, so that many messages do not flood the log.
@@ -78,7 +75,6 @@ impl Reporter {
         (0..count).for_each(|_| self.record_dropped_message(number, CallFailure::NoProcess));
     }
 
-    /// Counts a state that the process `number` has not merged, and reports it in an event.
     pub(crate) fn record_unmerged_state(&self, child: Option<ChildId>, number: u64) {
         let event = Event::StateLost { child, number, reason: StateLoss::NotMerged };
         self.counters.count_event(&event);

@@ -80,7 +80,6 @@ impl Symptoms {
         *seeds = addresses.iter().take(MEMBERS_MAX).map(seed).collect();
     }
 
-    /// Records the result of a call of the discovery `index`.
     pub(crate) fn set_discovery(&self, index: usize, error: Option<String>) {
         let discoveries = &mut lock(&self.observed).discoveries;
         discoveries.remove(&index);
@@ -97,7 +96,6 @@ impl Symptoms {
         lock(&self.observed).validity = validity;
     }
 
-    /// Observes an event of the transport that the state machine uses.
     pub(crate) fn handle_transport(&self, runtime: &dyn Runtime, event: &TransportEvent) {
         let (address, failure) = match event {
             TransportEvent::Frame { .. } => return,
@@ -131,7 +129,6 @@ impl Symptoms {
         }
     }
 
-    /// Returns the problem behind a failed handshake.
     fn problem(&self, kind: RejectionKind, peer: &str, reason: &str) -> Problem {
         let (peer, reason) = (peer.to_owned(), reason.to_owned());
         match kind {
@@ -209,7 +206,6 @@ impl Symptoms {
         push_recent(strangers, RECENT_MAX, Refusal { at, peer, problem });
     }
 
-    /// Returns the current refusals of programs that have dialled this node.
     pub(crate) fn strangers(&self, now: Time) -> Vec<Problem> {
         let strangers = &mut lock(&self.observed).strangers;
         strangers.retain(|refusal| now.since(refusal.at) < REFUSAL_TIMEOUT);

@@ -10,11 +10,7 @@ use futures_util::FutureExt;
 use ordu_core::placement::{Candidate, Choice, PlacementStrategy};
 use ordu_core::{ConflictRule, Contender};
 
-/// Runs `code`.
-///
-/// # Errors
-///
-/// Returns the panic message if `code` panics.
+/// Returns the message of a panic as the error.
 pub(crate) fn catch<T>(code: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(code)).map_err(panic_message)
 }
@@ -31,8 +27,6 @@ pub(crate) fn discard<T>(value: T) {
     }
 }
 
-/// Returns the panic message, and drops the payload. Also catches a panic of the payload's
-/// destructor.
 fn panic_message(payload: Box<dyn Any + Send>) -> String {
     let text = if let Some(text) = payload.downcast_ref::<&str>() {
         (*text).to_owned()

@@ -131,7 +131,6 @@ impl Scheduler {
     }
 }
 
-/// A future with a timeout, from [`Scheduler::limit`].
 pub(crate) struct Limited<'a, F> {
     scheduler: &'a Scheduler,
     part: &'a Mutex<Deadlines<Waker>>,

@@ -22,7 +22,6 @@ pub(crate) struct Striped<T>(Box<[Stripe<T>; PARTS]>);
 struct Stripe<T>(T);
 
 impl<T> Striped<T> {
-    /// Returns the part of the current thread.
     #[inline]
     pub(crate) fn local(&self) -> &T {
         &self.0[PART.with(|part| *part)].0

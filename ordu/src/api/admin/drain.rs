@@ -10,7 +10,6 @@ use crate::node::operation::{Operation, TIMEOUT};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How often a drain counts the remaining children.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Admin {
@@ -92,6 +91,7 @@ impl Admin {
 /// Why a [drain](Admin::drain) did not complete.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum DrainError {
     /// The drain continues. A child stays if no other member can run it, which
     /// [`Supervisor::explain`](crate::Supervisor::explain) shows. It also stays if its state is too
@@ -100,17 +100,11 @@ pub enum DrainError {
         "{remaining} children have not moved yet; check the health of the node, and whether \
          another member can run them"
     )]
-    TimedOut {
-        /// The number of children on the member.
-        remaining: usize,
-    },
+    TimedOut { remaining: usize },
     /// The member is empty, but has [lost](crate::Event::StateLost) the states of some children.
     /// Each further drain returns this error, until the drain is cancelled or the member restarts.
     #[error("the node is empty, but {children} children lost their state; its log has the reasons")]
-    StateLost {
-        /// The number of children that lost their state.
-        children: usize,
-    },
+    StateLost { children: usize },
     /// The member went down, left or restarted during the drain. The cordon stays.
     #[error("the node stopped during the drain, so its children may have lost their states")]
     MemberStopped,

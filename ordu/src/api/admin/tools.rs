@@ -22,7 +22,6 @@ use crate::telemetry::entity_gauges::EntityStats;
 #[cfg(feature = "flight")]
 use crate::telemetry::flight::{DumpFlightError, DumpSender};
 
-/// How long an inspection waits at most for a busy process.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The mailbox and the state of one process, from [`Admin::inspect_process`].

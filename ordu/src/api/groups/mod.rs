@@ -58,7 +58,6 @@ use crate::util::locks::lock;
 #[derive(Clone, Debug)]
 pub struct Groups {
     node: Node,
-    /// The scope of the set, or an error if the set is not declared on this node.
     scope: Result<Scope, UnknownRegistry>,
 }
 

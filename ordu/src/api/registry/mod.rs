@@ -31,7 +31,6 @@ pub use crate::api::registry::subscription::{NameEvent, NameEvents};
 #[derive(Clone, Debug)]
 pub struct Registry {
     node: Node,
-    /// The scope of the registry, or an error if the registry is not declared on this node.
     scope: Result<Scope, UnknownRegistry>,
 }
 

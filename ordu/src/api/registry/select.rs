@@ -37,7 +37,6 @@ pub struct Select<'a> {
     filters: Vec<Box<Filter<'a>>>,
 }
 
-/// Decides whether a name is part of the result.
 type Filter<'a> = dyn Fn(&Name, &Holder) -> bool + Send + 'a;
 
 impl Registry {

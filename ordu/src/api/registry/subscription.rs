@@ -26,9 +26,11 @@ pub struct NameEvents {
     snapshot: Option<NameEvent>,
 }
 
-/// An event of a [`NameEvents`].
+/// An event of a [`NameEvents`]. `found` is the current holder of the name, and `loss` says how the
+/// previous holder lost it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum NameEvent {
     /// All names of the registry. The first event is a snapshot. A subscriber that was too slow and
     /// missed changes receives a new snapshot.
@@ -39,39 +41,13 @@ pub enum NameEvent {
         missed: u64,
     },
     /// A free name was registered.
-    Registered {
-        /// The name.
-        name: Name,
-        /// Its holder.
-        found: Holder,
-    },
+    Registered { name: Name, found: Holder },
     /// A name moved from one process to another, after a restart, a failover or a conflict.
-    Moved {
-        /// The name.
-        name: Name,
-        /// The previous holder.
-        from: ProcessId,
-        /// The current holder.
-        found: Holder,
-        /// How the previous holder lost the name.
-        loss: DeletionReason,
-    },
+    Moved { name: Name, from: ProcessId, found: Holder, loss: DeletionReason },
     /// The value of a name has changed, or the child that holds it, but not the process.
-    Updated {
-        /// The name.
-        name: Name,
-        /// Its holder.
-        found: Holder,
-    },
-    /// A name became free, or is hidden because the node of its holder is down.
-    Freed {
-        /// The name.
-        name: Name,
-        /// The previous holder.
-        process: ProcessId,
-        /// How the previous holder lost the name.
-        loss: DeletionReason,
-    },
+    Updated { name: Name, found: Holder },
+    /// The name of `process` became free, or is hidden because the node of that process is down.
+    Freed { name: Name, process: ProcessId, loss: DeletionReason },
 }
 
 impl Registry {

@@ -11,7 +11,6 @@ use crate::node::Node;
 /// The name and the labels of a gauge or a counter.
 type Series = (String, Vec<(&'static str, String)>);
 
-/// The series of one snapshot.
 #[derive(Default)]
 struct Recorded {
     gauges: BTreeSet<Series>,

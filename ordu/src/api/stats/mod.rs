@@ -22,7 +22,6 @@ pub use crate::api::stats::table::{Metric, MetricKind, MetricUnit, Sample};
 /// The maximum number of kinds with their own numbers.
 const KINDS_MAX: usize = 64;
 
-/// The name under which all further kinds are counted.
 const OTHER_KINDS: &str = "(other)";
 
 /// The numbers of one node, from [`Node::stats`]. [`Stats::metrics`] lists them with their names.
@@ -183,7 +182,6 @@ fn read_machine(node: &Node, machine: &ordu_core::Node) -> MachineStats {
     stats
 }
 
-/// Returns the entry that counts `kind`.
 fn of_kind<'a, T: Default>(kinds: &'a mut BTreeMap<String, T>, kind: &str) -> &'a mut T {
     if kinds.contains_key(kind) {
         return kinds.get_mut(kind).expect("the kind was just found");

@@ -71,7 +71,6 @@ pub trait Discovery: Send + Sync + 'static {
 /// The error of a failed discovery.
 pub type DiscoverError = Box<dyn Error + Send + Sync>;
 
-/// The task that runs one discovery of a node.
 pub(crate) struct DiscoveryTask {
     node: Node,
     discovery: Box<dyn Discovery>,
@@ -172,7 +171,6 @@ impl DiscoveryTask {
             }
             Err(error) => {
                 let cause = error.source().map(ToString::to_string);
-                // Log only the first of several consecutive failures as a warning.
                 if self.failing {
                     tracing::debug!(%error, cause, "a discovery still fails");
                 } else {

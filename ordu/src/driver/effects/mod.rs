@@ -42,7 +42,6 @@ pub(crate) struct Effects {
     moving_messages: BTreeMap<ChildId, u64>,
     /// Watches the processes of supervisors with `OnLeaseExpiry::Abort`.
     watchdog: Option<Watchdog>,
-    /// The requests that wait for a reply.
     pending: BTreeMap<u64, (Option<Launch>, oneshot::Sender<Reply>)>,
     last_request_id: u64,
     member_id: Option<MemberId>,
@@ -159,7 +158,6 @@ impl Effects {
         }
     }
 
-    /// Records that the process stops because its child moves, if that is the reason.
     fn record_move(&mut self, instance: &Instance, reason: &StopReason) {
         let number = instance.id().number;
         if let (Some(start), StopReason::Moving | StopReason::Leaving) = (instance.start(), reason)
@@ -235,7 +233,6 @@ impl Effects {
                 self.node.runtime().spawn(Box::pin(async { drop(launch) }));
             }
         }
-        // The send fails if the caller no longer waits for the answer.
         drop(answer.send(reply));
     }
 
@@ -294,8 +291,6 @@ impl Effects {
         }
     }
 
-    /// Stops the remaining processes at once, drops pending requests, and closes the view, the
-    /// events, the transport and the store.
     pub(crate) async fn finish(&mut self) {
         self.stop_now();
         self.transport.close().await;
@@ -342,7 +337,6 @@ fn levels(mut left: Vec<Arc<Instance>>) -> Vec<Vec<Arc<Instance>>> {
     levels
 }
 
-/// Waits until all processes have ended, or until `deadline`. Returns whether they have ended.
 async fn wait_until_ended(processes: &[Arc<Instance>], deadline: Time, node: &Node) -> bool {
     let ended = pin!(async {
         for instance in processes {

@@ -57,7 +57,6 @@ impl Children {
         self.by_id.values().map(|child| (child.family.0.as_str(), child.process.is_some()))
     }
 
-    /// Replaces the child `id`, or removes it if `view` is `None`.
     pub(super) fn set(&mut self, id: ChildId, view: Option<ChildView>) {
         let before = match view {
             Some(ChildView { kind, name, process, parent, .. }) => {

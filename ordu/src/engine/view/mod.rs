@@ -68,7 +68,6 @@ impl Tables {
     }
 }
 
-/// A change of a name, as sent to subscribers.
 #[derive(Clone, Debug)]
 pub(crate) struct NameChange {
     /// The version of the tables after this change.
@@ -77,7 +76,6 @@ pub(crate) struct NameChange {
     pub(crate) name: Name,
     pub(crate) before: Option<Holder>,
     pub(crate) after: Option<Holder>,
-    /// How the previous holder lost the name, if there was one.
     pub(crate) loss: Option<DeletionReason>,
 }
 
@@ -173,7 +171,6 @@ impl View {
         self.changes.fetch_add(1, Ordering::Release);
     }
 
-    /// Returns the holder of `name`. Takes no lock.
     pub(crate) fn holder(&self, scope: Scope, name: &[u8]) -> Option<Holder> {
         self.names.pin().get(&NameKey { scope, name }).map(StoredHolder::holder)
     }
@@ -203,7 +200,6 @@ impl View {
         self.read().scope(scope).children.process(child)
     }
 
-    /// Returns the processes in `group`, by the incarnation that runs them.
     pub(crate) fn members_by_node(
         &self,
         scope: Scope,
@@ -238,7 +234,6 @@ impl View {
         self.read().members.get(node).is_some_and(|of| of.status == MemberStatus::Leaving)
     }
 
-    /// Returns the supervisors with children.
     pub(crate) fn supervisors(&self) -> Vec<Scope> {
         let scopes = &self.read().scopes;
         scopes.iter().filter(|(_, of)| !of.children.is_empty()).map(|(scope, _)| *scope).collect()

@@ -125,7 +125,6 @@ impl NamesByProcess {
     }
 }
 
-/// Sets the value under `key`, or removes it if `value` is `None`.
 pub(crate) fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => drop(map.insert(key, value)),

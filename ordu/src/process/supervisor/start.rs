@@ -204,7 +204,6 @@ impl<H> fmt::Debug for StartChild<H> {
     }
 }
 
-/// Checks the length of a precedence, and converts it.
 pub(crate) fn checked_precedence(blob: Blob) -> Result<Precedence, RequestError> {
     let (bytes, max) = (blob.len(), PRECEDENCE_BYTES_MAX);
     let error = |_| RequestError::TooLarge { what: "precedence".into(), bytes, max };
