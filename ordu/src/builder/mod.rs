@@ -17,7 +17,6 @@ use ordu_core::placement::{PlacementStrategy, Rebalance, Weight};
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
 use ordu_core::{
     Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Rule, Scope, Time,
-    VoterStore,
 };
 
 use crate::api::credentials::CredentialFiles;
@@ -29,6 +28,7 @@ use crate::driver::effects::Effects;
 use crate::driver::machine::Machine;
 use crate::driver::transport_events::forward_events;
 use crate::driver::voter_store::{self, RecordSaver, RecordStore};
+use crate::driver::watchdog::Watchdog;
 use crate::engine::scopes::Domains;
 use crate::entity::EntitySetup;
 use crate::instance::kind::Kind;
@@ -445,13 +445,16 @@ impl NodeBuilder {
     }
 
     async fn start_parts(mut self) -> Result<Node, StartNodeError> {
-        self.load_voter_store().await?;
+        self.config.voter_store = voter_store::load(self.voter_store.as_deref())
+            .await
+            .map_err(|source| StartNodeError::VoterStore { source })?;
         self.check()?;
         self.prepare_entities().await?;
         self.tcp.node.clone_from(&self.config.id);
         let (transport, runtime) = self.bind().await?;
         let own_runtime = self.parts.own_runtime().unwrap_or_else(|| Arc::clone(&runtime));
-        let watchdog = self.watchdog(&runtime)?;
+        let watchdog = Watchdog::start(self.watched, Arc::clone(&runtime))
+            .map_err(|source| StartNodeError::Watchdog { source })?;
         let (mut config, address) = (self.config, transport.local_address());
         config.address = address.clone();
 
@@ -491,16 +494,6 @@ impl NodeBuilder {
         own_runtime.spawn(Box::pin(async move { own.until_stopped(own.scheduler().run()).await }));
         own_runtime.spawn(Box::pin(forward_events(transport, node.clone())));
         Ok(node)
-    }
-
-    async fn load_voter_store(&mut self) -> Result<(), StartNodeError> {
-        self.config.voter_store = match &self.voter_store {
-            Some(store) => voter_store::load(&**store)
-                .await
-                .map_err(|source| StartNodeError::VoterStore { source })?,
-            None => VoterStore::Absent,
-        };
-        Ok(())
     }
 
     async fn prepare_entities(&mut self) -> Result<(), StartNodeError> {

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use ordu_core::transport::Runtime;
 use ordu_core::{Mode, Name, Quorum, Scope, Voters, VotersError};
 
 use crate::builder::{NodeBuilder, StartNodeError};
 use crate::driver::voter_store::RecordStore;
-use crate::driver::watchdog::{OnLeaseExpiry, Watchdog};
+use crate::driver::watchdog::OnLeaseExpiry;
 
 impl NodeBuilder {
     /// Declares a registry in addition to `default`.
@@ -71,17 +70,6 @@ impl NodeBuilder {
             }
             Some(_) | None => Ok(()),
         }
-    }
-
-    pub(super) fn watchdog(
-        &self,
-        runtime: &Arc<dyn Runtime>,
-    ) -> Result<Option<Watchdog>, StartNodeError> {
-        if self.watched.is_empty() {
-            return Ok(None);
-        }
-        let watchdog = Watchdog::start(self.watched.clone(), Arc::clone(runtime));
-        watchdog.map(Some).map_err(|source| StartNodeError::Watchdog { source })
     }
 }
 

@@ -15,7 +15,6 @@ use crate::call::terms::Terms;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError};
 use crate::instance::current::is_entity_waiting;
-use crate::instance::delivery::ReplyCell;
 use crate::node::Node;
 use crate::node::call_ids::CallId;
 use crate::node::decoder::{decode_on, take_on};
@@ -67,12 +66,6 @@ pub(crate) enum Verdict {
     Shards(u32),
     /// The request does not name the store of the shard, which has this id.
     Store(u64),
-}
-
-impl Verdict {
-    pub(crate) fn send(self, cell: ReplyCell) {
-        cell.reply(Box::new(self));
-    }
 }
 
 impl From<CallError> for Verdict {

@@ -265,7 +265,7 @@ impl Route {
     /// process waits.
     async fn expect_process(&self, deadline: Time) -> Result<bool, CallError> {
         let node = &self.node;
-        let caller = current_process().filter(|(key, _)| node.identity().is_own_key(*key));
+        let caller = current_process().filter(|(key, _)| *key == node.identity().key());
         let own = caller.and_then(|(_, number)| node.processes().get(number)?.child());
         let Some((scope, child)) = self.child().filter(|child| Some(*child) != own) else {
             return Ok(false);

@@ -103,7 +103,8 @@ fn panic_error<T>(text: String) -> io::Result<T> {
     Err(io::Error::other(format!("the voter store panicked: {text}")))
 }
 
-pub(crate) async fn load(store: &dyn RecordStore) -> io::Result<VoterStore> {
+pub(crate) async fn load(store: Option<&dyn RecordStore>) -> io::Result<VoterStore> {
+    let Some(store) = store else { return Ok(VoterStore::Absent) };
     let loaded = catch_future(store.load()).await.unwrap_or_else(panic_error)?;
     let Some(bytes) = loaded else { return Ok(VoterStore::Empty) };
     let record = VoterRecord::from_bytes(&bytes);
@@ -187,7 +188,7 @@ mod tests {
             (".", io::ErrorKind::IsADirectory),
             ("unmounted/voters", io::ErrorKind::NotFound),
         ] {
-            let error = load(&FileStore::new(folder.path().join(path))).await.unwrap_err();
+            let error = load(Some(&FileStore::new(folder.path().join(path)))).await.unwrap_err();
             assert_eq!(error.kind(), kind, "{error}");
         }
     }
@@ -224,6 +225,6 @@ mod tests {
         saver.save(2, record(2));
         node.engine().close();
         saver.finish(&node).await;
-        assert_eq!(load(&*store).await.unwrap(), VoterStore::Holds(record(2)));
+        assert_eq!(load(Some(&*store)).await.unwrap(), VoterStore::Holds(record(2)));
     }
 }

@@ -39,7 +39,6 @@ pub enum OnLeaseExpiry {
 ///
 /// When the watchdog is dropped, its thread continues until no watched process is being polled, and
 /// can still abort the program.
-#[derive(Debug)]
 pub(crate) struct Watchdog {
     scopes: BTreeSet<Scope>,
     started: mpsc::Sender<Weak<Instance>>,
@@ -51,14 +50,13 @@ impl Watchdog {
     /// expire.
     const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+    /// Starts no thread if there are no `scopes` to watch.
     pub(crate) fn start(scopes: BTreeSet<Scope>, runtime: Arc<dyn Runtime>) -> io::Result<Self> {
         let (started, new) = mpsc::channel();
-        let thread = thread::Builder::new().name("ordu-watchdog".into());
-        thread.spawn(move || {
-            if let Some(process) = watch(&new, &*runtime) {
-                abort(&process);
-            }
-        })?;
+        if !scopes.is_empty() {
+            let thread = thread::Builder::new().name("ordu-watchdog".into());
+            thread.spawn(move || watch(&new, &*runtime).map(|process| abort(&process)))?;
+        }
         Ok(Self { scopes, started })
     }
 

@@ -223,6 +223,7 @@ impl<M> Engine<M> {
         }
     }
 
+    /// Returns `false` if the node has stopped.
     fn push(&self, mail: M) -> bool {
         // A rejected mail is dropped after the lock, because its destructor can run user code.
         let mut queue = lock(&self.queue);

@@ -58,7 +58,8 @@ impl Requests {
         let deadline = self.runtime.now() + timeout;
         let span = spans::request(&self.node, &command);
         let request = async move {
-            if !works_while_joining(&command) {
+            let works_while_joining = matches!(command, Command::Leave | Command::AwaitMajority);
+            if !works_while_joining {
                 self.lifecycle.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
             }
             if self.engine.is_closed() {
@@ -98,10 +99,6 @@ impl Requests {
         }
         answered.await.ok()
     }
-}
-
-fn works_while_joining(command: &Command) -> bool {
-    matches!(command, Command::Leave | Command::AwaitMajority)
 }
 
 /// The result of a request, which the state machine returns in a variant of [`Reply`].

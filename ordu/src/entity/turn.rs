@@ -153,7 +153,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
             Err(verdict) => verdict,
         };
         if is_checked && self.entity.written == 0 {
-            verdict.send(cell);
+            cell.reply(Box::new(verdict));
         } else {
             tenure.stage_answer(Held::Answer { cell, verdict, may_stall }, self.staged);
         }

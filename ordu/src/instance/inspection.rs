@@ -3,8 +3,6 @@
 //! A question travels like a call. It begins with the byte 255, with which no encoded kind begins.
 //! Therefore, no message of a user looks like a question.
 
-use std::collections::VecDeque;
-
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
@@ -22,8 +20,6 @@ pub(crate) const ASK_STATE: &[u8] = &[255, 1];
 pub(crate) const ASK_ROOM: &[u8] = &[255, 2];
 
 const SHOWN_BYTES_MAX: usize = 64 << 10;
-
-const QUESTIONS_MAX: usize = 16;
 
 /// Why an [`Inspection`](crate::inspect::Inspection) contains no state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
@@ -55,33 +51,6 @@ impl Delivery {
         if let Some(cell) = self.reply {
             cell.reply(Box::new(answer));
         }
-    }
-}
-
-/// The inspections that wait for the state of a process; `None` if the process answers none.
-#[derive(Default)]
-pub(super) struct Questions(Option<VecDeque<Delivery>>);
-
-impl Questions {
-    pub(super) fn accept(&mut self) {
-        self.0 = Some(VecDeque::new());
-    }
-
-    pub(super) fn are_accepted(&self) -> bool {
-        self.0.is_some()
-    }
-
-    /// Returns the oldest question if there are too many.
-    pub(super) fn push(&mut self, question: Delivery) -> Option<Delivery> {
-        let questions = self.0.as_mut().expect("the process accepts questions");
-        let oldest = (questions.len() == QUESTIONS_MAX).then(|| questions.pop_front());
-        questions.push_back(question);
-        oldest.flatten()
-    }
-
-    #[inline]
-    pub(super) fn pop(&mut self) -> Option<Delivery> {
-        self.0.as_mut()?.pop_front()
     }
 }
 

@@ -62,10 +62,6 @@ impl InstanceState {
         self.told_at = (hands_over && self.stop_by.is_none()).then(|| runtime.now());
     }
 
-    pub(super) fn has_limit(&self) -> bool {
-        self.stop_by.is_some() || self.lease.0.is_some()
-    }
-
     /// Returns when the process must have started or stopped. Ignores the lease under which the
     /// process runs.
     fn deadline(&self) -> Option<Time> {

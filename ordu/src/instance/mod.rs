@@ -27,7 +27,7 @@ use ordu_core::{
 use tokio::sync::Notify;
 
 use crate::instance::delivery::{Delivery, Rejected};
-use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, NoState, Questions, WaitingSenders};
+use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, NoState, WaitingSenders};
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
 use crate::instance::luggage::Luggage;
@@ -113,7 +113,8 @@ struct InstanceState {
     departure: Option<Departure>,
     loser_states: VecDeque<Blob>,
     has_overflowed: bool,
-    questions: Questions,
+    /// The inspections that wait for the state; `None` if the process answers none.
+    questions: Option<VecDeque<Delivery>>,
     senders: WaitingSenders,
     /// Whether the process must not receive further messages, for example because another process
     /// may have taken over its child or a name.
@@ -149,6 +150,7 @@ impl Instance {
 
     /// Maximum capacity of an empty message queue.
     const SPARE_MAX: usize = 64;
+    const QUESTIONS_MAX: usize = 16;
 
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
@@ -324,7 +326,8 @@ impl Instance {
         let is_first = state.phase == ProcessPhase::Starting;
         assert!(is_first, "a process starts once, and before it ends");
         (state.phase, state.saved_state) = (ProcessPhase::Running, None);
-        self.is_limited.store(state.has_limit(), Ordering::Release);
+        let has_limit = state.stop_by.is_some() || state.lease.0.is_some();
+        self.is_limited.store(has_limit, Ordering::Release);
         let moved = state.luggage.take_messages(&self.kind).into_iter();
         for message in moved.rev() {
             match message {
@@ -401,7 +404,7 @@ impl Instance {
     }
 
     pub(crate) fn accept_questions(&self) {
-        lock(&self.state).questions.accept();
+        lock(&self.state).questions = Some(VecDeque::new());
     }
 
     /// Answers `question`, or passes it to the process. Drops it if the process has ended.
@@ -420,12 +423,13 @@ impl Instance {
             let excess = state.messages.len().saturating_sub(self.messages_max / 8);
             return state.senders.push(excess, cell);
         }
-        if !state.questions.are_accepted() {
+        let Some(questions) = &mut state.questions else {
             drop(state);
             let why = if phase == ProcessPhase::Starting { NoState::Busy } else { NoState::Hidden };
             return question.answer(Err::<String, _>(why));
-        }
-        let oldest = state.questions.push(question);
+        };
+        let oldest = (questions.len() == Self::QUESTIONS_MAX).then(|| questions.pop_front());
+        questions.push_back(question);
         self.notify(state);
         // This fails the call, which must not happen under the lock.
         drop(oldest);
@@ -613,7 +617,7 @@ impl Instance {
             Incoming::Merge(loser)
         } else if let Some(reason) = state.stop.take() {
             Incoming::Stop(reason)
-        } else if let Some(question) = state.questions.pop() {
+        } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
             Incoming::Question(question)
         } else if let Some(delivery) = state.messages.pop_front() {
             state.senders.count_message();

@@ -16,6 +16,7 @@ pub(crate) enum Watcher {
 impl Watcher {
     pub(crate) fn report(self, reason: &EndReason) {
         match self {
+            // The send fails if the task no longer waits.
             Self::Local(owner) => drop(owner.send(reason.clone())),
             Self::Remote { link, monitor } => link.report_end(monitor, reason),
         }

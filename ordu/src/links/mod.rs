@@ -276,6 +276,7 @@ pub(crate) enum Waiter {
 impl Waiter {
     /// Reports that the peer, or the session with it, has ended.
     pub(crate) fn end(self) {
+        // The send fails if the task no longer waits.
         match self {
             Self::Call(caller) | Self::Farewell(caller) => {
                 drop(caller.send(Err(CallFailure::Ended)))

@@ -34,8 +34,4 @@ impl Identity {
     pub(crate) fn is_local(&self, process: &ProcessId) -> Result<bool, CallError> {
         routing::is_local(&self.id, self.key(), process)
     }
-
-    pub(crate) fn is_own_key(&self, key: MemberKey) -> bool {
-        key == self.key()
-    }
 }

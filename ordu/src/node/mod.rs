@@ -126,7 +126,7 @@ impl Node {
     /// Returns all members that this node knows, with their status, ordered by name. Reads the
     /// node's local view.
     pub fn members(&self) -> Vec<MemberView> {
-        self.view().members()
+        self.view().read().members.values().cloned().collect()
     }
 
     /// Subscribes to all events from now on: changes of members, failures and conflicts.
@@ -166,7 +166,7 @@ impl Node {
             scheduler,
             lifecycle,
             engine,
-            view: View::new(),
+            view: View::default(),
             processes: Processes::default(),
             links,
             open_calls: Arc::default(),

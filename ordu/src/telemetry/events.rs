@@ -8,6 +8,8 @@ use tokio::sync::broadcast::error::RecvError;
 
 use crate::util::locks::lock;
 
+const CAPACITY: usize = 1_024;
+
 /// A subscription to the events of a node, created by [`Node::events`](crate::Node::events).
 #[derive(Debug)]
 pub struct Events {
@@ -46,13 +48,13 @@ pub(crate) struct Broadcast<T> {
     sender: Mutex<Option<broadcast::Sender<T>>>,
 }
 
-impl<T: Clone> Broadcast<T> {
-    const CAPACITY: usize = 1_024;
-
-    pub(crate) fn new() -> Self {
-        Self { sender: Mutex::new(Some(broadcast::Sender::new(Self::CAPACITY))) }
+impl<T: Clone> Default for Broadcast<T> {
+    fn default() -> Self {
+        Self { sender: Mutex::new(Some(broadcast::Sender::new(CAPACITY))) }
     }
+}
 
+impl<T: Clone> Broadcast<T> {
     /// Sends the result of `make`. If there are no listeners, `make` is not called.
     pub(crate) fn send(&self, make: impl FnOnce() -> T) {
         if let Some(sender) = &*lock(&self.sender)

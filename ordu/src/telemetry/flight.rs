@@ -43,13 +43,11 @@ pub struct FlightRecorder {
 }
 
 impl FlightRecorder {
-    const FILES_MAX: usize = 16;
-
     /// Creates a recorder that writes its dumps to `directory`. The directory is created with the
     /// first dump.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         let (directory, settings) = (directory.into(), RecorderSettings::default());
-        Self { directory, settings, files_max: Self::FILES_MAX }
+        Self { directory, settings, files_max: 16 }
     }
 
     /// Sets the maximum memory for inputs and states, in bytes. Default: 8 MiB; at most 96 MiB, see
@@ -127,6 +125,7 @@ impl Flight {
     }
 
     pub(crate) fn dump(&self, machine: &ordu_core::Node, answer: DumpSender) {
+        // The send fails if the caller no longer waits for the answer.
         match self.recorder.dump(DumpReason::Demand, Some(machine)) {
             Ok(dump) => self.write(dump, |written| drop(answer.send(written))),
             Err(source) => drop(answer.send(Err(DumpFlightError::NothingRecorded { source }))),

@@ -26,9 +26,8 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub(crate) fn new(config: &Config) -> Self {
-        let (conflicts, dropped, counters) = Default::default();
-        let (events, symptoms) = (Broadcast::new(), Symptoms::new(config));
-        Self { events, conflicts, dropped, counters, symptoms }
+        let (events, conflicts, dropped, counters) = Default::default();
+        Self { events, conflicts, dropped, counters, symptoms: Symptoms::new(config) }
     }
 
     #[inline]

@@ -80,10 +80,12 @@ impl Symptoms {
         *seeds = addresses.iter().take(MEMBERS_MAX).map(seed).collect();
     }
 
-    pub(crate) fn set_discovery(&self, index: usize, error: Option<String>) {
+    /// Returns whether the previous call of the discovery `index` had failed.
+    pub(crate) fn set_discovery(&self, index: usize, error: Option<String>) -> bool {
         let discoveries = &mut lock(&self.observed).discoveries;
-        discoveries.remove(&index);
+        let was_failing = discoveries.remove(&index).is_some();
         discoveries.extend(error.map(|error| (index, error)));
+        was_failing
     }
 
     /// Records the result of reading the credential files. Returns whether the result has changed.

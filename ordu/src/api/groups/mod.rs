@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use ordu_core::messages::Payload;
+use ordu_core::messages::routing::group_by_node;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
     Blob, CallFailure, CausalToken, Command, MemberId, Name, NameError, ProcessId, Published,
@@ -142,7 +143,7 @@ impl Groups {
     /// Fails if this namespace is not declared on the node.
     pub fn groups_of(&self, process: &ProcessId) -> Result<Vec<Name>, UnknownRegistry> {
         let tables = self.node.view().read();
-        Ok(tables.scope(self.scope.clone()?).groups_of(process).cloned().collect())
+        Ok(tables.scope(self.scope.clone()?).groups_by_process.of(process).cloned().collect())
     }
 
     /// Returns the groups that have members, in order.
@@ -242,7 +243,7 @@ impl Groups {
 
     fn author(&self) -> Option<Author> {
         let (_, number) =
-            current_process().filter(|(key, _)| self.node.identity().is_own_key(*key))?;
+            current_process().filter(|(key, _)| *key == self.node.identity().key())?;
         self.node.processes().get(number)?.start().map(Author::of)
     }
 
@@ -261,8 +262,9 @@ impl Groups {
         let (me, now) = (node.identity().key().0, node.runtime().now());
         publications.stamp(me, author, group, now, has_members).write(&mut message);
         let (message, mut published) = (Payload::from(Blob::from(message)), Published::default());
-        for (member_id, numbers) in node.view().members_by_node(group.0, &group.1) {
-            if node.identity().is_own_key(member_id.key()) {
+        let members = group_by_node(node.view().read().scope(group.0).groups.get(&group.1));
+        for (member_id, numbers) in members {
+            if member_id.key() == node.identity().key() {
                 for number in &numbers {
                     let delivery = Delivery::new(Message::Encoded(message.clone()), None);
                     self.deliver(*number, delivery.since(now));

@@ -48,7 +48,7 @@ impl Registry {
     /// Returns the names that `process` holds, in byte order.
     pub fn names_of(&self, process: &ProcessId) -> Vec<Name> {
         let Ok(scope) = &self.scope else { return Vec::new() };
-        self.node.view().read().scope(*scope).names_of(process).cloned().collect()
+        self.node.view().read().scope(*scope).names_by_process.of(process).cloned().collect()
     }
 
     /// Returns the number of names. Takes O(1) time.

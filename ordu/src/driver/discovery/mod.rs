@@ -79,7 +79,6 @@ pub(crate) struct DiscoveryTask {
     list_index: usize,
     random: Random,
     last_sent: Option<Time>,
-    failing: bool,
 }
 
 impl DiscoveryTask {
@@ -110,15 +109,12 @@ impl DiscoveryTask {
                 list_index,
                 random: Random::new(u64::from_le_bytes(seed)),
                 last_sent: None,
-                failing: false,
             };
-            node.runtime().spawn(Box::pin(task.run()));
+            let own = node.clone();
+            node.runtime().spawn(Box::pin(async move {
+                select(pin!(own.engine().closed()), pin!(task.search())).await;
+            }));
         }
-    }
-
-    async fn run(self) {
-        let node = self.node.clone();
-        select(pin!(node.engine().closed()), pin!(self.search())).await;
     }
 
     async fn search(mut self) {
@@ -159,24 +155,23 @@ impl DiscoveryTask {
         let mut lists = self.seed_lists.lock().await;
         let mut has_changed = false;
         let symptoms = self.node.reporter().symptoms();
-        symptoms.set_discovery(self.list_index, answer.as_ref().err().map(ToString::to_string));
+        let error = answer.as_ref().err().map(ToString::to_string);
+        let was_failing = symptoms.set_discovery(self.list_index, error);
         match answer {
             Ok(addresses) => {
                 has_changed = addresses != lists[self.list_index];
-                if self.failing || has_changed {
+                if was_failing || has_changed {
                     tracing::info!(?addresses, "discovered addresses");
                 }
-                self.failing = false;
                 lists[self.list_index] = addresses;
             }
             Err(error) => {
                 let cause = error.source().map(ToString::to_string);
-                if self.failing {
+                if was_failing {
                     tracing::debug!(%error, cause, "a discovery still fails");
                 } else {
                     tracing::warn!(%error, cause, "a discovery failed; its previous addresses are kept");
                 }
-                self.failing = true;
             }
         }
         let is_due = self.last_sent.is_none_or(|sent_at| Self::REFRESH <= now.since(sent_at));

@@ -40,8 +40,7 @@ pub(crate) struct Effects {
     moves: BTreeMap<u64, (ChildId, Span)>,
     /// For each moving child, how many unread messages are on their way to its next process.
     moving_messages: BTreeMap<ChildId, u64>,
-    /// Watches the processes of supervisors with `OnLeaseExpiry::Abort`.
-    watchdog: Option<Watchdog>,
+    watchdog: Watchdog,
     pending: BTreeMap<u64, (Option<Launch>, oneshot::Sender<Reply>)>,
     last_request_id: u64,
     member_id: Option<MemberId>,
@@ -64,7 +63,7 @@ impl Effects {
         transport: Arc<dyn Transport>,
         kinds: Kinds,
         record_saver: Option<RecordSaver>,
-        watchdog: Option<Watchdog>,
+        watchdog: Watchdog,
     ) -> Self {
         Self {
             node,
@@ -198,9 +197,7 @@ impl Effects {
         let local = LocalProcess::new(self.node.clone(), process, kind, Some(start));
         if has_lease {
             self.leased.insert(number);
-            if let Some(watchdog) = &self.watchdog {
-                watchdog.watch(scope, local.instance());
-            }
+            self.watchdog.watch(scope, local.instance());
         }
         local.clone().launch(begin(local));
     }
@@ -233,6 +230,7 @@ impl Effects {
                 self.node.runtime().spawn(Box::pin(async { drop(launch) }));
             }
         }
+        // The send fails if the caller no longer waits for the answer.
         drop(answer.send(reply));
     }
 
@@ -337,6 +335,7 @@ fn levels(mut left: Vec<Arc<Instance>>) -> Vec<Vec<Arc<Instance>>> {
     levels
 }
 
+/// Returns whether the processes have ended by `deadline`.
 async fn wait_until_ended(processes: &[Arc<Instance>], deadline: Time, node: &Node) -> bool {
     let ended = pin!(async {
         for instance in processes {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, RwLock, RwLockReadGuard};
 
-use ordu_core::messages::routing::{group_by_node, group_on};
+use ordu_core::messages::routing::group_on;
 use ordu_core::{
     Blob, ChildId, ChildView, DeletionReason, Holder, MemberId, MemberStatus, MemberView, Name,
     NodeId, ProcessId, Scope, ViewChange,
@@ -26,7 +26,10 @@ pub(crate) use crate::engine::view::scope::RegistryPart;
 /// The writer first applies a change to the maps, and then broadcasts the change. A reader
 /// therefore misses no change if it first subscribes, then reads the version, and then reads the
 /// names.
+#[derive(Default)]
 pub(crate) struct View {
+    /// The default hasher has a random seed, which protects against names that are chosen to
+    /// collide. The order of this map is never visible to users.
     names: HashMap<NameKey<Name>, StoredHolder>,
     /// The writer also holds this lock while it changes `names`. A query over many names therefore
     /// sees a consistent state, which is not older than the result of an earlier lookup.
@@ -118,13 +121,6 @@ impl StoredHolder {
 }
 
 impl View {
-    pub(crate) fn new() -> Self {
-        // The default hasher has a random seed, which protects against names that are chosen to
-        // collide. The order of this map is never visible to users.
-        let (names, tables) = (HashMap::new(), RwLock::default());
-        Self { names, tables, name_changes: Broadcast::new(), changes: AtomicU64::new(0) }
-    }
-
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
@@ -200,14 +196,6 @@ impl View {
         self.read().scope(scope).children.process(child)
     }
 
-    pub(crate) fn members_by_node(
-        &self,
-        scope: Scope,
-        group: &Name,
-    ) -> BTreeMap<MemberId, Vec<u64>> {
-        group_by_node(self.read().scope(scope).groups.get(group))
-    }
-
     /// Returns the processes in `group` that run on the current incarnation of `node`.
     pub(crate) fn members_on(&self, node: &NodeId, scope: Scope, group: &Name) -> Vec<u64> {
         let tables = self.read();
@@ -224,10 +212,6 @@ impl View {
         *tables = Tables { version: tables.version, ..Tables::default() };
         self.names.pin().clear();
         self.changes.fetch_add(1, Ordering::Release);
-    }
-
-    pub(crate) fn members(&self) -> Vec<MemberView> {
-        self.read().members.values().cloned().collect()
     }
 
     pub(crate) fn is_leaving(&self, node: &NodeId) -> bool {
@@ -257,7 +241,8 @@ mod tests {
     }
 
     fn names_of(view: &View, number: u64) -> Vec<String> {
-        view.read().scope(shop()).names_of(&process(number)).map(Name::to_string).collect()
+        let tables = view.read();
+        tables.scope(shop()).names_by_process.of(&process(number)).map(Name::to_string).collect()
     }
 
     #[test]
@@ -270,7 +255,7 @@ mod tests {
 
     #[test]
     fn moved_name_belongs_only_to_its_new_holder() {
-        let view = View::new();
+        let view = View::default();
         for held_by in [Some(1), Some(2), Some(1), None, None] {
             set(&view, "x", held_by);
             for number in [1, 2] {
@@ -284,7 +269,7 @@ mod tests {
 
     #[test]
     fn stopped_child_stays_until_it_ends() {
-        let (view, child) = (View::new(), ChildId::from_bytes([7; 16]));
+        let (view, child) = (View::default(), ChildId::from_bytes([7; 16]));
         let at = |process| Some(ChildView::new(child, "cart".into(), process));
         for shown in [at(Some(process(1))), at(None), None, None] {
             view.apply(ViewChange::Child { scope: shop(), child, view: shown.clone() });
@@ -295,7 +280,7 @@ mod tests {
 
     #[test]
     fn moving_name_always_has_a_holder() {
-        let view = View::new();
+        let view = View::default();
         set(&view, "x", Some(0));
         std::thread::scope(|threads| {
             let writer = threads.spawn(|| (0..20_000).for_each(|of| set(&view, "x", Some(of % 3))));
@@ -308,7 +293,7 @@ mod tests {
 
     #[test]
     fn queries_include_what_a_lookup_returned() {
-        let (view, names) = (View::new(), (0..50_000).map(|of| (of, format!("n/{of:06}"))));
+        let (view, names) = (View::default(), (0..50_000).map(|of| (of, format!("n/{of:06}"))));
         std::thread::scope(|threads| {
             threads.spawn(|| names.clone().for_each(|(of, name)| set(&view, &name, Some(of))));
             for (number, name) in names.clone() {

@@ -11,12 +11,12 @@ use crate::engine::view::children::Children;
 #[derive(Debug, Default)]
 pub(crate) struct ScopeView {
     pub(crate) names: BTreeSet<Name>,
-    names_by_process: NamesByProcess,
+    pub(crate) names_by_process: NamesByProcess,
     pub(crate) metadata: BTreeMap<Name, Blob>,
     pub(crate) children: Children,
     /// The members of each group, with their metadata. No group is empty.
     pub(crate) groups: BTreeMap<Name, BTreeMap<ProcessId, Blob>>,
-    groups_by_process: NamesByProcess,
+    pub(crate) groups_by_process: NamesByProcess,
 }
 
 /// An index of names by their holder, or of groups by their members. Each entry contains the number
@@ -24,7 +24,7 @@ pub(crate) struct ScopeView {
 ///
 /// A separate set for each member takes less memory, and comparisons only read numbers and names.
 #[derive(Debug, Default)]
-struct NamesByProcess(BTreeMap<MemberId, BTreeSet<(u64, Option<Name>)>>);
+pub(crate) struct NamesByProcess(BTreeMap<MemberId, BTreeSet<(u64, Option<Name>)>>);
 
 /// A part of a registry: the names that start with `prefix` and come after `after`.
 #[derive(Clone, Debug, Default)]
@@ -78,18 +78,6 @@ impl ScopeView {
         }
     }
 
-    /// Iterates over the names that `process` holds, in order. Takes O(log n) time for n names, and
-    /// O(1) for each returned name.
-    pub(crate) fn names_of(&self, process: &ProcessId) -> impl Iterator<Item = &Name> {
-        self.names_by_process.names_of(process)
-    }
-
-    /// Iterates over the groups that `process` is a member of, in order. Takes O(log n) time for n
-    /// memberships, and O(1) for each returned group.
-    pub(crate) fn groups_of(&self, process: &ProcessId) -> impl Iterator<Item = &Name> {
-        self.groups_by_process.names_of(process)
-    }
-
     /// Iterates over the names in a part of the registry, in order. Takes O(log n) time for n
     /// names, and O(1) for each returned name.
     pub(crate) fn part(&self, part: &RegistryPart) -> impl Iterator<Item = &Name> {
@@ -117,7 +105,8 @@ impl NamesByProcess {
         }
     }
 
-    fn names_of(&self, process: &ProcessId) -> impl Iterator<Item = &Name> {
+    /// Iterates in order. Takes O(log n) time for n names, and O(1) for each returned name.
+    pub(crate) fn of(&self, process: &ProcessId) -> impl Iterator<Item = &Name> {
         let number = process.number;
         let names = self.0.get(&process.member_id).into_iter();
         let names = names.flat_map(move |names| names.range((number, None)..));

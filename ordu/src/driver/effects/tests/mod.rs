@@ -150,7 +150,8 @@ impl Harness {
         let ((node, transport), stops) = (test_node(), Stops::default());
         let code = (kind_of::<Puppet>(Arc::clone(&stops)), process_code::<Puppet>());
         let kinds = Kinds::from([("puppet".into(), code)]);
-        let mut effects = Effects::new(node.clone(), transport.clone(), kinds, None, None);
+        let watchdog = Watchdog::start(BTreeSet::new(), Arc::clone(node.runtime())).unwrap();
+        let mut effects = Effects::new(node.clone(), transport.clone(), kinds, None, watchdog);
         effects.publish_event(at(0), Event::Joined { member_id: process(1).member_id });
         Self { effects, node, transport, stops }
     }
