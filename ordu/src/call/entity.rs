@@ -15,7 +15,6 @@ use crate::call::terms::Terms;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError};
 use crate::instance::current::is_entity_waiting;
-use crate::instance::delivery::ReplyCell;
 use crate::node::Node;
 use crate::node::call_ids::CallId;
 use crate::node::decoder::{decode_on, take_on};
@@ -69,19 +68,12 @@ pub(crate) enum Verdict {
     Store(u64),
 }
 
-impl Verdict {
-    pub(crate) fn send(self, cell: ReplyCell) {
-        cell.reply(Box::new(self));
-    }
-}
-
 impl From<CallError> for Verdict {
     fn from(error: CallError) -> Self {
         Self::Failed(Box::new(error))
     }
 }
 
-/// Returns the operation that brings `action` to the entity `to`, and decodes the reply.
 pub(crate) fn operation<T: Data>(
     node: &Node,
     to: To,

@@ -103,7 +103,8 @@ fn panic_error<T>(text: String) -> io::Result<T> {
     Err(io::Error::other(format!("the voter store panicked: {text}")))
 }
 
-pub(crate) async fn load(store: &dyn RecordStore) -> io::Result<VoterStore> {
+pub(crate) async fn load(store: Option<&dyn RecordStore>) -> io::Result<VoterStore> {
+    let Some(store) = store else { return Ok(VoterStore::Absent) };
     let loaded = catch_future(store.load()).await.unwrap_or_else(panic_error)?;
     let Some(bytes) = loaded else { return Ok(VoterStore::Empty) };
     let record = VoterRecord::from_bytes(&bytes);
@@ -114,16 +115,12 @@ pub(crate) async fn load(store: &dyn RecordStore) -> io::Result<VoterStore> {
 pub(crate) struct RecordSaver {
     /// The records to save, each with the number by which the state machine identifies it.
     records: mpsc::UnboundedSender<(u64, VoterRecord)>,
-    /// Completes when the background task has ended.
     finished: oneshot::Receiver<()>,
 }
 
 impl RecordSaver {
-    /// How long a stopping node waits for pending saves.
     const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Starts the background task, which saves records to `store` and reports each result to
-    /// `node`.
     pub(crate) fn new(store: Arc<dyn RecordStore>, node: Node) -> Self {
         let (records, mut given) = mpsc::unbounded_channel::<(u64, VoterRecord)>();
         let (ends, finished) = oneshot::channel();
@@ -191,7 +188,7 @@ mod tests {
             (".", io::ErrorKind::IsADirectory),
             ("unmounted/voters", io::ErrorKind::NotFound),
         ] {
-            let error = load(&FileStore::new(folder.path().join(path))).await.unwrap_err();
+            let error = load(Some(&FileStore::new(folder.path().join(path)))).await.unwrap_err();
             assert_eq!(error.kind(), kind, "{error}");
         }
     }
@@ -228,6 +225,6 @@ mod tests {
         saver.save(2, record(2));
         node.engine().close();
         saver.finish(&node).await;
-        assert_eq!(load(&*store).await.unwrap(), VoterStore::Holds(record(2)));
+        assert_eq!(load(Some(&*store)).await.unwrap(), VoterStore::Holds(record(2)));
     }
 }

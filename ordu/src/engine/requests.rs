@@ -58,7 +58,8 @@ impl Requests {
         let deadline = self.runtime.now() + timeout;
         let span = spans::request(&self.node, &command);
         let request = async move {
-            if !works_while_joining(&command) {
+            let works_while_joining = matches!(command, Command::Leave | Command::AwaitMajority);
+            if !works_while_joining {
                 self.lifecycle.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
             }
             if self.engine.is_closed() {
@@ -100,18 +101,12 @@ impl Requests {
     }
 }
 
-/// Returns whether the state machine accepts `command` before the node is ready.
-fn works_while_joining(command: &Command) -> bool {
-    matches!(command, Command::Leave | Command::AwaitMajority)
-}
-
 /// The result of a request, which the state machine returns in a variant of [`Reply`].
 pub(crate) trait RequestResult: Sized {
     /// Returns the result that `reply` contains. Panics if `reply` belongs to another command.
     fn from_reply(reply: Result<Reply, RequestError>) -> Self;
 }
 
-/// Implements [`RequestResult`] for the content of each variant of [`Reply`].
 macro_rules! request_results {
     ($($($variant:ident)|+ ($result:ty);)*) => {
         $(impl RequestResult for $result {

@@ -3,8 +3,6 @@
 //! A question travels like a call. It begins with the byte 255, with which no encoded kind begins.
 //! Therefore, no message of a user looks like a question.
 
-use std::collections::VecDeque;
-
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
@@ -23,13 +21,11 @@ pub(crate) const ASK_ROOM: &[u8] = &[255, 2];
 
 const SHOWN_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum number of questions that wait for one process.
-const QUESTIONS_MAX: usize = 16;
-
 /// Why an [`Inspection`](crate::inspect::Inspection) contains no state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum NoState {
     /// [`Process::inspect`](crate::Process::inspect) has returned `None`, or the process is an
     /// `async fn`.
@@ -40,10 +36,7 @@ pub enum NoState {
     Busy,
     /// The text exceeds the limit.
     #[error("the state has {bytes} bytes, over the limit of {SHOWN_BYTES_MAX}; show a summary")]
-    TooLarge {
-        /// The length of the text.
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// [`Process::inspect`](crate::Process::inspect) has panicked. The process continues.
     #[error("`Process::inspect` has panicked; see the log of the node")]
     Panicked,
@@ -58,33 +51,6 @@ impl Delivery {
         if let Some(cell) = self.reply {
             cell.reply(Box::new(answer));
         }
-    }
-}
-
-/// The inspections that wait for the state of a process; `None` if the process answers none.
-#[derive(Default)]
-pub(super) struct Questions(Option<VecDeque<Delivery>>);
-
-impl Questions {
-    pub(super) fn accept(&mut self) {
-        self.0 = Some(VecDeque::new());
-    }
-
-    pub(super) fn are_accepted(&self) -> bool {
-        self.0.is_some()
-    }
-
-    /// Returns the oldest question if there are too many.
-    pub(super) fn push(&mut self, question: Delivery) -> Option<Delivery> {
-        let questions = self.0.as_mut().expect("the process accepts questions");
-        let oldest = (questions.len() == QUESTIONS_MAX).then(|| questions.pop_front());
-        questions.push_back(question);
-        oldest.flatten()
-    }
-
-    #[inline]
-    pub(super) fn pop(&mut self) -> Option<Delivery> {
-        self.0.as_mut()?.pop_front()
     }
 }
 
@@ -121,7 +87,6 @@ impl WaitingSenders {
     }
 }
 
-/// Checks the result of the hook `inspect`.
 pub(crate) fn shown_state(inspect: impl FnOnce() -> Option<String>) -> Result<String, NoState> {
     match catch(inspect) {
         Ok(Some(text)) if text.len() <= SHOWN_BYTES_MAX => Ok(text),

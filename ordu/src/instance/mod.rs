@@ -27,7 +27,7 @@ use ordu_core::{
 use tokio::sync::Notify;
 
 use crate::instance::delivery::{Delivery, Rejected};
-use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, NoState, Questions, WaitingSenders};
+use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, NoState, WaitingSenders};
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
 use crate::instance::luggage::Luggage;
@@ -36,7 +36,6 @@ use crate::links::Link;
 use crate::util::locks::{lock, wait_for};
 use crate::util::panics::catch;
 
-/// What a process takes from its inbox.
 pub(crate) enum Incoming {
     Message(Delivery),
     /// An inspection that asks for the state.
@@ -71,7 +70,6 @@ pub(crate) struct Instance {
     is_limited: AtomicBool,
     /// Whether the process was told to stop, or has ended. Handles then look for its successor.
     is_stopping: AtomicBool,
-    /// The name of the child.
     name: Option<Name>,
     /// Read-locked during each poll while `is_limited` is set, so that another thread can detect a
     /// poll in progress.
@@ -113,11 +111,10 @@ struct InstanceState {
     luggage: Luggage,
     /// Set if the last request to stop was for a move.
     departure: Option<Departure>,
-    /// States of losers of conflicts, which this process has not merged yet.
     loser_states: VecDeque<Blob>,
-    /// Whether the full mailbox of a subscriber has dropped its oldest message.
     has_overflowed: bool,
-    questions: Questions,
+    /// The inspections that wait for the state; `None` if the process answers none.
+    questions: Option<VecDeque<Delivery>>,
     senders: WaitingSenders,
     /// Whether the process must not receive further messages, for example because another process
     /// may have taken over its child or a name.
@@ -153,8 +150,8 @@ impl Instance {
 
     /// Maximum capacity of an empty message queue.
     const SPARE_MAX: usize = 64;
+    const QUESTIONS_MAX: usize = 16;
 
-    /// Creates a process that has not started yet.
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
         messages_max: usize,
@@ -230,7 +227,6 @@ impl Instance {
         std::mem::take(&mut lock(&self.state).has_overflowed)
     }
 
-    /// Returns the parent of the child that the process runs.
     pub(crate) fn parent(&self) -> Option<(Scope, ChildId)> {
         self.start.as_ref().and_then(|start| Some((start.scope, start.parent?)))
     }
@@ -276,8 +272,6 @@ impl Instance {
         Ending { event, dropped, unmerged, watchers }
     }
 
-    /// Returns the event that tells the node how the process ended. `last` is the last state of the
-    /// process, and `outcome` the result of [`Instance::guarded`].
     fn final_event(
         &self,
         mut last: InstanceState,
@@ -332,7 +326,8 @@ impl Instance {
         let is_first = state.phase == ProcessPhase::Starting;
         assert!(is_first, "a process starts once, and before it ends");
         (state.phase, state.saved_state) = (ProcessPhase::Running, None);
-        self.is_limited.store(state.has_limit(), Ordering::Release);
+        let has_limit = state.stop_by.is_some() || state.lease.0.is_some();
+        self.is_limited.store(has_limit, Ordering::Release);
         let moved = state.luggage.take_messages(&self.kind).into_iter();
         for message in moved.rev() {
             match message {
@@ -408,9 +403,8 @@ impl Instance {
         (state.messages.len(), now.since(since.unwrap_or(now)))
     }
 
-    /// Makes [`Instance::next`] return questions for the state.
     pub(crate) fn accept_questions(&self) {
-        lock(&self.state).questions.accept();
+        lock(&self.state).questions = Some(VecDeque::new());
     }
 
     /// Answers `question`, or passes it to the process. Drops it if the process has ended.
@@ -429,12 +423,13 @@ impl Instance {
             let excess = state.messages.len().saturating_sub(self.messages_max / 8);
             return state.senders.push(excess, cell);
         }
-        if !state.questions.are_accepted() {
+        let Some(questions) = &mut state.questions else {
             drop(state);
             let why = if phase == ProcessPhase::Starting { NoState::Busy } else { NoState::Hidden };
             return question.answer(Err::<String, _>(why));
-        }
-        let oldest = state.questions.push(question);
+        };
+        let oldest = (questions.len() == Self::QUESTIONS_MAX).then(|| questions.pop_front());
+        questions.push_back(question);
         self.notify(state);
         // This fails the call, which must not happen under the lock.
         drop(oldest);
@@ -450,7 +445,6 @@ impl Instance {
         state.watchers.push(watcher);
     }
 
-    /// Removes a monitor of a peer.
     pub(crate) fn unwatch(&self, peer: &Arc<Link>, dropped: RemoteCall) {
         lock(&self.state).watchers.remove(peer, dropped);
     }
@@ -536,12 +530,10 @@ impl Instance {
         lock(&self.state).has_state = true;
     }
 
-    /// Saves the state that the process hands over when it is told to stop.
     pub(crate) fn save_state(&self, state: Option<Blob>) {
         lock(&self.state).saved_state = state;
     }
 
-    /// Returns whether the process was told to stop because its child moves.
     pub(crate) fn is_moving(&self) -> bool {
         self.is_limited.load(Ordering::Acquire) && lock(&self.state).departure.is_some()
     }
@@ -575,7 +567,6 @@ impl Instance {
         Some(next)
     }
 
-    /// Takes the state that an earlier process of the child has passed on.
     pub(crate) fn take_initial_state(&self) -> Option<Blob> {
         lock(&self.state).luggage.take_state()
     }
@@ -626,7 +617,7 @@ impl Instance {
             Incoming::Merge(loser)
         } else if let Some(reason) = state.stop.take() {
             Incoming::Stop(reason)
-        } else if let Some(question) = state.questions.pop() {
+        } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
             Incoming::Question(question)
         } else if let Some(delivery) = state.messages.pop_front() {
             state.senders.count_message();

@@ -80,11 +80,12 @@ impl Symptoms {
         *seeds = addresses.iter().take(MEMBERS_MAX).map(seed).collect();
     }
 
-    /// Records the result of a call of the discovery `index`.
-    pub(crate) fn set_discovery(&self, index: usize, error: Option<String>) {
+    /// Returns whether the previous call of the discovery `index` had failed.
+    pub(crate) fn set_discovery(&self, index: usize, error: Option<String>) -> bool {
         let discoveries = &mut lock(&self.observed).discoveries;
-        discoveries.remove(&index);
+        let was_failing = discoveries.remove(&index).is_some();
         discoveries.extend(error.map(|error| (index, error)));
+        was_failing
     }
 
     /// Records the result of reading the credential files. Returns whether the result has changed.
@@ -97,7 +98,6 @@ impl Symptoms {
         lock(&self.observed).validity = validity;
     }
 
-    /// Observes an event of the transport that the state machine uses.
     pub(crate) fn handle_transport(&self, runtime: &dyn Runtime, event: &TransportEvent) {
         let (address, failure) = match event {
             TransportEvent::Frame { .. } => return,
@@ -131,7 +131,6 @@ impl Symptoms {
         }
     }
 
-    /// Returns the problem behind a failed handshake.
     fn problem(&self, kind: RejectionKind, peer: &str, reason: &str) -> Problem {
         let (peer, reason) = (peer.to_owned(), reason.to_owned());
         match kind {
@@ -209,7 +208,6 @@ impl Symptoms {
         push_recent(strangers, RECENT_MAX, Refusal { at, peer, problem });
     }
 
-    /// Returns the current refusals of programs that have dialled this node.
     pub(crate) fn strangers(&self, now: Time) -> Vec<Problem> {
         let strangers = &mut lock(&self.observed).strangers;
         strangers.retain(|refusal| now.since(refusal.at) < REFUSAL_TIMEOUT);

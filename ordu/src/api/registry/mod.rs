@@ -31,7 +31,6 @@ pub use crate::api::registry::subscription::{NameEvent, NameEvents};
 #[derive(Clone, Debug)]
 pub struct Registry {
     node: Node,
-    /// The scope of the registry, or an error if the registry is not declared on this node.
     scope: Result<Scope, UnknownRegistry>,
 }
 
@@ -49,7 +48,7 @@ impl Registry {
     /// Returns the names that `process` holds, in byte order.
     pub fn names_of(&self, process: &ProcessId) -> Vec<Name> {
         let Ok(scope) = &self.scope else { return Vec::new() };
-        self.node.view().read().scope(*scope).names_of(process).cloned().collect()
+        self.node.view().read().scope(*scope).names_by_process.of(process).cloned().collect()
     }
 
     /// Returns the number of names. Takes O(1) time.

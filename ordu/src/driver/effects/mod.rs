@@ -40,9 +40,7 @@ pub(crate) struct Effects {
     moves: BTreeMap<u64, (ChildId, Span)>,
     /// For each moving child, how many unread messages are on their way to its next process.
     moving_messages: BTreeMap<ChildId, u64>,
-    /// Watches the processes of supervisors with `OnLeaseExpiry::Abort`.
-    watchdog: Option<Watchdog>,
-    /// The requests that wait for a reply.
+    watchdog: Watchdog,
     pending: BTreeMap<u64, (Option<Launch>, oneshot::Sender<Reply>)>,
     last_request_id: u64,
     member_id: Option<MemberId>,
@@ -65,7 +63,7 @@ impl Effects {
         transport: Arc<dyn Transport>,
         kinds: Kinds,
         record_saver: Option<RecordSaver>,
-        watchdog: Option<Watchdog>,
+        watchdog: Watchdog,
     ) -> Self {
         Self {
             node,
@@ -159,7 +157,6 @@ impl Effects {
         }
     }
 
-    /// Records that the process stops because its child moves, if that is the reason.
     fn record_move(&mut self, instance: &Instance, reason: &StopReason) {
         let number = instance.id().number;
         if let (Some(start), StopReason::Moving | StopReason::Leaving) = (instance.start(), reason)
@@ -200,9 +197,7 @@ impl Effects {
         let local = LocalProcess::new(self.node.clone(), process, kind, Some(start));
         if has_lease {
             self.leased.insert(number);
-            if let Some(watchdog) = &self.watchdog {
-                watchdog.watch(scope, local.instance());
-            }
+            self.watchdog.watch(scope, local.instance());
         }
         local.clone().launch(begin(local));
     }
@@ -294,8 +289,6 @@ impl Effects {
         }
     }
 
-    /// Stops the remaining processes at once, drops pending requests, and closes the view, the
-    /// events, the transport and the store.
     pub(crate) async fn finish(&mut self) {
         self.stop_now();
         self.transport.close().await;
@@ -342,7 +335,7 @@ fn levels(mut left: Vec<Arc<Instance>>) -> Vec<Vec<Arc<Instance>>> {
     levels
 }
 
-/// Waits until all processes have ended, or until `deadline`. Returns whether they have ended.
+/// Returns whether the processes have ended by `deadline`.
 async fn wait_until_ended(processes: &[Arc<Instance>], deadline: Time, node: &Node) -> bool {
     let ended = pin!(async {
         for instance in processes {
