@@ -19,7 +19,6 @@ pub(super) fn for_random_bytes(runs: u64, length_max: u64, target: impl Fn(&[u8]
     }
 }
 
-/// Returns the committed corpus of `target`, in order.
 pub(super) fn corpus(target: &str) -> Vec<Vec<u8>> {
     let inputs = inputs(&format!("corpus/{target}"));
     assert!(inputs.len() >= 4, "the corpus of {target} is too small");

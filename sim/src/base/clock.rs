@@ -94,7 +94,6 @@ impl Clock {
         true_time
     }
 
-    /// Returns the reading of the wall clock at `now`.
     pub(crate) fn wall(&self, now: Time) -> WallTime {
         let true_ms = WALL_AT_START.as_millis() + now.as_micros() / 1_000;
         WallTime::from_millis(true_ms.saturating_add_signed(self.wall_offset_ms))

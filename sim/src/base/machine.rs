@@ -44,7 +44,3 @@ impl Machine for Node {
 /// Creates the state machine for one incarnation of a node, from its configuration, seed and start
 /// time.
 pub type MachineMaker = Box<dyn Fn(Config, u64, Time) -> Box<dyn Machine> + Send>;
-
-pub(crate) fn nodes() -> MachineMaker {
-    Box::new(|config, seed, now| Box::new(Node::new(config, seed, now)))
-}

@@ -4,7 +4,6 @@ pub(crate) mod behaviour;
 pub(crate) mod catalog;
 pub(crate) mod clock;
 pub(crate) mod host;
-pub(crate) mod jobs;
 pub(crate) mod locks;
 pub(crate) mod machine;
 pub(crate) mod network;

@@ -19,17 +19,13 @@ const TAIL_MAX: usize = 200;
 pub(crate) struct Trace {
     hash: u64,
     count: u64,
-    /// The number of controls, such as faults and repairs, since the setup.
-    control_count: u64,
     /// The last events. They stay encoded because they are rarely read.
     tail: VecDeque<Vec<u8>>,
     listener: Option<Listener>,
 }
 
-/// A callback that receives every event.
 pub(crate) type Listener = Box<dyn FnMut(&TraceEntry<'_>) + Send>;
 
-/// One event of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct TraceEntry<'a> {
     /// True time, not the clock of a machine.
@@ -52,51 +48,15 @@ pub(crate) enum TraceEvent<'a> {
 impl Trace {
     pub(crate) fn new(seed: u64, listener: Option<Listener>) -> Self {
         let tail = VecDeque::with_capacity(TAIL_MAX);
-        Self { hash: seed, count: 0, control_count: 0, tail, listener }
+        Self { hash: seed, count: 0, tail, listener }
     }
 
-    pub(crate) fn input(&mut self, at: Time, host: Host, input: &Input) {
-        self.record(at, Some(host), TraceEvent::Input(Cow::Borrowed(input)));
-    }
-
-    /// Records an output of a node and returns its [`hash_of`].
-    pub(crate) fn output(&mut self, at: Time, host: Host, output: &Output) -> u64 {
-        self.record(at, Some(host), TraceEvent::Output(Cow::Borrowed(output)))
-    }
-
-    /// Records a control of the world, such as a fault or a repair.
-    pub(crate) fn note(&mut self, at: Time, host: Option<Host>, note: String) {
-        self.control_count += 1;
-        self.remark(at, host, &note);
-    }
-
-    /// Returns the number of controls since the setup.
-    pub(crate) fn control_count(&self) -> u64 {
-        self.control_count
-    }
-
-    /// Ends the setup and resets the number of controls.
-    pub(crate) fn finish_setup(&mut self) {
-        self.control_count = 0;
-    }
-
-    /// Records an event that is not a control, such as the loss of a frame.
-    pub(crate) fn remark(&mut self, at: Time, host: Option<Host>, note: &str) {
-        self.record(at, host, TraceEvent::Note(Cow::Borrowed(note)));
-    }
-
-    /// Records an input or output of the router of a node.
-    pub(crate) fn message(&mut self, at: Time, host: Host, message: &str) {
-        self.record(at, Some(host), TraceEvent::Message(Cow::Borrowed(message)));
-    }
-
-    /// Returns the hash of all events.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
     /// Records `event` and returns its hash, which excludes the time and the machine.
-    fn record(&mut self, at: Time, host: Option<Host>, event: TraceEvent<'_>) -> u64 {
+    pub(crate) fn record(&mut self, at: Time, host: Option<Host>, event: TraceEvent<'_>) -> u64 {
         let full = self.tail.len() == TAIL_MAX;
         let mut bytes = if full { self.tail.pop_front() } else { None }.unwrap_or_default();
         bytes.clear();
@@ -165,7 +125,8 @@ mod tests {
         let hash = |inputs: &[(u64, Host, Input)]| {
             let mut trace = Trace::new(0, None);
             for (ms, host, input) in inputs {
-                trace.input(Time::from_millis(*ms), *host, input);
+                let event = TraceEvent::Input(Cow::Borrowed(input));
+                trace.record(Time::from_millis(*ms), Some(*host), event);
             }
             trace.hash()
         };

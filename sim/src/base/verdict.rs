@@ -44,13 +44,8 @@ impl Violation {
         Self { class, promise, reason, at_us: at.as_micros() }
     }
 
-    /// Returns the violation for a panic that did not come from a broken promise.
-    pub(crate) fn of_panic(text: String, at: Time) -> Self {
-        Self::new(Class::Panic, "S29", text, at)
-    }
-
     /// Returns whether `other` breaks the same promise. The time and the reason may differ.
-    pub fn breaks_same_promise(&self, other: &Self) -> bool {
+    pub(crate) fn breaks_same_promise(&self, other: &Self) -> bool {
         self.class == other.class && self.promise == other.promise
     }
 }
@@ -77,16 +72,10 @@ pub enum Class {
     Bounds,
 }
 
-impl Class {
-    /// Returns the exit code of the command line: 127 to 131, in the order of the variants.
-    pub fn exit_code(self) -> u8 {
-        127 + self as u8
-    }
-}
-
+/// The exit code of the command line: 127 to 131, in the order of the variants.
 impl From<Class> for ExitCode {
     fn from(class: Class) -> Self {
-        class.exit_code().into()
+        (127 + class as u8).into()
     }
 }
 

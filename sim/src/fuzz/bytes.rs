@@ -23,7 +23,6 @@ impl<'b> Bytes<'b> {
         (!items.is_empty()).then(|| items[self.below(items.len())].clone())
     }
 
-    /// Returns the bytes that have not been read.
     pub(super) fn rest(&self) -> &'b [u8] {
         self.0
     }

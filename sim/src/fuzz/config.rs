@@ -158,7 +158,6 @@ impl Pair {
         }
     }
 
-    /// Advances the time to the next timeout of a node.
     fn advance_to_timeout(&mut self) {
         let timeouts = self.nodes.iter().filter_map(|node| node.poll_timeout());
         // A timer at the end of time never fires.
@@ -218,7 +217,6 @@ impl Pair {
     }
 }
 
-/// The last point in time.
 const TIME_MAX: Time = Time::from_micros(u64::MAX);
 
 fn id(index: usize) -> NodeId {

@@ -43,7 +43,6 @@ pub fn delta(bytes: &[u8]) -> DeltaRun {
     scenario.end(&mut bytes)
 }
 
-/// Most steps of one run.
 const STEPS_MAX: usize = 32;
 /// Most parts of a journal for a copy that gets them in any order.
 const PARTS_MAX: usize = 8;
@@ -101,7 +100,6 @@ impl DeltaScenario {
         self.follower.deliver(delta);
     }
 
-    /// Forges a delta, and sends it to the second copy.
     fn deliver_forged_delta(&mut self, bytes: &mut Bytes<'_>) {
         let mut delta = self.pick_delta(bytes).unwrap_or_else(|| self.random_delta(bytes));
         for _ in 0..=bytes.byte() % 3 {
@@ -131,7 +129,6 @@ impl DeltaScenario {
         copy.journal().check_deeply();
     }
 
-    /// Returns a delta with arbitrary content.
     fn random_delta(&self, bytes: &mut Bytes<'_>) -> Delta {
         let [from, to, until, floor] = std::array::from_fn(|_| bytes.boundary_number());
         let (member_id, silence_ms) = (self.member_id.clone(), bytes.boundary_number());
@@ -206,7 +203,6 @@ fn complete_copy(copy: &mut JournalCopy, owner: &Journal, of: &MemberId, budget:
     copy.collect_tombstones(owner.floor());
 }
 
-/// Changes one field of `delta`.
 fn change(delta: &mut Delta, bytes: &mut Bytes<'_>) {
     let length = delta.entries.len();
     match bytes.byte() % 12 {

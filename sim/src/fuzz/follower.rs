@@ -8,7 +8,6 @@ use ordu_core::{Blob, MemberId};
 /// A step of a scenario in which a journal is written and replicated to a copy.
 #[derive(Clone, Debug)]
 pub(crate) enum JournalStep {
-    /// The owner writes a value.
     Put(Blob, Blob),
     /// The owner deletes a key, if it has a value.
     Delete(Blob),
@@ -22,7 +21,6 @@ pub(crate) enum JournalStep {
     Answer(DeltaLimits),
     /// A delta arrives, perhaps again. The number counts back from the last one sent, which is 0.
     Deliver(usize),
-    /// The copy drops its staged entries.
     DropStaged,
     /// The copy distrusts its content and needs a replacement.
     Refetch,
@@ -31,7 +29,6 @@ pub(crate) enum JournalStep {
 /// The visible content of a journal: the version and value of each key.
 pub(crate) type VisibleEntries = BTreeMap<Blob, (Version, Blob)>;
 
-/// Returns the visible content of `journal`.
 pub(crate) fn visible_entries(journal: &Journal) -> VisibleEntries {
     journal.iter().map(|(key, version, value)| (key.clone(), (version, value.clone()))).collect()
 }
@@ -60,12 +57,10 @@ impl Follower {
         Self { member_id, owner, history, copy, seen, sent: Vec::new() }
     }
 
-    /// Returns the owner's journal.
     pub(crate) const fn owner(&self) -> &Journal {
         &self.owner
     }
 
-    /// Returns the copy.
     pub(crate) const fn copy(&self) -> &JournalCopy {
         &self.copy
     }

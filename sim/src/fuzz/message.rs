@@ -48,7 +48,6 @@ pub fn message(bytes: &[u8]) -> MessageRun {
 /// Length of the header before the body: the kind and the flags.
 const HEADER_BYTES: usize = 2;
 
-/// Returns whether there are messages of `kind`.
 const fn is_known(kind: u8) -> bool {
     matches!(kind, 0..=13 | 15 | 16 | 18..=25)
 }

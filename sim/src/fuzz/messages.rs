@@ -39,7 +39,6 @@ pub fn messages(bytes: &[u8]) -> MessagesRun {
     scenario.end()
 }
 
-/// Most steps of one run.
 const STEPS_MAX: usize = 128;
 /// The number of processes that a node can have.
 const PROCESSES: u64 = 4;
@@ -137,7 +136,6 @@ impl Scenario {
         }
     }
 
-    /// Passes a request of a user to the node `at`.
     fn request(&mut self, at: usize, kind: u8, bytes: &mut Bytes<'_>) {
         self.tags += 1;
         let (tag, to) = (self.tags, bytes.byte());
@@ -180,7 +178,6 @@ impl Scenario {
         Some(Blob::from(frame))
     }
 
-    /// Delivers a frame of the node `from` to the other one.
     fn deliver(&mut self, from: usize, frame: Blob) {
         self.handle(1 - from, RouterInput::Frame { from: node_id(from), frame });
     }

@@ -15,7 +15,7 @@ use crate::fuzz::bytes::Bytes;
 use crate::state::requests::is_answer;
 
 /// The outcome of one run; equal for equal bytes.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct NodeRun {
     /// A hash of the states of all nodes and of the frames in flight.
     pub hash: u64,
@@ -55,20 +55,16 @@ fn run(bytes: &[u8]) -> NodeRun {
     NodeRun { hash: cluster.hash(), ..cluster.run }
 }
 
-/// Most steps of one run.
 const STEPS_MAX: usize = 400;
 /// Most outputs of one input. No node here knows more than a few hundred names, so more outputs
 /// mean an endless loop.
 const OUTPUTS_MAX: usize = 20_000;
-/// One in this many runs is repeated.
 const REPEAT_ONE_IN: u64 = 8;
 /// Most frames in flight; the oldest are dropped.
 const IN_FLIGHT_MAX: usize = 1_000;
-/// The timeout of every request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const NODES: usize = 3;
 
-/// A frame in flight between two nodes.
 #[derive(Clone)]
 struct FrameInFlight {
     from: usize,
@@ -76,6 +72,7 @@ struct FrameInFlight {
     frame: Vec<u8>,
 }
 
+#[derive(Default)]
 struct FuzzCluster {
     now: Time,
     members: Vec<Member>,
@@ -94,10 +91,7 @@ impl FuzzCluster {
     fn new() -> Self {
         let now = Time::from_millis(1_000);
         let members = (0..NODES).map(|index| Member::new(index, index as u64, now)).collect();
-        let next_seed = NODES as u64;
-        let (in_flight, inputs, dials) = (Vec::new(), VecDeque::new(), BTreeSet::new());
-        let run = NodeRun { hash: 0, joined: 0, started: 0, answered: 0 };
-        Self { now, members, in_flight, inputs, dials, request_ids: 0, next_seed, run }
+        Self { now, members, next_seed: NODES as u64, ..Self::default() }
     }
 
     /// Runs a network without faults until the nodes have found each other.

@@ -162,7 +162,6 @@ fn name_with_length(length: usize) -> Option<Name> {
     name.ok()
 }
 
-/// The only node of a cluster.
 struct SingleNode {
     node: Node,
     now: Time,

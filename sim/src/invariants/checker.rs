@@ -16,7 +16,6 @@ use crate::invariants::voter_sets::VoterSets;
 use crate::invariants::{CheckResult, Invariant, NodeContext, Watch, all_invariants};
 use crate::state::WorldState;
 
-/// The interval between audits of the whole world.
 const AUDIT_EVERY: Duration = Duration::from_secs(10);
 
 /// All checks of one world. Each method panics if it finds a broken promise.
@@ -26,7 +25,7 @@ pub(crate) struct Checker {
     next_audit: Time,
     /// Counts the traffic while the cluster is converged.
     idle_traffic: Option<IdleTraffic>,
-    leases: ProcessLeases,
+    pub(crate) leases: ProcessLeases,
     voter_sets: VoterSets,
     messages: MessagesArriveOnceInOrder,
     /// The marks that have shown in outputs.
@@ -41,12 +40,10 @@ impl Checker {
         Self { invariants: all_invariants(), next_audit, ..Self::default() }
     }
 
-    /// Checks an input before the node handles it.
     pub(crate) fn handle_input(&mut self, world: &WorldState, host: Host, input: &Input) {
         self.check_node(world, host, |invariant, context| invariant.handle_input(context, input));
     }
 
-    /// Checks an output before it is carried out.
     pub(crate) fn handle_output(&mut self, world: &WorldState, host: Host, output: &Output) {
         self.marks.extend(marks::of_output(output));
         if let Some(idle_traffic) = &mut self.idle_traffic {
@@ -150,14 +147,6 @@ impl Checker {
         }
     }
 
-    pub(crate) fn handle_process_end(&mut self, host: Host, number: u64) {
-        self.leases.end(host, number);
-    }
-
-    pub(crate) fn handle_node_end(&mut self, host: Host) {
-        self.leases.end_all(host);
-    }
-
     /// Returns whether the lease of a process has expired, so that it is no longer polled.
     pub(crate) fn is_lease_expired(&mut self, world: &WorldState, host: Host, number: u64) -> bool {
         self.leases.is_lease_expired(host, number, local_time(world, host))
@@ -193,12 +182,10 @@ impl Checker {
         }
     }
 
-    /// Starts to count the traffic of a converged cluster.
     pub(crate) fn start_idle_check(&mut self, now: Time) {
         self.idle_traffic = Some(IdleTraffic::new(now));
     }
 
-    /// Stops counting, and checks the traffic.
     #[track_caller]
     pub(crate) fn end_idle_check(&mut self, world: &WorldState) {
         if let Some(Err(reason)) = self.idle_traffic.take().map(|of| of.check(world.now())) {
@@ -208,10 +195,6 @@ impl Checker {
 
     pub(crate) fn marks(&self, world: &WorldState) -> Marks {
         Marks::of(world, self.marks.clone())
-    }
-
-    pub(crate) fn lease_counts(&self) -> (u64, u64) {
-        self.leases.counts()
     }
 
     /// Returns a function that tells whether voters may have forgotten a lease granted at a given

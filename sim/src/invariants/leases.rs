@@ -12,7 +12,6 @@ use ordu_core::{ChildId, FencingToken, Lease, MemberId, Node, Scope, Start, Time
 use crate::base::host::Host;
 use crate::base::promises::Breach;
 
-/// The leases of all running processes.
 #[derive(Debug, Default)]
 pub(crate) struct ProcessLeases {
     held: BTreeMap<(Host, u64), HeldLease>,
@@ -26,7 +25,6 @@ pub(crate) struct ProcessLeases {
     expired: u64,
 }
 
-/// The lease of a running process.
 #[derive(Clone, Copy, Debug)]
 struct HeldLease {
     child: (Scope, ChildId),
@@ -125,11 +123,7 @@ impl ProcessLeases {
         Ok(())
     }
 
-    /// Checks the journal entries that `node` has written since the last check.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the node released a child that still has a running process.
+    /// Checks that `node` has released no child with a running process since the last check.
     pub(crate) fn check_releases(&mut self, host: Host, node: &Node) -> Result<(), Breach> {
         let journal = |me: &MemberId| Some((me.clone(), node.journal(me)?.head()));
         let Some((me, head)) = node.member_id().and_then(journal) else { return Ok(()) };
@@ -161,14 +155,12 @@ impl ProcessLeases {
         (self.started, self.expired)
     }
 
-    /// Records that a process has stopped.
     pub(crate) fn end(&mut self, host: Host, number: u64) {
         if self.held.remove(&(host, number)).is_some_and(|held| held.has_expired) {
             self.expired += 1;
         }
     }
 
-    /// Records that all processes on `host` have stopped.
     pub(crate) fn end_all(&mut self, host: Host) {
         self.held.retain(|&(other, _), _| other != host);
     }

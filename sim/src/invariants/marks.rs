@@ -14,7 +14,6 @@ use crate::base::catalog::catalog;
 use crate::base::host::Host;
 use crate::state::WorldState;
 
-/// The longest time between a conflict and a related death.
 const RELATED_DEATH_MAX: Duration = Duration::from_secs(2);
 
 catalog! {
@@ -97,7 +96,6 @@ impl Marks {
     }
 }
 
-/// Returns the mark that shows in an output of a node, if any.
 pub(crate) fn of_output(output: &Output) -> Option<Mark> {
     if let Output::Send { envelope, .. } = output {
         return of_message(&envelope.message);

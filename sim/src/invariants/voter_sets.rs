@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ordu_core::{NodeId, Time, VoterSet};
 
 use crate::base::host::Host;
+use crate::invariants::CheckResult;
 
 /// All voter sets that nodes have used.
 #[derive(Debug, Default)]
@@ -15,7 +16,6 @@ pub(crate) struct VoterSets {
 }
 
 impl VoterSets {
-    /// Returns when the voter set last changed.
     pub(crate) fn changed_at(&self) -> Option<Time> {
         self.changed_at
     }
@@ -26,12 +26,7 @@ impl VoterSets {
     }
 
     /// Records that `host` uses `voter_set`. Returns an error if its epoch has another one.
-    pub(crate) fn add(
-        &mut self,
-        now: Time,
-        host: Host,
-        voter_set: &VoterSet,
-    ) -> Result<(), String> {
+    pub(crate) fn add(&mut self, now: Time, host: Host, voter_set: &VoterSet) -> CheckResult {
         let known = self.known.entry(voter_set.epoch).or_insert_with(|| {
             self.changed_at = Some(now);
             voter_set.nodes.clone()

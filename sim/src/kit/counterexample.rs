@@ -7,7 +7,6 @@ use crate::base::verdict::Violation;
 use crate::kit::history::{after_ms, line};
 use crate::plan::Plan;
 
-/// The number of events that a counterexample shows.
 const EVENTS_SHOWN: usize = 30;
 
 /// The shortest run found that fails a simulation. `Display` and `Debug` print the whole report.

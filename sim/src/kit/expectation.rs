@@ -12,7 +12,6 @@ use crate::kit::oracle::{self, Case, Finding};
 const EVENTUALLY_WITHIN: Duration = Duration::from_secs(120);
 const ONE_PER_SIDE_WITHIN: Duration = Duration::from_secs(20);
 
-/// Checks the moments of one run.
 pub(super) type MomentCheck = Box<dyn FnMut(&Moment<'_>) -> Result<(), String>>;
 
 type Condition = Arc<dyn Fn(&Moment<'_>) -> Result<(), String> + Send + Sync>;

@@ -163,7 +163,6 @@ impl ChildRecord {
 }
 
 impl History {
-    /// Returns the turns of each entity.
     pub(super) fn entities(&self) -> BTreeMap<&EntityId, Vec<&TurnRecord>> {
         let mut entities = BTreeMap::<_, Vec<_>>::new();
         for turn in &self.turns {
@@ -257,7 +256,6 @@ pub(super) fn show_message(message: &Blob) -> String {
     format!("{method}({})", fields.unwrap_or(&arguments))
 }
 
-/// Returns an encoded value as text.
 pub(super) fn show(mut bytes: &[u8]) -> String {
     fn text(value: &rmpv::Value) -> String {
         let entry = |(key, value): &(rmpv::Value, _)| {

@@ -8,7 +8,6 @@ use ordu::{Name, Node, NodeBuilder, Process, ProcessId};
 
 use crate::kit::client::Testbed;
 
-/// Kinds and settings.
 #[derive(Clone, Default)]
 pub(super) struct Release {
     kinds: BTreeMap<&'static str, Arc<dyn KindCode>>,

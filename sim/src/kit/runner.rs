@@ -39,7 +39,6 @@ const STORE_DELAY: Duration = Duration::from_millis(2);
 /// A few shards on each node keep a run short.
 const SHARDS: u32 = 6;
 
-/// The closure of a client.
 pub(super) type ClientCode =
     Arc<dyn Fn(Client) -> LocalBoxFuture<'static, Result<(), Box<dyn Error>>> + Send + Sync>;
 

@@ -28,7 +28,6 @@ use crate::search::failure::Failure;
 use crate::search::shrink::shrink_with;
 use crate::shell::simulation::first_difference;
 
-/// The most runs that shrink one failure.
 const SHRINK_RUNS: usize = 300;
 /// The most runs of one client in a plan.
 const RUNS_MAX: u64 = 10_000;

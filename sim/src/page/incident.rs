@@ -37,7 +37,6 @@ pub(super) struct Incident {
 }
 
 impl Incident {
-    /// Reads and replays the dumps in `files`.
     pub(super) fn load(files: &[PathBuf]) -> Result<Self, String> {
         let mut dumps: Vec<(&Path, Dump)> = Vec::new();
         for path in files {

@@ -45,7 +45,6 @@ pub(super) struct Evidence {
     pub(super) node: NodeId,
     pub(super) start: u64,
     pub(super) end: u64,
-    /// The failure timeout of the node.
     pub(super) timeout: u64,
     /// The supervisor of the first child that ran twice.
     pub(super) conflict: Option<Scope>,
@@ -160,7 +159,6 @@ enum Disruption {
     CutOneWay(Host, Host),
 }
 
-/// A fault with its duration.
 struct Outage {
     cause: Disruption,
     span: Span,

@@ -27,7 +27,6 @@ const STEP_BACK_MS: u64 = 1_000;
 /// The controls that all stages support.
 const CONTROLS: [&str; 6] = ["seek", "step_back", "speed", "pause", "observe", "save_test"];
 
-/// A stage and the speed of its time.
 pub(super) struct Player {
     stage: Box<dyn Stage>,
     scopes: ScopeNames,

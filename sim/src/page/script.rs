@@ -39,7 +39,6 @@ pub(super) struct PlayScript {
 }
 
 impl PlayScript {
-    /// Returns a script without steps.
     pub(super) fn new(seed: u64, nodes: u16, children: u16, mode: &str) -> Result<Self, ApiError> {
         if !(1..=NODES_MAX).contains(&nodes) {
             return Err(invalid(format!("the number of nodes must be 1 to {NODES_MAX}")));
@@ -115,7 +114,6 @@ impl PlayScript {
         Ok(step.action)
     }
 
-    /// Removes the steps after `time`.
     pub(super) fn truncate(&mut self, time: u64) {
         self.steps.retain(|(_, step)| step.at_ms <= time);
     }

@@ -8,7 +8,6 @@ use ordu_core::Node;
 
 /// A cluster that can go to any time in its range. Times are milliseconds.
 pub(super) trait Stage: Send {
-    /// Returns the time that the cluster shows.
     fn now(&self) -> u64;
 
     /// Returns the earliest and the latest time that a seek can reach.
@@ -24,14 +23,12 @@ pub(super) trait Stage: Send {
     /// Returns the state machine of the observer, if any node runs.
     fn machine(&self) -> Option<&Node>;
 
-    /// Calls `read` with the timeline of the observer.
     fn with_timeline(&self, read: &mut dyn FnMut(&Timeline));
 
     /// Sets the source, the cluster, the observer and the faults, and adds its own abilities and
     /// problems.
     fn complete(&self, snapshot: &mut Snapshot);
 
-    /// Makes `node` the observer.
     fn observe(&mut self, node: &str) -> Result<(), ApiError>;
 
     /// Returns a plan that repeats the faults.

@@ -11,7 +11,6 @@ use crate::base::host::Host;
 use crate::base::locks::locked;
 use crate::base::trace::{Listener, TraceEntry, TraceEvent};
 
-/// The timelines of all machines of a world.
 #[derive(Default)]
 pub(super) struct Taps(Arc<Mutex<Tapped>>);
 
@@ -23,7 +22,6 @@ struct Tapped {
 }
 
 impl Taps {
-    /// Returns the listener that fills the timelines.
     pub(super) fn listener(&self) -> Listener {
         let tapped = Arc::clone(&self.0);
         Box::new(move |entry| locked(&tapped).record(entry))

@@ -40,7 +40,6 @@ struct Checkpoint {
     done: usize,
 }
 
-/// A node during the replay of a tape.
 pub(super) struct Cursor {
     pub(super) node: Node,
     pub(super) timeline: Timeline,

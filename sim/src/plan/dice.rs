@@ -13,12 +13,10 @@ pub(super) fn log_uniform(range: (u64, u64), random: &mut Random) -> u64 {
     (floor + random.below(floor)).min(most)
 }
 
-/// Returns a random number from `-most` to `most`.
 pub(super) fn around_zero(most: i32, random: &mut Random) -> i32 {
     random.below(2 * u64::from(most.unsigned_abs()) + 1) as i32 - most
 }
 
-/// Returns a random one of `hosts` machines.
 pub(super) fn host_below(hosts: u16, random: &mut Random) -> Host {
     Host::new(1 + u16::try_from(random.below(u64::from(hosts))).expect("value in range"))
 }

@@ -11,7 +11,6 @@ use crate::base::pace::Pace;
 use crate::plan::dice::{around_zero, host_below, log_uniform, one_of};
 use crate::plan::{ClientRequest, Fault, Profile, Step, StoreCondition, Tuning};
 
-/// A kind of fault.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(not(feature = "madsim"), allow(dead_code, reason = "the kit draws some kinds"))]
 pub(crate) enum FaultKind {
@@ -21,11 +20,8 @@ pub(crate) enum FaultKind {
     MassCrash,
     /// A node restarts repeatedly.
     CrashLoop,
-    /// A node leaves and returns.
     Leave,
-    /// A machine freezes.
     Pause,
-    /// Links are cut.
     Cut,
     /// A link fails and recovers repeatedly.
     Flap,
@@ -37,13 +33,10 @@ pub(crate) enum FaultKind {
     WallDrift,
     /// A wall clock jumps far, and back.
     WallStep,
-    /// A clock runs fast or slow.
     Gain,
-    /// A machine works slowly.
     Slow,
     /// A process of a child fails by itself.
     ChildCrash,
-    /// A node sends a Byzantine message.
     Byzantine,
     /// The store of entities fails or slows down for a while.
     Store,
@@ -78,7 +71,6 @@ const LOSSLESS: [FaultKind; 5] = [
     FaultKind::ChildCrash,
 ];
 
-/// Draws the fault episodes of one run.
 pub(crate) struct Episodes {
     hosts: u16,
     profile: Profile,
@@ -135,7 +127,6 @@ impl Episodes {
         self.steps
     }
 
-    /// Draws an episode of `kind` that begins at `at_ms`.
     pub(crate) fn draw(&mut self, kind: FaultKind, at_ms: u64, random: &mut Random) {
         let host = host_below(self.hosts, random);
         let other = self.other(host, random);

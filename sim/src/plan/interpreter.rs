@@ -11,7 +11,6 @@ use crate::base::network::topology::Topology;
 use crate::base::verdict::Violation;
 use crate::plan::{Action, ClientRequest, Fate, Fault, Plan};
 
-/// Whether the node of a machine runs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Status {
     Up,

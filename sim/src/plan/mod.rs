@@ -143,106 +143,64 @@ impl Step {
 
 /// An action of a run.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Action {
     /// A caller sends a request to the node on a machine.
-    ClientRequest {
-        /// The machine.
-        host: Host,
-        /// The request.
-        client_request: ClientRequest,
-    },
+    ClientRequest { host: Host, client_request: ClientRequest },
     /// A fault begins or ends.
     Fault(Fault),
 }
 
 /// A request of a caller.
 ///
-/// The plan numbers children and processes itself, since a child's id is known only once it has
-/// started.
+/// The fields `child` and `process` contain numbers that the plan assigns itself, since a child's
+/// id is known only once it has started.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ClientRequest {
     /// Starts a child.
-    Start {
-        /// The child's number in the plan.
-        child: u32,
-        /// The kind of the child.
-        kind: String,
-        /// The restart policy.
-        restart: Restart,
-        /// The name of the child, if it has one.
-        name: Option<String>,
-    },
+    Start { child: u32, kind: String, restart: Restart, name: Option<String> },
     /// Terminates a child.
-    Terminate {
-        /// The child's number in the plan.
-        child: u32,
-    },
+    Terminate { child: u32 },
     /// Runs an unsupervised process.
-    Spawn {
-        /// The process's number in the plan.
-        process: u32,
-    },
+    Spawn { process: u32 },
     /// Registers a name for a process.
     Register {
-        /// The name.
         name: String,
-        /// The process that gets the name.
         holder: ProcessRef,
         /// The number of nodes that must have the write before the reply.
         replicas: Replicas,
     },
     /// Unregisters a name, whichever process holds it.
-    Unregister {
-        /// The name.
-        name: String,
-    },
+    Unregister { name: String },
     /// Writes something other than a name.
     Write(RegistryWrite),
     /// Increments the counters of all members of a group.
-    Publish {
-        /// The group.
-        group: String,
-    },
+    Publish { group: String },
     /// Increments the counter registered under a name.
-    CallName {
-        /// The name.
-        name: String,
-    },
+    CallName { name: String },
     /// Increments the counter that a child runs.
-    CallChild {
-        /// The child's number in the plan.
-        child: u32,
-    },
+    CallChild { child: u32 },
     /// Sends another request about a child.
     ChildAdmin(ChildAdmin),
     /// Makes the node leave the cluster.
     Leave,
     /// Adds or removes a voter.
     ChangeVoters {
-        /// The machine of the voter.
         voter: Host,
         /// Whether the voter is added. Otherwise it is removed.
         adds: bool,
     },
     /// Sends an arbitrary message to the process that holds a name.
     Message {
-        /// The name.
         name: String,
         /// The encoded message.
         payload: Vec<u8>,
     },
     /// Sets or removes the cordon of a node.
-    Cordon {
-        /// The machine of that node.
-        node: Host,
-        /// The cordon.
-        cordon: Option<Cordon>,
-    },
+    Cordon { node: Host, cordon: Option<Cordon> },
     /// Pauses or resumes rebalancing.
-    PauseMoves {
-        /// Whether it pauses.
-        is_paused: bool,
-    },
+    PauseMoves { is_paused: bool },
     /// Runs a client of a user's simulation once.
     Client {
         /// The number of the client, from 1.
@@ -253,61 +211,37 @@ pub enum ClientRequest {
 }
 
 impl ClientRequest {
-    /// Returns the request that starts a child.
     pub(crate) fn start(child: u32, kind: &str, restart: Restart, name: Option<&str>) -> Self {
         Self::Start { child, kind: kind.to_owned(), restart, name: name.map(str::to_owned) }
     }
 }
 
-/// A less common request about a child.
+/// A less common request about a child. `child` and `parent` are numbers in the plan.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ChildAdmin {
     /// Starts a child once, however often and on however many nodes this is requested.
     Once {
         /// The child's number in the plan, from which its name follows.
         child: u32,
-        /// The kind of the child.
         kind: String,
     },
     /// Starts a child that may run in one zone only.
-    InZone {
-        /// The child's number in the plan.
-        child: u32,
-        /// The kind of the child.
-        kind: String,
-        /// The zone.
-        zone: u16,
-    },
+    InZone { child: u32, kind: String, zone: u16 },
     /// Starts a child with a placement strategy. All such children share one placement key.
-    Placed {
-        /// The child's number in the plan.
-        child: u32,
-        /// The kind of the child.
-        kind: String,
-        /// The strategy.
-        placement: Placement,
-    },
+    Placed { child: u32, kind: String, placement: Placement },
     /// Starts a child that belongs to another child.
     Nested {
-        /// The child's number in the plan.
         child: u32,
-        /// The kind of the child.
         kind: String,
-        /// The parent's number in the plan.
         parent: u32,
         /// Whether quarantine of the child counts as a failure of the parent.
         escalates: bool,
     },
     /// Restarts the process of a child.
-    Restart {
-        /// The child's number in the plan.
-        child: u32,
-    },
+    Restart { child: u32 },
     /// Releases a child from quarantine.
-    Release {
-        /// The child's number in the plan.
-        child: u32,
-    },
+    Release { child: u32 },
 }
 
 /// The number of zones. The machines of a run are assigned to them in turn.
@@ -316,24 +250,18 @@ pub(crate) const ZONES: u16 = 2;
 /// The key of the label that contains a machine's zone.
 pub(crate) const ZONE: &str = "zone";
 
-/// Returns the zone label of a machine.
 pub(crate) fn zone_label(host: Host) -> (&'static str, String) {
     (ZONE, (host.number() % ZONES).to_string())
 }
 
 /// A write other than the registration of a name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum RegistryWrite {
     /// Sets the value of a name.
-    Value {
-        /// The name.
-        name: String,
-        /// The value.
-        value: String,
-    },
+    Value { name: String, value: String },
     /// Sets or removes metadata of the registry.
     Meta {
-        /// The key.
         key: String,
         /// The value, or `None` to remove the key.
         value: Option<String>,
@@ -341,21 +269,9 @@ pub enum RegistryWrite {
         replicas: Replicas,
     },
     /// Adds a process to a group.
-    JoinGroup {
-        /// The group.
-        group: String,
-        /// The process.
-        holder: ProcessRef,
-        /// The metadata of the membership.
-        metadata: String,
-    },
+    JoinGroup { group: String, holder: ProcessRef, metadata: String },
     /// Removes a process from a group.
-    LeaveGroup {
-        /// The group.
-        group: String,
-        /// The process.
-        holder: ProcessRef,
-    },
+    LeaveGroup { group: String, holder: ProcessRef },
 }
 
 /// A process that gets a name or joins a group.

@@ -75,7 +75,6 @@ impl Leases {
         Self { voters: 3, lease_ms: 5_000, rate_error_ppm: 10_000, disk_ms: disk_ms() }
     }
 
-    /// Returns the voters as the nodes are configured with them.
     pub(crate) fn voters(self) -> Voters {
         let nodes = (1..=self.voters).map(|number| Host::new(number).id());
         let lease = Duration::from_millis(self.lease_ms);

@@ -14,7 +14,6 @@ use crate::world::World;
 
 /// How long the core may take to converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often convergence is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long children that never converge may take to stop, once they are terminated.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -155,7 +154,6 @@ impl Finale<'_> {
         }
     }
 
-    /// Terminates the children that never converge.
     fn terminate_unsteady(&mut self, core: &Core) {
         let Some(host) = core.first() else { return };
         let children = self.world.children(host).into_iter();
@@ -230,7 +228,6 @@ impl Finale<'_> {
         self.wait_for_convergence(core);
     }
 
-    /// Checks that every node of the core reports convergence.
     fn check_reported_convergence(&mut self, core: &Core) {
         for &host in &core.hosts {
             if let Err(error) = self.world.converged(host) {

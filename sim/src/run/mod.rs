@@ -92,7 +92,8 @@ pub(crate) fn run_watched(plan: &Plan, listener: Option<Listener>) -> (Report, W
     });
     let world = run.world;
     let violation = outcome.err().map(|panic| {
-        world.timeline.take_violation().unwrap_or_else(|| Violation::of_panic(panic, world.now()))
+        let broken = world.timeline.take_violation();
+        broken.unwrap_or_else(|| Violation::new(Class::Panic, "S29", panic, world.now()))
     });
     let report = Report {
         verdict: violation.map_or(Verdict::Passed, Verdict::Failed),

@@ -12,7 +12,6 @@ use crate::base::verdict::Violation;
 use crate::plan::Plan;
 use crate::run::Report;
 
-/// The version of the file format.
 const FORMAT: u32 = 1;
 
 /// A run that failed.
@@ -119,29 +118,15 @@ pub fn hex(hash: u64) -> String {
 /// An error while reading or writing a failure file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum FailureError {
     /// The file cannot be read.
     #[error("cannot read {path}: {source}", path = path.display())]
-    Read {
-        /// The path of the file.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The file can be read, but contains no valid failure or plan.
     #[error("invalid file {path}: {reason}", path = path.display())]
-    Malformed {
-        /// The path of the file.
-        path: PathBuf,
-        /// The reason.
-        reason: String,
-    },
+    Malformed { path: PathBuf, reason: String },
     /// The file cannot be written.
     #[error("cannot write {path}: {source}", path = path.display())]
-    Write {
-        /// The path of the file.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
 }

@@ -80,7 +80,6 @@ impl Shrinking<'_> {
         false
     }
 
-    /// Drops the steps after the violation.
     fn drop_later_steps(&mut self) {
         let at_ms = self.best.violation.at_us / 1_000 + AFTER_MS;
         // Liveness is checked at the end.
@@ -132,7 +131,6 @@ impl Shrinking<'_> {
         }
     }
 
-    /// Shortens the idle time between steps.
     fn shorten_gaps(&mut self) {
         for most_ms in [15_000, 5_000, 1_000] {
             let shorten = |plan: &mut Plan| {

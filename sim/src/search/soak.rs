@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::jobs::in_parallel;
 use crate::base::locks::locked;
 use crate::base::verdict::{Verdict, Violation};
 use crate::invariants::marks::Marks;
@@ -73,6 +72,17 @@ pub fn run_all(plans: &[Plan], jobs: usize) -> SoakSummary {
         locked(&summary).add(place, report);
     });
     SoakSummary { wall_ms: elapsed_ms(began), ..locked(&summary).clone() }
+}
+
+/// Calls `work` for each of `items`, in their order, on up to `jobs` threads.
+fn in_parallel<T>(items: impl Iterator<Item = T> + Send, jobs: usize, work: impl Fn(T) + Sync) {
+    let items = Mutex::new(items);
+    let next = || locked(&items).next();
+    std::thread::scope(|scope| {
+        for _ in 0..jobs.max(1) {
+            scope.spawn(|| std::iter::from_fn(next).for_each(&work));
+        }
+    });
 }
 
 fn elapsed_ms(since: Instant) -> u64 {

@@ -139,7 +139,6 @@ impl<const KIND: usize> Method<Actor<KIND>> for End {
     }
 }
 
-/// Registers all kinds with a node.
 pub(crate) fn add_kinds(builder: NodeBuilder, ledger: &Ledger) -> NodeBuilder {
     builder
         .kind::<Actor<0>>(ledger.clone())

@@ -76,16 +76,13 @@ struct Machines {
 /// Completes the configuration of a node, such as its kinds and timeouts.
 type Describe = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
 
-/// Receives everything that a node reports to its listeners.
 type ReportListener = dyn Fn(Host, &NodeReport) + Send + Sync;
 
-/// A report of a node to its listeners.
 #[derive(Debug)]
 pub(crate) enum NodeReport {
     Event(Event),
     /// A name of the registry `default` changed.
     Name(NameEvent),
-    /// The node has stopped.
     Stopped,
 }
 

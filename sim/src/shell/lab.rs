@@ -8,7 +8,6 @@ use madsim::task::NodeId;
 
 use crate::base::host::Host;
 
-/// The port that nodes listen on.
 const PORT: u16 = 7_000;
 
 /// The machines of one simulation. Its methods panic outside that simulation.

@@ -36,7 +36,6 @@ const ANSWER_DELAY_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct Ledger {
     records: Arc<Mutex<Records>>,
     log: Log,
-    /// The number of machines.
     hosts: u16,
 }
 
@@ -78,7 +77,6 @@ struct PendingRequest {
     description: String,
     /// The request to the node; `None` for a message to processes and for a monitor.
     command: Option<Command>,
-    /// The process that a monitor watches.
     monitored: Option<ProcessId>,
     at: Time,
     until: Time,
@@ -94,7 +92,6 @@ impl Ledger {
         locked(&self.records)
     }
 
-    /// Records that a process begins to start.
     pub(crate) fn begin(
         &self,
         process: &ProcessId,
@@ -134,7 +131,6 @@ impl Ledger {
         *starts
     }
 
-    /// Records what a listener on `host` received.
     pub(crate) fn handle_report(&self, host: Host, report: &NodeReport) {
         let mut records = self.records();
         match report {
@@ -194,7 +190,6 @@ impl Ledger {
         request_id
     }
 
-    /// Records the result of a message.
     pub(crate) fn answer_message(&self, message: u64, result: &Result<impl fmt::Debug, CallError>) {
         self.log.note(format_args!("message {message} has the result {result:?}"));
         let mut records = self.records();
@@ -207,7 +202,6 @@ impl Ledger {
         }
     }
 
-    /// Records the end of a process, as a monitor reports it.
     pub(crate) fn end_monitor(&self, monitor: u64, end: &ProcessEnd) {
         let ProcessEnd { process, reason, .. } = end;
         self.log.note(format_args!("monitor {monitor} reports the end of {process}: {reason:?}"));
@@ -300,7 +294,6 @@ impl Records {
         self.runs.values()
     }
 
-    /// Returns the machine of the oldest process that runs `child`.
     pub(crate) fn oldest_host_of(&self, child: ChildId) -> Option<Host> {
         let runs = self.running().filter(|run| run.child == Some(child));
         runs.min_by_key(|run| run.started).map(|run| run.host)
@@ -373,7 +366,6 @@ pub(crate) struct ProcessRecorder {
 }
 
 impl ProcessRecorder {
-    /// Records that the process has started.
     pub(crate) fn run(&mut self) {
         let Self { ledger, process, run } = self;
         ledger.log.note(format_args!("{process} runs"));
@@ -385,7 +377,6 @@ impl ProcessRecorder {
         }
     }
 
-    /// Records that the process receives the message `number` of the user on `sender`.
     pub(crate) fn receive(&self, sender: Host, number: u64) {
         let Self { ledger, process, .. } = self;
         ledger.log.note(format_args!("{process} receives message {number} of {sender}"));
@@ -405,14 +396,12 @@ impl ProcessRecorder {
         StartError::new(reason)
     }
 
-    /// Records that the process ends by itself.
     pub(crate) fn exit(&mut self, failure: Option<String>) {
         self.ledger.log.note(format_args!("{} ends by itself: {failure:?}", self.process));
         let event = ProcessEvent::Exited { failure };
         self.ledger.records().oracle.handle_process(self.place(), self.run.child, &event);
     }
 
-    /// Records that the process must stop.
     pub(crate) fn stop(&mut self, reason: &StopReason) {
         self.ledger.log.note(format_args!("{} must stop: {reason:?}", self.process));
         let mut records = self.ledger.records();

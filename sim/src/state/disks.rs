@@ -9,7 +9,6 @@ use crate::base::host::Host;
 
 /// The disks of all machines. Each stores one record at a time.
 pub(crate) struct Disks {
-    /// The time for one record.
     latency: Duration,
     /// When each disk finishes its last record.
     idle_at: BTreeMap<Host, Time>,

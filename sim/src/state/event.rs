@@ -5,7 +5,6 @@ use ordu_core::{Address, Blob, CallFailure, CallId, ProcessEvent, VoterRecord};
 
 use crate::base::host::Host;
 
-/// An event that is scheduled for one machine.
 #[derive(Clone, Debug)]
 pub(crate) struct ScheduledEvent {
     pub(crate) host: Host,
@@ -14,30 +13,58 @@ pub(crate) struct ScheduledEvent {
     pub(crate) event: Event,
 }
 
-/// An event on one machine.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// The node dials `address`.
-    Attempt { address: Address },
-    /// A dial is refused.
-    Refused { address: Address },
+    Attempt {
+        address: Address,
+    },
+    Refused {
+        address: Address,
+    },
     /// A dial arrives at `target`, which ran `incarnation` when the dial began.
-    AttemptArrived { address: Address, target: Host, incarnation: u64 },
+    AttemptArrived {
+        address: Address,
+        target: Host,
+        incarnation: u64,
+    },
     /// The node learns of a new session.
-    Opened { session: u64, peer: Host },
+    Opened {
+        session: u64,
+        peer: Host,
+    },
     /// The node learns that a session has ended.
-    Closed { session: u64, peer: Host },
+    Closed {
+        session: u64,
+        peer: Host,
+    },
     /// A frame arrives, unless the node has learned of the end of its session.
-    Frame { session: u64, from: Host, lane: Lane, frame: Vec<u8> },
+    Frame {
+        session: u64,
+        from: Host,
+        lane: Lane,
+        frame: Vec<u8>,
+    },
     /// A withheld frame arrives. Its session and both incarnations may have ended long ago.
-    Withheld { from: Host, frame: Vec<u8> },
+    Withheld {
+        from: Host,
+        frame: Vec<u8>,
+    },
     /// A process starts or ends, unless that was cancelled. A stop has no state yet, and counts as
     /// a loss of the state if the grace period is too short.
-    Process { number: u64, round: u64, event: ProcessEvent },
+    Process {
+        number: u64,
+        round: u64,
+        event: ProcessEvent,
+    },
     /// A process has a reply ready.
-    Answer { call: CallId, result: Result<Blob, CallFailure> },
+    Answer {
+        call: CallId,
+        result: Result<Blob, CallFailure>,
+    },
     /// The disk has stored a record of the node.
-    Stored { number: u64, record: Box<VoterRecord> },
-    /// The machine wakes from its suspension.
+    Stored {
+        number: u64,
+        record: Box<VoterRecord>,
+    },
     Resume,
 }

@@ -1,5 +1,6 @@
 //! One machine: its clocks, its pace, the inputs that wait for it, and its node.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use crate::base::clock::Clock;
 use crate::base::host::Host;
 use crate::base::machine::{Machine, MachineMaker};
 use crate::base::pace::Pace;
+use crate::base::trace::TraceEvent;
 use crate::state::event::{Event, ScheduledEvent};
 use crate::state::recording::Recording;
 use crate::state::timeline::Timeline;
@@ -29,7 +31,6 @@ const QUEUE_MAX: usize = 4_096;
 
 pub(crate) type Hosts = BTreeMap<Host, HostState>;
 
-/// A machine and its node.
 pub(crate) struct HostState {
     host: Host,
     config: Config,
@@ -307,7 +308,7 @@ impl HostState {
     ) -> Vec<Output> {
         let (host, now) = (self.host, timeline.now());
         let local = self.clock.local(now);
-        timeline.trace_mut().input(now, host, input);
+        timeline.record(host, TraceEvent::Input(Cow::Borrowed(input)));
         let running = self.running();
         if let Some(node) = running.machine.node() {
             running.recording.input(local, input, node);
@@ -317,7 +318,8 @@ impl HostState {
 
         let mut outputs = Vec::new();
         while let Some(output) = running.machine.poll_output() {
-            running.recording.output(timeline.trace_mut().output(now, host, &output));
+            let hash = timeline.record(host, TraceEvent::Output(Cow::Borrowed(&output)));
+            running.recording.output(hash);
             outputs.push(output);
             if outputs.len() > OUTPUTS_MAX + OUTPUTS_PER_CHILD_MAX * children {
                 let reason = format!("one input of {host} caused {} outputs", outputs.len());
@@ -335,7 +337,6 @@ impl HostState {
         self.running().unflushed = false;
     }
 
-    /// Passes `input` to the router, and returns its outputs.
     pub(crate) fn route(&mut self, now: Time, input: RouterInput<u64>) -> Vec<RouterOutput<u64>> {
         let local = self.clock.local(now);
         let router = &mut self.running().router;

@@ -28,7 +28,6 @@ pub enum MessageResult {
     Ended(EndReason),
 }
 
-/// Returns whether `result` has the type that `request` requires.
 pub(crate) fn is_result((_, request): &(Time, RouterInput<u64>), result: &MessageResult) -> bool {
     use ordu_core::messages::RouterInput::{Call, Monitor, Publish, Send};
     match result {

@@ -194,11 +194,11 @@ impl WorldState {
 
     /// Returns the number of changes to the cluster: faults, repairs, and starts of absent nodes.
     pub fn faults(&self) -> u64 {
-        self.timeline.trace().control_count()
+        self.timeline.control_count
     }
 
     /// Returns whether the cluster had no changes and all its links are those of a LAN.
-    pub fn is_faultless(&self) -> bool {
+    pub(crate) fn is_faultless(&self) -> bool {
         self.faults() == 0 && self.is_lan()
     }
 
@@ -291,7 +291,6 @@ impl WorldState {
         }
     }
 
-    /// Records that `promise` is broken, and panics.
     #[track_caller]
     pub(crate) fn violate(&self, promise: &str, reason: impl Display) -> ! {
         self.timeline.violate(promise, reason)

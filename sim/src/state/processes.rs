@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ordu_core::{
-    Blob, CallFailure, CallId, ChildId, ProcessEvent, ProcessId, Random, Start, StartReason,
-    StopReason, Time,
+    Blob, CallFailure, CallId, ChildId, ProcessEvent, ProcessId, Start, StartReason, StopReason,
+    Time,
 };
 
 use crate::base::behaviour::{Behaviour, Replies, Starting};
 use crate::base::host::Host;
 use crate::base::network::up_to;
 use crate::state::event::Event;
+use crate::state::timeline::Timeline;
 
 /// One run of a process, in true time.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -54,14 +55,13 @@ impl Run {
     }
 }
 
-/// Planned steps, each with its delay.
-pub(crate) type PlannedSteps = Vec<(Duration, Event)>;
+/// A machine, and the local number of a process on it.
+type ProcessKey = (Host, u64);
 
 #[derive(Debug, Default)]
 pub(crate) struct Processes {
-    /// The behaviour of each kind.
     kinds: BTreeMap<String, Behaviour>,
-    live: BTreeMap<(Host, u64), Process>,
+    live: BTreeMap<ProcessKey, Process>,
     /// The runs of each child that have not ended.
     of_child: BTreeMap<ChildId, BTreeSet<usize>>,
     starts: BTreeMap<ChildId, u64>,
@@ -102,35 +102,28 @@ impl Processes {
         self.kinds.get(kind).is_none_or(Behaviour::is_steady)
     }
 
-    /// Begins to start a supervised process.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the kind is unknown, or if the node reuses the id of a live process or
-    /// starts a child that it already runs.
-    pub(crate) fn start(
-        &mut self,
-        host: Host,
-        start: Start,
-        random: &mut Random,
-    ) -> Result<PlannedSteps, String> {
+    /// Begins to start a supervised process. Breaks S17 if the kind is unknown, or if the node
+    /// reuses the id of a live process or starts a child that it already runs.
+    pub(crate) fn start(&mut self, host: Host, start: Start, timeline: &mut Timeline) {
         let number = start.number;
         let Some(behaviour) = self.kinds.get(&start.kind) else {
-            return Err(format!("{host} starts the unknown kind {:?}", start.kind));
+            timeline.violate("S17", format!("{host} starts the unknown kind {:?}", start.kind));
         };
         if self.live.contains_key(&(host, number)) {
-            return Err(format!("{host} starts process {number}, which is already live"));
+            let reason = format!("{host} starts process {number}, which is already live");
+            timeline.violate("S17", reason);
         }
         let (child, mut on_host) = (start.child, self.live.range((host, 0)..=(host, u64::MAX)));
         let is_twin = |of: &Process| of.start.as_ref().is_some_and(|other| other.child == child);
         if let Some(((_, twin), _)) = on_host.find(|(_, process)| is_twin(process)) {
-            return Err(format!("child {child} starts twice on {host}, as {twin} and {number}"));
+            let reason = format!("child {child} starts twice on {host}, as {twin} and {number}");
+            timeline.violate("S17", reason);
         }
         let starts = self.starts.entry(start.child).or_default();
         *starts += 1;
-        let soon = up_to(Duration::from_millis(2), random);
+        let soon = up_to(Duration::from_millis(2), timeline.random());
         let (delay, event) = match &behaviour.start {
-            Starting::Takes(delay) => (random.jittered(*delay), ProcessEvent::Started),
+            Starting::Takes(delay) => (timeline.random().jittered(*delay), ProcessEvent::Started),
             Starting::FailsOn(which) if which.contains(starts) => (soon, failed("not yet")),
             Starting::FailsOn(_) => (soon, ProcessEvent::Started),
             Starting::Never => (soon, failed("never")),
@@ -155,7 +148,7 @@ impl Processes {
             start: Some(start),
         };
         self.live.insert((host, number), process);
-        Ok(vec![(delay, Event::Process { number, round: self.rounds, event })])
+        timeline.plan(delay, host, Event::Process { number, round: self.rounds, event });
     }
 
     /// Runs an unsupervised process, which is a counter.
@@ -174,48 +167,45 @@ impl Processes {
         self.live.insert((host, number), process);
     }
 
-    /// Ends a running process as if it had exited by itself.
-    pub(crate) fn exit(
-        &mut self,
-        host: Host,
-        number: u64,
-        failure: Option<String>,
-    ) -> PlannedSteps {
-        let Some(process) = self.live.get_mut(&(host, number)) else { return Vec::new() };
-        if process.phase != Phase::Running {
-            return Vec::new();
-        }
+    /// Ends a process as if it had exited by itself. Fails the test unless it runs.
+    pub(crate) fn exit(&mut self, id: &ProcessId, failure: Option<&str>, timeline: &mut Timeline) {
+        let (Some(host), number) = (Host::of(id.node()), id.number) else {
+            timeline.violate("test", format!("{id} does not run on a machine of this world"));
+        };
+        let process = self.live.get_mut(&(host, number));
+        let Some(process) = process.filter(|process| process.phase == Phase::Running) else {
+            timeline.violate("test", format!("process {id} does not run"));
+        };
         self.rounds += 1;
         process.round = self.rounds;
-        let event = ProcessEvent::Exited { failure };
-        vec![(Duration::ZERO, Event::Process { number, round: self.rounds, event })]
+        let event = ProcessEvent::Exited { failure: failure.map(str::to_owned) };
+        timeline.plan(Duration::ZERO, host, Event::Process { number, round: self.rounds, event });
     }
 
     /// Tells a process to stop. A second call can only shorten the time that it takes.
     pub(crate) fn stop(
         &mut self,
-        host: Host,
-        number: u64,
+        (host, number): ProcessKey,
         reason: StopReason,
         grace: Duration,
-        now: Time,
-    ) -> PlannedSteps {
-        let Some(process) = self.live.get_mut(&(host, number)) else { return Vec::new() };
+        timeline: &mut Timeline,
+    ) {
+        let Some(process) = self.live.get_mut(&(host, number)) else { return };
         let forced = grace < process.behaviour.stop;
         let delay = process.behaviour.stop.min(grace).max(process.behaviour.blocks);
         if let Phase::Stopping { until } = process.phase
-            && until <= now + delay
+            && until <= timeline.now() + delay
         {
-            return Vec::new();
+            return;
         }
-        process.phase = Phase::Stopping { until: now + delay };
+        process.phase = Phase::Stopping { until: timeline.now() + delay };
         self.rounds += 1;
         process.round = self.rounds;
         if let Some(run) = process.run {
             self.runs[run].stop = Some(reason);
         }
         let event = ProcessEvent::Stopped { state: None, is_state_lost: forced };
-        vec![(delay, Event::Process { number, round: process.round, event })]
+        timeline.plan(delay, host, Event::Process { number, round: process.round, event });
     }
 
     /// Lets a process merge the state of a conflict's loser. Returns `false` if it has ended.
@@ -229,64 +219,59 @@ impl Processes {
         true
     }
 
-    /// Delivers a message to a process.
     pub(crate) fn deliver(
         &mut self,
-        host: Host,
-        number: u64,
+        (host, number): ProcessKey,
         payload: Blob,
         call: Option<CallId>,
-        random: &mut Random,
-    ) -> PlannedSteps {
+        timeline: &mut Timeline,
+    ) {
         if let (Some(child), Some(more)) = (self.child_of(host, number), number_in(&payload)) {
             let sum = self.delivered.entry(child).or_default();
             *sum = sum.saturating_add(more);
         }
         match self.live.get_mut(&(host, number)) {
-            None => answer(call, Err(CallFailure::NoProcess), random),
+            None => answer(host, call, Err(CallFailure::NoProcess), timeline),
             Some(process) if process.phase == Phase::Running => {
-                answer(call, process.reply(&payload), random)
+                answer(host, call, process.reply(&payload), timeline);
             }
-            Some(process) => {
-                process.mailbox.push_back((payload, call));
-                Vec::new()
-            }
+            Some(process) => process.mailbox.push_back((payload, call)),
         }
     }
 
-    /// Executes a planned step. Returns the event for the node, and the steps that follow.
+    /// Executes a planned step, and returns the event for the node.
     pub(crate) fn handle(
         &mut self,
-        key: (Host, u64),
+        key: ProcessKey,
         round: u64,
         mut event: ProcessEvent,
-        now: Time,
-        random: &mut Random,
-    ) -> Option<(ProcessEvent, PlannedSteps)> {
+        timeline: &mut Timeline,
+    ) -> Option<ProcessEvent> {
         let process = self.live.get(&key).filter(|process| process.round == round)?;
         if let ProcessEvent::Stopped { state, is_state_lost } = &mut event {
             *state = process.state();
             *is_state_lost = state.take_if(|_| *is_state_lost).is_some();
         }
         let next = if event == ProcessEvent::Started { Self::begin } else { Self::remove };
-        Some((event, next(self, key, now, random)))
+        next(self, key, timeline);
+        Some(event)
     }
 
     /// Drops a process after its lease expired. The process is not polled again and leaves no
-    /// state. Returns the event for the node, and the steps that follow.
+    /// state. Returns the event for the node.
     pub(crate) fn drop_expired(
         &mut self,
-        key: (Host, u64),
+        key: ProcessKey,
         planned: &ProcessEvent,
-        now: Time,
-        random: &mut Random,
-    ) -> Option<(ProcessEvent, PlannedSteps)> {
-        let event = if matches!(planned, ProcessEvent::Stopped { .. }) {
+        timeline: &mut Timeline,
+    ) -> Option<ProcessEvent> {
+        self.live.get(&key)?;
+        self.remove(key, timeline);
+        Some(if matches!(planned, ProcessEvent::Stopped { .. }) {
             ProcessEvent::Stopped { state: None, is_state_lost: false }
         } else {
             ProcessEvent::Exited { failure: Some("the lease expired".to_owned()) }
-        };
-        self.live.contains_key(&key).then(|| (event, self.remove(key, now, random)))
+        })
     }
 
     /// Returns whether a process is starting or running, and was not told to stop.
@@ -304,22 +289,18 @@ impl Processes {
         }
     }
 
-    /// Returns all runs, in the order in which they started.
     pub(crate) fn runs(&self) -> &[Run] {
         &self.runs
     }
 
-    /// Returns the runs that have not ended.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Run> {
         self.live.values().filter_map(|process| process.run).map(|run| &self.runs[run])
     }
 
-    /// Returns the runs of `child` that have not ended.
     pub(crate) fn running_child(&self, child: ChildId) -> impl Iterator<Item = &Run> {
         self.of_child.get(&child).into_iter().flatten().map(|&run| &self.runs[run])
     }
 
-    /// Returns the sum of a counter.
     pub(crate) fn total(&self, host: Host, number: u64) -> Option<u64> {
         self.live.get(&(host, number)).map(|process| process.total)
     }
@@ -333,7 +314,6 @@ impl Processes {
         delivered.saturating_add(number_in(&start.args).unwrap_or(0)) < *total
     }
 
-    /// Returns the child of a live process, if it has one.
     pub(crate) fn child_of(&self, host: Host, number: u64) -> Option<ChildId> {
         Some(self.live.get(&(host, number))?.start.as_ref()?.child)
     }
@@ -345,35 +325,30 @@ impl Processes {
         process.is_some_and(|process| process.phase == Phase::Running)
     }
 
-    fn begin(
-        &mut self,
-        (host, number): (Host, u64),
-        now: Time,
-        random: &mut Random,
-    ) -> PlannedSteps {
+    fn begin(&mut self, (host, number): ProcessKey, timeline: &mut Timeline) {
         let process = self.live.get_mut(&(host, number)).expect("a starting process is live");
         let start = process.start.as_ref().expect("only supervised processes start");
         assert!(process.phase == Phase::Starting, "a process starts once");
         process.phase = Phase::Running;
         process.run = Some(self.runs.len());
         self.of_child.entry(start.child).or_default().insert(self.runs.len());
-        self.runs.push(Run::new(host, number, &start.kind, Some((start.child, start.reason)), now));
-        let mut plans = Vec::new();
+        let supervised = Some((start.child, start.reason));
+        self.runs.push(Run::new(host, number, &start.kind, supervised, timeline.now()));
         if let Some((lifetime, failure)) = process.behaviour.lifetime.clone() {
             let event = ProcessEvent::Exited { failure };
-            plans.push((lifetime, Event::Process { number, round: process.round, event }));
+            timeline.plan(lifetime, host, Event::Process { number, round: process.round, event });
         }
         while let Some((payload, call)) = process.mailbox.pop_front() {
-            plans.extend(answer(call, process.reply(&payload), random));
+            answer(host, call, process.reply(&payload), timeline);
         }
-        plans
     }
 
-    fn remove(&mut self, key: (Host, u64), now: Time, random: &mut Random) -> PlannedSteps {
+    fn remove(&mut self, key: ProcessKey, timeline: &mut Timeline) {
         let process = self.live.remove(&key).expect("the process is live");
-        self.end_run(&process, now);
-        let calls = process.mailbox.into_iter().map(|(_, call)| call);
-        calls.flat_map(|call| answer(call, Err(CallFailure::Ended), random)).collect()
+        self.end_run(&process, timeline.now());
+        for (_, call) in process.mailbox {
+            answer(key.0, call, Err(CallFailure::Ended), timeline);
+        }
     }
 
     fn end_run(&mut self, process: &Process, now: Time) {
@@ -420,7 +395,6 @@ fn ballast(start: &Start, behaviour: &Behaviour) -> Vec<u8> {
     }
 }
 
-/// Parses a decimal number.
 pub(crate) fn number_in(bytes: &Blob) -> Option<u64> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
 }
@@ -429,11 +403,8 @@ fn failed(reason: &str) -> ProcessEvent {
     ProcessEvent::StartFailed { reason: reason.to_owned() }
 }
 
-fn answer(
-    call: Option<CallId>,
-    result: Result<Blob, CallFailure>,
-    random: &mut Random,
-) -> PlannedSteps {
-    let Some(call) = call else { return Vec::new() };
-    vec![(up_to(Duration::from_millis(2), random), Event::Answer { call, result })]
+fn answer(host: Host, call: Option<CallId>, result: Result<Blob, CallFailure>, on: &mut Timeline) {
+    let Some(call) = call else { return };
+    let delay = up_to(Duration::from_millis(2), on.random());
+    on.plan(delay, host, Event::Answer { call, result });
 }

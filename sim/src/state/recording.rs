@@ -42,12 +42,10 @@ impl Recording {
         }
     }
 
-    /// Records that the node has handled the last input.
     pub(crate) fn done(&mut self) {
         self.is_handling_input = false;
     }
 
-    /// Replays the recording, and returns an error if the result differs.
     pub(crate) fn replay(&self, node: &Node) -> Result<(), String> {
         // The recorder is empty while the state of the node is too large for it.
         if self.recorder.kept() == 0 && 0 < self.recorder.dropped() {

@@ -35,7 +35,6 @@ pub(crate) struct Requests<Q = Command, R = Reply> {
     replies: BTreeMap<RequestHandle, R>,
 }
 
-/// A request without an answer.
 #[derive(Clone, Debug)]
 struct OpenRequest<Q> {
     host: Host,
@@ -44,7 +43,6 @@ struct OpenRequest<Q> {
     command: Q,
 }
 
-/// A request and its answer.
 #[derive(Clone, Debug)]
 pub(crate) struct Answered<Q = Command, R = Reply> {
     pub(crate) command: Q,
@@ -84,8 +82,7 @@ impl<Q: Clone + fmt::Debug, R: Clone + fmt::Debug> Requests<Q, R> {
         self.open.contains_key(&request_id)
     }
 
-    /// Records the answer to a request. `is_answer` returns whether the answer has the type that
-    /// the request requires.
+    /// Records the answer to a request. `is_answer` checks its type.
     ///
     /// # Errors
     ///
@@ -116,12 +113,10 @@ impl<Q: Clone + fmt::Debug, R: Clone + fmt::Debug> Requests<Q, R> {
         self.replies.get(&request_id)
     }
 
-    /// Returns the number of answered requests.
     pub(crate) fn answered(&self) -> usize {
         self.replies.len()
     }
 
-    /// Returns the number of open requests to the node of `host`.
     pub(crate) fn open_on(&self, host: Host) -> usize {
         self.open.values().filter(|open| open.host == host).count()
     }

@@ -10,7 +10,7 @@ use ordu_core::{Random, Time};
 use crate::base::host::Host;
 use crate::base::promises::class_of;
 use crate::base::seeds::replay_command;
-use crate::base::trace::{Listener, Trace};
+use crate::base::trace::{Listener, Trace, TraceEvent};
 use crate::base::verdict::Violation;
 use crate::state::event::{Event, ScheduledEvent};
 
@@ -25,12 +25,13 @@ pub(crate) struct Timeline {
     /// The events by time. Those at the same time keep the order in which they were scheduled.
     queue: BTreeMap<(Time, u64), ScheduledEvent>,
     scheduled: u64,
-    /// The number of event rounds at the current time.
     rounds: u32,
     /// The number of starts of each node. An event is for the incarnation that ran when it was
     /// planned.
     incarnations: BTreeMap<Host, u64>,
     trace: Trace,
+    /// The number of controls, such as faults and repairs, since the setup.
+    pub(crate) control_count: u64,
     /// The broken promise that ended the run.
     violation: Cell<Option<Violation>>,
 }
@@ -46,6 +47,7 @@ impl Timeline {
             rounds: 0,
             incarnations: BTreeMap::new(),
             trace: Trace::new(seed, listener),
+            control_count: 0,
             violation: Cell::new(None),
         }
     }
@@ -66,18 +68,20 @@ impl Timeline {
         &self.trace
     }
 
-    pub(crate) fn trace_mut(&mut self) -> &mut Trace {
-        &mut self.trace
+    /// Adds `event` to the trace, and returns its hash.
+    pub(crate) fn record(&mut self, host: Host, event: TraceEvent<'_>) -> u64 {
+        self.trace.record(self.now, Some(host), event)
     }
 
     /// Records a control, such as a fault or a repair, of one machine or of several.
-    pub(crate) fn note(&mut self, host: Option<Host>, note: String) {
-        self.trace.note(self.now, host, note);
+    pub(crate) fn note(&mut self, host: Option<Host>, note: &str) {
+        self.control_count += 1;
+        self.trace.record(self.now, host, TraceEvent::Note(note.into()));
     }
 
-    /// Records something that is not a control.
+    /// Records an event that is not a control, such as the loss of a frame.
     pub(crate) fn remark(&mut self, host: Host, remark: &str) {
-        self.trace.remark(self.now, Some(host), remark);
+        self.record(host, TraceEvent::Note(remark.into()));
     }
 
     pub(crate) fn incarnation(&self, host: Host) -> u64 {
@@ -97,18 +101,11 @@ impl Timeline {
         self.schedule(at, ScheduledEvent { host, incarnation, event });
     }
 
-    pub(crate) fn plan_all(&mut self, host: Host, plans: Vec<(Duration, Event)>) {
-        for (after, event) in plans {
-            self.plan(after, host, event);
-        }
-    }
-
     pub(crate) fn schedule(&mut self, at: Time, due: ScheduledEvent) {
         self.scheduled += 1;
         self.queue.insert((at, self.scheduled), due);
     }
 
-    /// Drops all withheld frames that have not arrived yet.
     pub(crate) fn drop_withheld(&mut self) {
         self.queue.retain(|_, due| !matches!(due.event, Event::Withheld { .. }));
     }

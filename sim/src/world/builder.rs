@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ordu_core::placement::Rebalance;
-use ordu_core::{Config, Mode, Random, Rule, Time, VoterStore, Voters};
+use ordu_core::{Config, Mode, Node, Random, Rule, Time, VoterStore, Voters};
 
 use crate::base::behaviour::{Behaviour, standard_kinds};
 use crate::base::clock::Clock;
 use crate::base::host::Host;
-use crate::base::machine::{MachineMaker, nodes};
+use crate::base::machine::MachineMaker;
 use crate::base::network::{Links, Network};
 use crate::base::shorthands::scope;
 use crate::base::trace::Listener;
@@ -48,7 +48,7 @@ impl WorldBuilder {
             behaviours: standard_kinds(),
             gains_ppm: BTreeMap::new(),
             changes: Vec::new(),
-            maker: nodes(),
+            maker: Box::new(|config, seed, now| Box::new(Node::new(config, seed, now))),
             listener: None,
         }
     }
@@ -122,7 +122,6 @@ impl WorldBuilder {
         self
     }
 
-    /// Passes every event of the trace to `listener`.
     pub(crate) fn listener(self, listener: Option<Listener>) -> Self {
         Self { listener, ..self }
     }
@@ -141,7 +140,8 @@ impl WorldBuilder {
                 world.start(host);
             }
         }
-        world.state.timeline.trace_mut().finish_setup();
+        // The first starts are no faults.
+        world.state.timeline.control_count = 0;
         world
     }
 

@@ -17,21 +17,21 @@ impl World {
     /// Kills the node of `host`, while its machine keeps running. The sessions of the node close,
     /// new connections are refused, and everything in its memory is lost.
     pub fn kill(&mut self, host: Host) {
-        self.note(host, "is killed".to_owned());
+        self.note(host, "is killed");
         self.stop_node(host, false);
     }
 
     /// Crashes the whole machine. Its sessions stay open at the other ends, and dials get no
     /// answer.
     pub fn crash_machine(&mut self, host: Host) {
-        self.note(host, "crashes".to_owned());
+        self.note(host, "crashes");
         self.stop_node(host, true);
     }
 
     /// Starts the node of `host`, which must not run. It has the same id and configuration as
     /// before, and an empty memory.
     pub fn start(&mut self, host: Host) {
-        self.note(host, "starts".to_owned());
+        self.note(host, "starts");
         if self.host(host).is_up() || self.host(host).is_paused() {
             self.fail(format!("{host} already runs a node"));
         }
@@ -53,14 +53,14 @@ impl World {
 
     /// Freezes the machine: its node gets no input and no timer fires, while its clock continues.
     pub fn pause(&mut self, host: Host) {
-        self.note(host, "freezes".to_owned());
+        self.note(host, "freezes");
         self.state.host_mut(host).pause();
     }
 
     /// Unfreezes the machine, or wakes a suspended one early. The inputs that arrived meanwhile
     /// reach its node at once, or one after the other if the machine is slow.
     pub fn thaw(&mut self, host: Host) {
-        self.note(host, "thaws".to_owned());
+        self.note(host, "thaws");
         let (state, timeline) = self.state.host_and_timeline(host);
         state.thaw(timeline.now());
         state.release_waiting(timeline);
@@ -159,7 +159,7 @@ impl World {
     /// Repairs every link, regardless of the number of cuts. Do not revert an earlier cut
     /// afterwards: this would revert a later one instead.
     pub fn heal(&mut self) {
-        self.note(None, "all links are repaired".to_owned());
+        self.note(None, "all links are repaired");
         self.state.links.remove_all_cuts();
     }
 
@@ -216,14 +216,7 @@ impl World {
 
     /// Ends a running process by itself: with `failure`, or normally if it is `None`.
     pub fn end_process(&mut self, process: &ProcessId, failure: Option<&str>) {
-        let Some(host) = Host::of(process.node()) else {
-            self.fail(format!("{process} does not run on a machine of this world"));
-        };
-        let plans = self.state.processes.exit(host, process.number, failure.map(str::to_owned));
-        if plans.is_empty() {
-            self.fail(format!("process {process} does not run"));
-        }
-        self.state.timeline.plan_all(host, plans);
+        self.state.processes.exit(process, failure, &mut self.state.timeline);
     }
 
     /// Makes the node on `host` discover exactly the addresses of `others`, which may include its
@@ -258,7 +251,6 @@ impl World {
         }
     }
 
-    /// Starts to count messages, and to tamper with those in `plan`.
     pub(crate) fn tamper(&mut self, plan: &[TamperedMessage]) {
         self.state.tampering.arm(plan);
     }
@@ -300,7 +292,7 @@ impl World {
         self.running(host);
     }
 
-    fn note(&mut self, host: impl Into<Option<Host>>, note: String) {
-        self.state.timeline.note(host.into(), note);
+    fn note(&mut self, host: impl Into<Option<Host>>, note: impl AsRef<str>) {
+        self.state.timeline.note(host.into(), note.as_ref());
     }
 }

@@ -16,6 +16,7 @@ use ordu_core::{
 
 use crate::base::host::Host;
 use crate::base::machine::MachineMaker;
+use crate::base::trace::TraceEvent;
 use crate::invariants::checker::Checker;
 use crate::invariants::convergence::{self, Core};
 use crate::invariants::marks::Marks;
@@ -25,7 +26,6 @@ use crate::state::messages::{MessageResult, is_result};
 use crate::state::requests::is_answer;
 use crate::world::builder::WorldBuilder;
 
-/// Interval between two checks while a world converges.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A simulated cluster with its network, clocks and processes.
@@ -180,10 +180,9 @@ impl World {
     /// Returns the number of processes started under leases, and the number dropped because their
     /// lease expired.
     pub fn leases(&self) -> (u64, u64) {
-        self.checker.lease_counts()
+        self.checker.leases.counts()
     }
 
-    /// Checks the invariants of the whole world now.
     pub(crate) fn audit(&mut self) {
         self.checker.audit(&self.state);
     }
@@ -303,7 +302,6 @@ impl World {
         }
     }
 
-    /// Reports the end of a session with `peer` to the node on `host` and to its router.
     fn report_closed(&mut self, host: Host, peer: Host) {
         self.route(host, RouterInput::Disconnected { peer: peer.id() });
         self.deliver_input(host, Input::Disconnected { peer: peer.id() });
@@ -346,19 +344,18 @@ impl World {
     }
 
     fn step_process(&mut self, host: Host, number: u64, round: u64, step: ProcessEvent) {
-        let (child, now) = (self.processes.child_of(host, number), self.now());
+        let child = self.processes.child_of(host, number);
         let is_lease_expired = self.checker.is_lease_expired(&self.state, host, number);
         let WorldState { processes, timeline, oracle, .. } = &mut self.state;
         let done = if is_lease_expired {
-            processes.drop_expired((host, number), &step, now, timeline.random())
+            processes.drop_expired((host, number), &step, timeline)
         } else {
-            processes.handle((host, number), round, step, now, timeline.random())
+            processes.handle((host, number), round, step, timeline)
         };
-        let Some((event, plans)) = done else { return };
-        timeline.plan_all(host, plans);
+        let Some(event) = done else { return };
         oracle.handle_process((host, number), child, &event);
         if event != ProcessEvent::Started {
-            self.checker.handle_process_end(host, number);
+            self.checker.leases.end(host, number);
         }
         if let Some(reason) = event.end_reason() {
             self.route(host, RouterInput::Ended { number, reason });
@@ -386,7 +383,6 @@ impl World {
     }
 
     fn execute_output(&mut self, host: Host, output: Output) {
-        let now = self.now();
         match output {
             Output::Send { to, envelope } => {
                 self.state.transport().send_envelope(host, &to, &envelope)
@@ -401,8 +397,7 @@ impl World {
                     self.route(host, RouterInput::Stopping { number });
                 }
                 self.state.oracle.handle_stop((host, number), child, &reason);
-                let plans = self.state.processes.stop(host, number, reason, grace, now);
-                self.state.timeline.plan_all(host, plans);
+                self.state.processes.stop((host, number), reason, grace, &mut self.state.timeline);
             }
             Output::Merge { number, state } => {
                 if !self.state.processes.merge(host, number, &state) {
@@ -412,8 +407,9 @@ impl World {
                 self.checker.handle_merge(self, host, number);
             }
             Output::Persist { number, record } => {
-                let (at, record) = (self.state.disks.store(host, now), Box::new(record));
-                self.state.timeline.plan_at(at, host, Event::Stored { number, record });
+                let WorldState { disks, timeline, .. } = &mut self.state;
+                let at = disks.store(host, timeline.now());
+                timeline.plan_at(at, host, Event::Stored { number, record: Box::new(record) });
             }
             Output::Reply { request_id, reply } => self.handle_node_reply(host, request_id, reply),
             Output::View(change) => {
@@ -453,18 +449,14 @@ impl World {
         if !self.host(host).config().kinds.contains(&start.kind) {
             self.fail(format!("{host} starts kind {:?}, which it cannot run", start.kind));
         }
-        let WorldState { processes, timeline, .. } = &mut self.state;
-        match processes.start(host, start.clone(), timeline.random()) {
-            Ok(plans) => timeline.plan_all(host, plans),
-            Err(wrong) => timeline.violate("S17", wrong),
-        }
+        self.state.processes.start(host, start.clone(), &mut self.state.timeline);
         self.route(host, RouterInput::Started { number: start.number });
         self.checker.handle_start(&self.state, host, &start);
     }
 
     fn end_node(&mut self, host: Host, silent: bool) {
         self.state.end_node(host, silent);
-        self.checker.handle_node_end(host);
+        self.checker.leases.end_all(host);
     }
 
     /// Passes an input to the router of `host`, and carries out the outputs.
@@ -472,14 +464,14 @@ impl World {
         if !self.host(host).has_node() {
             return;
         }
-        let now = self.now();
         // View changes are outputs of the state machine, and already part of the trace.
         if !matches!(input, RouterInput::View(_)) {
-            self.state.timeline.trace_mut().message(now, host, &format!("<= {input:?}"));
+            self.state.timeline.record(host, TraceEvent::Message(format!("<= {input:?}").into()));
         }
         self.checker.handle_router_input(&self.state, host, &input);
+        let now = self.now();
         for output in self.state.host_mut(host).route(now, input) {
-            self.state.timeline.trace_mut().message(now, host, &format!("=> {output:?}"));
+            self.state.timeline.record(host, TraceEvent::Message(format!("=> {output:?}").into()));
             self.checker.handle_router_output(&self.state, host, &output);
             self.execute_router_output(host, output);
         }
@@ -493,9 +485,7 @@ impl World {
             }
             RouterOutput::Deliver { number, payload, call } => {
                 let WorldState { processes, timeline, .. } = &mut self.state;
-                let payload = Blob::from(&*payload);
-                let plans = processes.deliver(host, number, payload, call, timeline.random());
-                timeline.plan_all(host, plans);
+                processes.deliver((host, number), Blob::from(&*payload), call, timeline);
             }
             RouterOutput::Reply { tag, result } => {
                 let result = result.map(|reply| Blob::from(&*reply));

@@ -101,7 +101,6 @@ impl Byzantine {
     }
 }
 
-/// Returns a delta with one forged entry.
 fn forged_delta(member_id: &MemberId, from: u64, to: u64) -> Delta {
     let written = Written::Value(Blob::from("a lie"));
     let entry = DeltaEntry { step: 1, key: Blob::from("\u{7f}lie"), written };

@@ -24,7 +24,6 @@ impl Links {
         Self { default_network, overrides: BTreeMap::new(), cuts: BTreeMap::new() }
     }
 
-    /// Applies `network` to all links.
     pub(crate) fn set_all(&mut self, network: Network) {
         self.overrides.clear();
         self.default_network = network;
@@ -68,7 +67,6 @@ impl Links {
         !self.is_cut(a, b) && !self.is_cut(b, a)
     }
 
-    /// Returns the settings of the direction from `from` to `to`.
     pub(crate) fn network(&self, from: Host, to: Host) -> &Network {
         self.overrides.get(&(from, to)).unwrap_or(&self.default_network)
     }

@@ -192,7 +192,6 @@ impl Network {
         &PRESETS
     }
 
-    /// Returns the delay of one frame, drawn from `random`.
     pub(crate) fn trip(&self, random: &mut Random) -> Duration {
         let mut trip = self.delay + up_to(self.jitter, random);
         if happens(self.slow_per_mille, random) {

@@ -44,14 +44,12 @@ pub struct TamperedMessage {
     pub how: Tamper,
 }
 
-/// A fault that a sent message triggers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum TriggeredFault {
     Kill(Host),
     Cut(Host, Host),
 }
 
-/// The messages to tamper with, and the number of messages sent.
 #[derive(Debug, Default)]
 pub(crate) struct Tampering {
     plan: BTreeMap<u64, Tamper>,
@@ -67,7 +65,6 @@ impl Tampering {
         self.plan = plan.iter().map(|tampered| (tampered.message, tampered.how)).collect();
     }
 
-    /// Stops counting and tampering.
     pub(crate) fn disarm(&mut self) {
         self.is_armed = false;
     }
@@ -77,7 +74,6 @@ impl Tampering {
         !self.plan.is_empty()
     }
 
-    /// Returns the number of counted messages.
     pub(crate) fn sent(&self) -> u64 {
         self.sent
     }
@@ -108,7 +104,6 @@ impl Tampering {
         !self.triggered.is_empty()
     }
 
-    /// Removes and returns the triggered faults.
     pub(crate) fn take_triggered(&mut self) -> Vec<TriggeredFault> {
         mem::take(&mut self.triggered)
     }

@@ -9,31 +9,21 @@ use crate::base::host::Host;
 /// The machines form a circle in the order of their numbers, so the last and the first are
 /// neighbours.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Topology {
     /// No message passes between the two sides. Machines on neither side reach all others.
-    Split {
-        /// One side.
-        left: Vec<Host>,
-        /// The other side.
-        right: Vec<Host>,
-    },
+    Split { left: Vec<Host>, right: Vec<Host> },
     /// No machine reaches another.
     Isolated,
     /// The bridge reaches all machines. The others form two halves, which do not reach each other;
     /// the lower half has the lower numbers, and one machine less if their count is odd.
-    Bridge {
-        /// The machine that connects the halves.
-        bridge: Host,
-    },
+    Bridge { bridge: Host },
     /// Each machine reaches only its two neighbours.
     Ring,
     /// Like [`Ring`](Self::Ring), without the link between the first and the last machine.
     Line,
     /// Each machine reaches only the centre, and the centre reaches all.
-    Star {
-        /// The machine in the middle.
-        centre: Host,
-    },
+    Star { centre: Host },
     /// Each machine receives from a majority that includes itself, and no two from the same one.
     ///
     /// The majority consists of the nearest neighbours. If it is even, it has one more machine
@@ -42,19 +32,9 @@ pub enum Topology {
     /// Source: the partition of the same name in Jepsen.
     MajoritiesRing,
     /// One link is cut.
-    BrokenLink {
-        /// One end.
-        a: Host,
-        /// The other end.
-        b: Host,
-    },
+    BrokenLink { a: Host, b: Host },
     /// No message passes from one side to the other; the opposite direction works.
-    OneWay {
-        /// The senders.
-        from: Vec<Host>,
-        /// The receivers that their messages do not reach.
-        to: Vec<Host>,
-    },
+    OneWay { from: Vec<Host>, to: Vec<Host> },
 }
 
 impl Topology {

@@ -13,7 +13,6 @@ Exit codes: 0 if all promises held; 127 after a panic; 128 if an expected state 
 129 if a forbidden state was reached; 130 if two runs of one seed differed; 131 if a limit was
 exceeded; 2 if the command line is invalid.";
 
-/// The arguments of one command.
 pub(crate) struct Args<'a>(pub(crate) &'a ArgMatches);
 
 impl Args<'_> {
@@ -39,7 +38,6 @@ impl Args<'_> {
         jobs.map_or(1, NonZeroUsize::get)
     }
 
-    /// Returns the plan that `seed` draws with the chosen profile.
     pub(crate) fn plan(&self, seed: u64) -> Plan {
         Plan::draw(seed, self.value::<ProfileChoice>("profile").profile(seed))
     }

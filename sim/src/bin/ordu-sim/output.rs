@@ -9,7 +9,6 @@ use serde_json::Value;
 
 use crate::args::Args;
 
-/// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
     #[error(transparent)]
@@ -30,7 +29,6 @@ pub(crate) enum CommandError {
 }
 
 impl CommandError {
-    /// Returns a function that adds `path` to an I/O error.
     pub(crate) fn file_error(path: &std::path::Path) -> impl Fn(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::File { path: path.clone(), source }

@@ -77,13 +77,11 @@ pub(crate) fn save_failure(
     Ok(Some(path))
 }
 
-/// Runs `plan` and writes its trace to the file at `path`.
 pub(crate) fn trace(plan: &Plan, path: &Path) -> Result<Report, CommandError> {
     let traced = File::create(path).and_then(|file| run_traced(plan, BufWriter::new(file)));
     traced.map_err(CommandError::file_error(path))
 }
 
-/// Returns the line with the command that replays the failure file at `path`.
 pub(crate) fn replay_hint(path: &Path) -> String {
     format!("replay with: cargo run --release -p ordu-sim -- replay {}\n", path.display())
 }

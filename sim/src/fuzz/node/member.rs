@@ -6,7 +6,6 @@ use ordu_core::{ChildId, Command, Config, Node, NodeId, ProcessId, Reply, Time};
 
 use super::{NODES, address, id};
 
-/// The kind of every process.
 pub(super) const KIND: &str = "counter";
 
 /// The state of a process, as its node knows it.
@@ -17,7 +16,6 @@ pub(super) enum ProcessStatus {
     Stopping,
 }
 
-/// An open request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Request {
     pub(super) deadline: Time,
@@ -27,7 +25,6 @@ pub(super) struct Request {
 pub(super) struct Member {
     pub(super) id: NodeId,
     pub(super) node: Node,
-    /// The offset of the wall clock, in milliseconds.
     pub(super) wall_offset_ms: u64,
     pub(super) sessions: BTreeSet<usize>,
     pub(super) processes: BTreeMap<u64, ProcessStatus>,

@@ -7,7 +7,6 @@ use ordu_core::{ChildId, Command, Input, Output, ProcessEvent, StartReason, Time
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 
-/// Counts the failures of each child on each node.
 #[derive(Default)]
 pub(crate) struct RestartBudgetsAreKept {
     /// The children of the processes that were not told to stop.

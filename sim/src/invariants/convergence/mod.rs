@@ -30,7 +30,6 @@ impl Core {
         Self { hosts: hosts.into_iter().collect(), ..Self::default() }
     }
 
-    /// Iterates over the processes that run on machines of the core.
     pub(crate) fn runs<'w>(&self, world: &'w WorldState) -> impl Iterator<Item = &'w Run> {
         world.processes.running().filter(|run| self.hosts.contains(&run.host))
     }

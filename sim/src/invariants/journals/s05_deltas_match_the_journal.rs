@@ -6,7 +6,6 @@ use ordu_core::wire::message::Message;
 
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
-/// Compares each delta with the sender's journal when it is sent.
 #[derive(Default)]
 pub(crate) struct DeltasMatchTheJournal;
 

@@ -6,7 +6,6 @@ use ordu_core::{Event, Incarnation, Input, MemberId, Output};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
-/// Tracks the incarnations of all nodes, and their progress.
 #[derive(Default)]
 pub(crate) struct IncarnationsAreUnique {
     /// The number of the start that has used each incarnation.

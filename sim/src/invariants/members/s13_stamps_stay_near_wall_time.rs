@@ -9,7 +9,6 @@ pub(crate) struct StampsStayNearWallTime {
     clocks: PerIncarnation<ClockReadings>,
 }
 
-/// The readings of one incarnation.
 #[derive(Default)]
 struct ClockReadings {
     /// The highest reading of the wall clock.

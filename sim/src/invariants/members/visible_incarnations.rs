@@ -20,7 +20,6 @@ impl VisibleIncarnations {
         };
     }
 
-    /// Returns the incarnation of `node` that `observer` shows, if any.
     pub(super) fn incarnation(&mut self, observer: &NodeId, node: &NodeId) -> Option<Incarnation> {
         self.0.last(observer)?.get(node).copied()
     }

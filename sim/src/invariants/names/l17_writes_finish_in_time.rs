@@ -15,7 +15,6 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct WritesFinishInTime {
     pending: BTreeMap<(Host, u64, u64), (Time, Command)>,
-    /// The first request that timed out.
     first_timeout: Option<String>,
 }
 

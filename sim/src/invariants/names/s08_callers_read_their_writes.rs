@@ -20,7 +20,6 @@ pub(crate) struct CallersReadTheirWrites {
 /// A name, and the process that loses it.
 type Removal = ((Scope, Name), ProcessId);
 
-/// A requested registration.
 struct RequestedName {
     key: (Scope, Name),
     process: ProcessId,

@@ -6,7 +6,6 @@ use ordu_core::{Output, ProcessId, Reply, StartReason, StopReason};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
-/// Records the winners that each loser was notified of.
 #[derive(Default)]
 pub(crate) struct LosersAreNotifiedOnce {
     /// All processes that were started or spawned.

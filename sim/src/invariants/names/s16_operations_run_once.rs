@@ -15,7 +15,6 @@ pub(crate) struct OperationsRunOnce {
     current: Option<(Operation, u64)>,
 }
 
-/// Returns whether `change` shows that `operation` took effect.
 fn took_effect(operation: &Operation, change: &ViewChange, context: &NodeContext<'_>) -> bool {
     // Each returns `None` if the change is about something else, and else the process's new value.
     let value_of = |of: &Scope, asked: &Name, number: &u64| {

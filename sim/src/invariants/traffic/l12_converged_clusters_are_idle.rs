@@ -11,7 +11,6 @@ use crate::invariants::CheckResult;
 /// Maximum bytes per second over one link of a converged cluster.
 const BYTES_PER_SECOND_MAX: u64 = 500;
 
-/// Counts the traffic of a converged cluster.
 pub(crate) struct IdleTraffic {
     since: Time,
     bytes: BTreeMap<(Host, NodeId), u64>,

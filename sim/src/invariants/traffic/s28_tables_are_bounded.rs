@@ -8,7 +8,6 @@ use crate::state::WorldState;
 /// Maximum number of rows for each child, name or request in one table of a node.
 const ROWS_PER_ITEM_MAX: usize = 8;
 
-/// The numbers that bound the tables of a node.
 struct TableBounds {
     /// Unanswered requests of the node.
     open: usize,

@@ -28,7 +28,6 @@ struct PendingMessage {
 }
 
 impl MessagesArriveOnceInOrder {
-    /// Records the messages in an input of the router on `host`, which has the given view.
     pub(crate) fn record(&mut self, host: Host, view: &ReadView, input: &RouterInput<u64>) {
         self.sender = Some(host);
         if let RouterInput::Call { to, payload, .. } | RouterInput::Send { to, payload, .. } = input
@@ -60,7 +59,6 @@ impl MessagesArriveOnceInOrder {
         self.sent.entry((from, to)).or_default().push(PendingMessage { process, id });
     }
 
-    /// Checks the message that `output` delivers to a process of the node `member_id`.
     pub(crate) fn check(
         &mut self,
         member_id: &MemberId,

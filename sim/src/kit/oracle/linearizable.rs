@@ -25,7 +25,6 @@ use crate::kit::oracle::{Case, Finding};
 
 /// How often the search may go back. The true order needs no step back, and comes first.
 const RETREATS_MAX: usize = 100;
-/// The number of turns that a finding shows.
 const TURNS_SHOWN: usize = 4;
 /// The encoding of `()`.
 pub(super) const NO_ARGS: &[u8] = &[0xc0];

@@ -79,7 +79,6 @@ impl<'a> Bench<'a> {
         })
     }
 
-    /// Returns a turn of `side` that the merge has lost.
     fn lost_turn(&mut self, side: usize) -> Option<&'a TurnRecord> {
         let (own, state) = (self.own_turns(side), self.after(None, &[]));
         let mut state = self.judge(state)?;
@@ -116,7 +115,6 @@ impl<'a> Bench<'a> {
         repeated.ok()
     }
 
-    /// Returns the turns of `side` that the other side lacks.
     fn own_turns(&self, side: usize) -> Vec<usize> {
         let (own, other) = (&self.merge.sides[side].1, &self.merge.sides[1 - side].1);
         own.iter().copied().filter(|turn| !other.contains(turn)).collect()

@@ -16,7 +16,6 @@ use crate::kit::release::Release;
 pub(super) struct Case<'a> {
     pub(super) history: &'a History,
     pub(super) releases: &'a [Release],
-    /// When the faults were repaired.
     pub(super) repaired: Tick,
     /// Counts the merges that cannot be repeated. Correct code can cause that.
     pub(super) unjudged_merges: &'a AtomicUsize,

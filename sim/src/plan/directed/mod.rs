@@ -100,7 +100,6 @@ aims! {
         "S19: all nodes start one named child, and one is cut off";
 }
 
-/// Returns a plan with a few rounds of `aim`.
 pub(super) fn plan(seed: u64, aim: Aim, random: Random) -> Plan {
     let mut script = Script::new(seed, random);
     for _ in 0..2 + script.below(4) {

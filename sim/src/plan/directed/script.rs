@@ -8,7 +8,6 @@ use crate::base::network::topology::Topology;
 use crate::plan::dice::{host_below, log_uniform, one_of};
 use crate::plan::{ClientRequest, Fate, Fault, Plan, ProcessRef, Step, Tuning};
 
-/// A schedule under construction.
 pub(super) struct Script {
     /// Its end is the time of the next step.
     plan: Plan,
@@ -35,7 +34,6 @@ impl Script {
         self.below(times) == 0
     }
 
-    /// Returns a random number below `end`.
     pub(super) fn below(&mut self, end: u64) -> u64 {
         self.random.below(end)
     }
@@ -158,12 +156,10 @@ impl Script {
         self.request(host, ClientRequest::Unregister { name: name.to_owned() });
     }
 
-    /// Returns a random machine.
     pub(super) fn any_host(&mut self) -> Host {
         host_below(self.hosts(), &mut self.random)
     }
 
-    /// Returns all machines in random order.
     pub(super) fn shuffled(&mut self) -> Vec<Host> {
         let (mut rest, mut shuffled) = (Vec::from_iter(self.plan.hosts()), Vec::new());
         while !rest.is_empty() {

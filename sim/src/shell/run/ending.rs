@@ -21,7 +21,6 @@ const TERMINATION_TIME: Duration = Duration::from_secs(10);
 const STABLE_FOR: Duration = Duration::from_secs(15);
 
 impl ShellRun {
-    /// Checks that the repaired `core` converges.
     pub(super) async fn end(&mut self, core: &BTreeSet<Host>) -> Result<(), Violation> {
         if core.is_empty() {
             return Ok(());
@@ -44,7 +43,6 @@ impl ShellRun {
         self.check_converged(core).await.map_err(|wrong| self.violation(wrong))
     }
 
-    /// Waits until the core has converged.
     async fn wait_for_convergence(&mut self, core: &BTreeSet<Host>) -> Result<(), Violation> {
         let end = self.cluster.now() + CONVERGENCE_TIMEOUT;
         while let Err(wrong) = self.check_converged(core).await {
@@ -62,7 +60,6 @@ impl ShellRun {
         Ok(())
     }
 
-    /// Terminates the children that never converge.
     async fn terminate_unsteady(&mut self, core: &BTreeSet<Host>) -> Result<(), Violation> {
         let first = *core.first().expect("the core has at least one machine");
         let supervisor = self.cluster.node(first).supervisor("default");

@@ -27,7 +27,6 @@ use crate::shell::simulation::Log;
 
 /// How long the nodes may take to find each other.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval between two checks of a condition.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs `plan` with real nodes on `medium`, within a simulation.
@@ -97,7 +96,6 @@ impl ShellRun {
         children.map(|child| child.id).collect()
     }
 
-    /// Tells a process of a child to end, with `failure` if there is one.
     fn end_child(&self, number: u32, failure: Option<&str>) {
         let Some(&child) = self.ledger.records().children.get(&number) else { return };
         let host = self.ledger.records().oldest_host_of(child);

@@ -199,7 +199,6 @@ impl Users {
         });
     }
 
-    /// Sends a message to all members of `group`.
     fn publish(&mut self, host: Host, node: &Node, group: &str) {
         let (description, group) = (format!("a message to group {group}"), group.to_owned());
         self.message(host, node, description, &[], move |node, message| {

@@ -111,7 +111,6 @@ impl ChildOracle {
         }
     }
 
-    /// Handles an event of the process on `host` that ran `child`.
     pub(crate) fn handle_process(
         &mut self,
         host: Host,
@@ -130,7 +129,6 @@ impl ChildOracle {
         }
     }
 
-    /// Handles the order to stop a process that ran `child`.
     pub(crate) fn handle_stop(&mut self, child: Option<ChildId>, reason: &StopReason) {
         self.homes.extend(child.map(|child| (child, None)));
         if matches!(reason, StopReason::LeaseExpired | StopReason::Escalated) {

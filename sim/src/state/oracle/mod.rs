@@ -43,7 +43,6 @@ impl Oracle {
         !(promises && self.isolated.contains(&host))
     }
 
-    /// Handles an event of the process `number` on `host`, which ran `child`.
     pub(crate) fn handle_process(
         &mut self,
         (host, number): (Host, u64),
@@ -56,7 +55,6 @@ impl Oracle {
         }
     }
 
-    /// Handles the order to stop the process `number` on `host`, which ran `child`.
     pub(crate) fn handle_stop(
         &mut self,
         (host, number): (Host, u64),
@@ -67,8 +65,7 @@ impl Oracle {
         self.names.handle_process_end(host, number);
     }
 
-    /// Handles the end of the node on `host` and of its runs. The other nodes know the children
-    /// `known`.
+    /// The other nodes know the children `known`.
     pub(crate) fn handle_death<'a>(
         &mut self,
         host: Host,

@@ -56,18 +56,15 @@ impl NameOracle {
         self.held.retain(|(.., of)| of.number != number || Host::of(of.node()) != Some(host));
     }
 
-    /// Records that the node of `host` has stopped, and with it its processes.
     pub(crate) fn handle_death(&mut self, host: Host) {
         self.held.retain(|(.., of)| Host::of(of.node()) != Some(host));
     }
 
-    /// Iterates over the registrations that are still in force.
     pub(crate) fn registrations(&self) -> impl Iterator<Item = &Registration> {
         self.held.iter()
     }
 }
 
-/// Returns the registration that `command` adds or removes.
 fn registration_of(command: &Command) -> Option<Registration> {
     let (Command::Register { scope, name, process, .. }
     | Command::Unregister { scope, name, process }) = command
