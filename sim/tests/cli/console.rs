@@ -22,7 +22,6 @@ const STEPS: &str = "_500.cut.n1.n2_500.cut-one-way.n3.n1_1000.restart.n2.1_1000
     _8000.boot.n2_9000.cordon.n1.n2_9500.uncordon.n1.n2_10000.resume-moves.n1\
     _10500.drain.n1.n3_11000.freeze.n2";
 
-/// A process that serves the page.
 struct Page {
     process: Child,
     address: String,

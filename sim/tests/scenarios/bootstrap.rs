@@ -121,12 +121,11 @@ fn joining_node_receives_no_children() {
 /// transfer.
 #[test]
 fn joining_node_skips_unreachable_members() {
-    for seed in seeds(10) {
-        let mut world = world_with_large_journal(seed);
+    for mut world in seeds(10).map(world_with_large_journal) {
         join_far_from_n2(&mut world);
         world.run_for(millis(900));
         assert!(!is_ready(&world, N3));
-        match seed % 2 {
+        match world.seed() % 2 {
             0 => world.crash_machine(N2),
             _ => world.cut_link(N2, N3),
         }
@@ -141,8 +140,7 @@ fn joining_node_skips_unreachable_members() {
 /// Returns a world in which n3 has just joined, and has no journal yet.
 fn world_with_newcomer(seed: u64) -> World {
     let mut world = world_with_large_journal(seed);
-    start_children(&mut world, "ok", 6);
-    world.run_until_converged(CONVERGENCE);
+    populate(&mut world, "ok", 6);
     world.set_link(N1, N3, &delayed(FAR));
     join_far_from_n2(&mut world);
     world
@@ -151,9 +149,8 @@ fn world_with_newcomer(seed: u64) -> World {
 /// The members freeze during the copy, for much longer than the failure timeout.
 #[test]
 fn joining_node_waits_for_silent_members() {
-    for seed in seeds(10) {
-        let mut world = world_with_newcomer(seed);
-        world.run_for(millis(seed % 4 * 100));
+    for mut world in seeds(10).map(world_with_newcomer) {
+        world.run_for(millis(world.seed() % 4 * 100));
         world.pause(N1);
         world.pause(N2);
         assert!(!world.run_until(5 * LONG, |world| is_ready(world, N3)));
@@ -192,8 +189,7 @@ fn reports_missing_state(world: &World) -> bool {
 /// The seeds freeze after their greeting, before they answer the request to join.
 #[test]
 fn node_that_has_met_a_member_starts_no_cluster() {
-    for seed in seeds(10) {
-        let mut world = World::builder(seed, 2).absent(N2).network(delayed(FAR)).joined();
+    for mut world in clusters_with(10, 2, |builder| builder.absent(N2).network(delayed(FAR))) {
         wait_until_ready(&mut world, N1, LONG);
         let child = world.start_child(N1, spec("ok")).unwrap().child;
         world.start(N2);

@@ -37,7 +37,6 @@ fn byzantine_messages_are_refused_and_harmless() {
     }
 }
 
-/// Sends each Byzantine message alone to a converged cluster.
 #[test]
 fn detectable_byzantine_messages_are_reported() {
     for byzantine in Byzantine::ALL {

@@ -17,7 +17,6 @@ fn register_on_both_sides(drops: fn(&Message) -> bool) {
     assert_eq!(count_processes(&world), 1, "one of the two processes still runs");
 }
 
-/// Registers a name during a short partition.
 fn register_during_partition(drops: fn(&Message) -> bool) {
     let mut world = World::builder(1, 3).machines(dropping_nodes(drops)).joined();
     let process = world.spawn(N1);
@@ -35,33 +34,18 @@ fn nodes_that_drop_nothing_converge() {
 }
 
 #[test]
-#[should_panic(expected = "L3: ")]
-fn losers_keep_running_without_conflict_notices() {
-    register_on_both_sides(|message| matches!(message, Message::ConflictNotice(_)));
-}
-
-#[test]
-#[should_panic(expected = "name ")]
-fn nodes_disagree_without_deltas() {
+fn nodes_that_drop_one_type_of_message_do_not_converge() {
+    assert_panics("L3: ", || register_on_both_sides(|of| matches!(of, Message::ConflictNotice(_))));
+    let check = |words, drops: fn(&Message) -> bool| {
+        assert_panics(words, || register_during_partition(drops));
+    };
+    check("the nodes have not found each other", |of| matches!(of, Message::Heartbeat(_)));
     // The first two writes of a node announce that it joins, and that it is ready.
-    register_during_partition(|message| matches!(message, Message::Delta(delta) if delta.to > 2));
-}
-
-#[test]
-#[should_panic(expected = "the nodes have not found each other")]
-fn nodes_do_not_meet_without_heartbeats() {
-    register_during_partition(|message| matches!(message, Message::Heartbeat(_)));
+    check("name ", |of| matches!(of, Message::Delta(delta) if delta.to > 2));
+    check("name ", |of| is_later_digest(of) || matches!(of, Message::Need(need) if need.from >= 2));
 }
 
 /// The nodes need the digests of their first two writes to become ready, and no later ones.
 pub(crate) fn is_later_digest(message: &Message) -> bool {
     matches!(message, Message::Digest(digest) if digest.rows.iter().any(|row| row.head > 2))
-}
-
-#[test]
-#[should_panic(expected = "name ")]
-fn lost_pushes_are_not_repaired_without_digests() {
-    register_during_partition(|message| {
-        is_later_digest(message) || matches!(message, Message::Need(need) if need.from >= 2)
-    });
 }

@@ -62,7 +62,6 @@ fn children_of_crashed_machine_fail_over() {
     }
 }
 
-/// A freeze shorter than the failure timeout has no effect.
 #[test]
 fn short_freeze_has_no_effect() {
     for (mut world, _) in busy_clusters(10, 3, "ok", 9) {
@@ -82,8 +81,7 @@ fn temporary_child_does_not_fail_over() {
         let spec = ChildSpec { restart: Restart::Temporary, ..spec("ok") };
         let (child, victim) = place(&mut world, spec);
 
-        world.kill(victim);
-        world.run_for(LONG);
+        lose(&mut world, victim);
         assert_eq!(world.runs_of(child).len(), 1);
         world.run_until_converged(CONVERGENCE);
     }

@@ -7,7 +7,6 @@ use super::*;
 
 const MINUTE: Duration = secs(60);
 
-/// The number of children that run during the faults.
 const CHILDREN: usize = 12;
 
 /// Returns a converged cluster with some children for each of `count` seeds.

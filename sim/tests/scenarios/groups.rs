@@ -86,8 +86,7 @@ fn group_members_disappear_with_their_node() {
         world.join_group(N1, "lobby", &there, "").unwrap();
         world.run_until_converged(CONVERGENCE);
 
-        world.kill(N3);
-        world.run_for(LONG);
+        lose(&mut world, N3);
         assert_members(&world, &[(&here, "")]);
         world.start(N3);
         settle(&mut world);

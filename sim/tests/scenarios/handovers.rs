@@ -18,8 +18,7 @@ const LEAVE_TIMEOUT: Duration = secs(30);
 /// Starts `count` counters of `kind`. The counter with the name `n` has the total `n + 1`.
 pub(crate) fn start_counters(world: &mut World, kind: &str, count: u64) -> Vec<ChildId> {
     let start = |number: u64| {
-        let spec = named(kind, &number.to_string());
-        world.start_child(N1, spec).expect("the name is free").child
+        world.start_child(N1, named(kind, &number.to_string())).expect("the name is free").child
     };
     let children = (0..count).map(start).collect();
     world.run_until_converged(CONVERGENCE);
@@ -76,6 +75,13 @@ fn with_rebalancing(builder: WorldBuilder) -> WorldBuilder {
     builder.configure(|_, config| rebalance(config, 4, secs(1)))
 }
 
+/// Returns a world that has run for a while without n2.
+fn before_n2_starts(builder: WorldBuilder) -> World {
+    let mut world = builder.absent(N2).joined();
+    world.run_for(LONG);
+    world
+}
+
 fn is_chunk(message: &Message) -> bool {
     matches!(message, Message::StateChunk(_))
 }
@@ -125,8 +131,7 @@ fn next_target_receives_the_state_after_a_target_fails() {
         let (source, target) = begin_move(&mut world, children[0]);
         world.run_for(millis(200));
         assert_eq!(world.explain(source, children[0]).unwrap().delay, Some(Delay::AwaitsState));
-        world.kill(target);
-        world.run_for(LONG);
+        lose(&mut world, target);
         assert_intact(&world, &children);
     }
 }
@@ -210,15 +215,13 @@ fn node_that_gives_up_a_child_offers_its_state() {
 
 #[test]
 fn child_starts_without_state_after_its_source_fails() {
-    for seed in seeds(4) {
-        let mut world = World::builder(seed, 3).machines(dropping_nodes(is_chunk)).joined();
+    for mut world in clusters_with(4, 3, |builder| builder.machines(dropping_nodes(is_chunk))) {
         let child = start_counters(&mut world, "counter", 1)[0];
         let source = home(&world, child);
         begin_leave(&mut world, source);
         world.run_for(SHORT);
         assert_eq!(world.running_child(child), [], "the child waits for its state");
-        world.kill(source);
-        world.run_for(LONG);
+        lose(&mut world, source);
         assert_eq!(total(&world, child), 0);
     }
 }
@@ -227,8 +230,7 @@ fn child_starts_without_state_after_its_source_fails() {
 fn child_returns_if_its_state_does_not_arrive() {
     for seed in seeds(4) {
         let builder = with_rebalancing(World::builder(seed, 2)).machines(dropping_nodes(is_chunk));
-        let mut world = builder.absent(N2).joined();
-        world.run_for(LONG);
+        let mut world = before_n2_starts(builder);
         let children = start_counters(&mut world, "counter", 20);
         world.start(N2);
         world.run_for(LONG);
@@ -244,8 +246,7 @@ fn child_returns_if_its_state_does_not_arrive() {
 fn returned_child_moves_again_when_its_state_can_arrive() {
     for seed in seeds(4) {
         let builder = with_rebalancing(with_unreliable_chunks(World::builder(seed, 2)));
-        let mut world = builder.absent(N2).joined();
-        world.run_for(LONG);
+        let mut world = before_n2_starts(builder);
         let children = start_counters(&mut world, "counter", 4);
         DROPS_CHUNKS.set(true);
         world.start(N2);
@@ -258,8 +259,7 @@ fn returned_child_moves_again_when_its_state_can_arrive() {
 
 #[test]
 fn leave_reports_states_that_do_not_arrive() {
-    for seed in seeds(4) {
-        let mut world = World::builder(seed, 2).machines(dropping_nodes(is_chunk)).joined();
+    for mut world in clusters_with(4, 2, |builder| builder.machines(dropping_nodes(is_chunk))) {
         let child = start_counters(&mut world, "counter", 1)[0];
         let source = home(&world, child);
         let began = world.now();
@@ -274,9 +274,9 @@ fn leave_reports_states_that_do_not_arrive() {
 fn state_waits_behind_slow_starts_of_other_children() {
     for seed in seeds(8) {
         let slow = Behaviour::ok().starting_in(secs(2));
-        let builder = World::builder(seed, 2).kind("slow", slow).absent(N2);
-        let mut world = builder.configure(|_, config| config.tuning.starts_at_once = 1).joined();
-        world.run_for(LONG);
+        let serial = |_, config: &mut Config| config.tuning.starts_at_once = 1;
+        let builder = World::builder(seed, 2).kind("slow", slow).configure(serial);
+        let mut world = before_n2_starts(builder);
         start_children(&mut world, "slow", 10);
         let children = start_counters(&mut world, "counter", 1);
         world.start(N2);
@@ -325,12 +325,11 @@ fn with_unreliable_chunks(builder: WorldBuilder) -> WorldBuilder {
 
 #[test]
 fn child_waits_for_a_stalled_state_while_its_source_is_up() {
-    for seed in seeds(4) {
-        let mut world = with_unreliable_chunks(World::builder(seed, 3)).joined();
+    for mut world in clusters_with(4, 3, with_unreliable_chunks) {
         let children = start_counters(&mut world, "counter", 1);
         DROPS_CHUNKS.set(true);
-        let request =
-            world.request_within(home(&world, children[0]), Command::Leave, LEAVE_TIMEOUT);
+        let source = home(&world, children[0]);
+        let request = begin_leave(&mut world, source);
         world.run_for(secs(20));
         assert_eq!(world.running_child(children[0]), []);
         DROPS_CHUNKS.set(false);
@@ -341,8 +340,7 @@ fn child_waits_for_a_stalled_state_while_its_source_is_up() {
 
 #[test]
 fn leave_waits_for_a_member_that_can_run_its_children() {
-    for seed in seeds(4) {
-        let mut world = World::builder(seed, 3).unsupported(N2, "counter").absent(N3).joined();
+    for mut world in clusters_with(4, 3, |builder| builder.unsupported(N2, "counter").absent(N3)) {
         world.run_for(LONG);
         let children = start_counters(&mut world, "counter", 3);
         let request = begin_leave(&mut world, N1);
@@ -358,9 +356,8 @@ fn leave_waits_for_a_member_that_can_run_its_children() {
 fn leave_moves_few_children_at_once_for_as_long_as_it_makes_progress() {
     for seed in seeds(4) {
         let slow = Behaviour::counter().stopping_in(secs(4));
-        let builder = World::builder(seed, 2).kind("slow", slow).absent(N2);
-        let mut world = builder.configure(|_, config| config.moves_at_once = 2).joined();
-        world.run_for(LONG);
+        let builder = World::builder(seed, 2).kind("slow", slow);
+        let mut world = before_n2_starts(builder.configure(|_, config| config.moves_at_once = 2));
         let children = start_counters(&mut world, "slow", 20);
         world.start(N2);
         wait(&mut world, LONG, World::all_know_each_other);
@@ -392,8 +389,7 @@ fn leave_waits_until_its_loser_is_merged() {
         static DROPS_LOSERS: Cell<bool> = const { Cell::new(false) };
     }
     let drops = |message: &Message| DROPS_LOSERS.get() && matches!(message, Message::LoserState(_));
-    for seed in seeds(4) {
-        let mut world = World::builder(seed, 2).machines(dropping_nodes(drops)).joined();
+    for mut world in clusters_with(4, 2, |builder| builder.machines(dropping_nodes(drops))) {
         split(&mut world, &[N1], &[N2]);
         for host in [N1, N2] {
             world.start_child(host, named("counter", "0")).unwrap();
@@ -446,8 +442,7 @@ fn move_with_late_state(world: &mut World) -> ChildId {
 
 #[test]
 fn late_state_is_merged() {
-    for seed in seeds(4) {
-        let mut world = with_unreliable_chunks(World::builder(seed, 3)).joined();
+    for mut world in clusters_with(4, 3, with_unreliable_chunks) {
         let child = move_with_late_state(&mut world);
         assert_eq!((losses(&world), total(&world, child)), (vec![], 11));
     }
@@ -521,8 +516,7 @@ fn oversized_state_tries_to_move_once_for_each_drain() {
 #[test]
 fn states_move_in_chunks_up_to_the_limit() {
     for seed in seeds(1) {
-        let mut world = with_ballast(World::builder(seed, 2), Behaviour::ok()).absent(N2).joined();
-        world.run_for(LONG);
+        let mut world = before_n2_starts(with_ballast(World::builder(seed, 2), Behaviour::ok()));
         let (max, bytes) = (STATE_BYTES_MAX, STATE_BYTES_MAX + 1);
         let lengths = [0, 1, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX + 1, max, bytes];
         let children = lengths.map(|bytes| world.start_child(N1, ballast(bytes)).unwrap().child);

@@ -19,8 +19,7 @@ fn calls_succeed_while_sixteen_nodes_join() {
         let hosts: Vec<Host> = (1..=20).map(Host::new).collect();
         let builder = hosts[4..].iter().fold(World::builder(seed, 20), |b, &host| b.absent(host));
         let mut world = builder.joined();
-        let children = start_children(&mut world, "counter", 8);
-        world.run_until_converged(CONVERGENCE);
+        let children = populate(&mut world, "counter", 8);
 
         for &host in &hosts[4..] {
             world.start(host);

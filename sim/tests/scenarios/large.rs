@@ -125,8 +125,7 @@ fn broken_links_restart_nothing() {
             config.tuning.heartbeat_rows = 16;
         };
         let mut world = World::builder(seed, 16).configure(hasty).joined();
-        let children = start_children(&mut world, "ok", 48);
-        world.run_until_converged(CONVERGENCE);
+        let children = populate(&mut world, "ok", 48);
         world.cut_link(N2, N3);
         world.cut_one_way(N4, N5);
         world.run_for(LONG);
@@ -136,8 +135,7 @@ fn broken_links_restart_nothing() {
 
         if seed % 2 == 1 {
             let hosts = world.up();
-            world.partition(&hosts[15..], &hosts[1..15]);
-            world.run_for(LONG);
+            split(&mut world, &hosts[15..], &hosts[1..15]);
         }
         assert_eq!(count_events(&world, |event| matches!(event, Event::MemberDown { .. })), 0);
         assert_eq!(world.runs().len(), children.len());

@@ -26,6 +26,10 @@ fn world(seed: u64, hosts: u16) -> World {
     run_until_voters_grant(builder(seed, hosts))
 }
 
+fn worlds(count: u64, hosts: u16) -> impl Iterator<Item = World> {
+    seeds(count).map(move |seed| world(seed, hosts))
+}
+
 fn owner(world: &World, host: Host, child: ChildId) -> Option<NodeId> {
     world.explain(host, child).ok()?.owner
 }
@@ -124,8 +128,7 @@ fn one_broken_link_restarts_no_children() {
 /// after the partition.
 #[test]
 fn partitioned_node_stops_before_failover() {
-    for seed in seeds(10) {
-        let mut world = world(seed, 5);
+    for mut world in worlds(10, 5) {
         let children = start_leased(&mut world, 15);
         let lonely = home(&world, children[0]);
         isolate(&mut world, lonely);
@@ -186,8 +189,7 @@ fn cluster_recovers_from_cut_and_flapping_links() {
 /// ring starts them without delay.
 #[test]
 fn next_node_starts_children_of_frozen_node() {
-    for seed in seeds(10) {
-        let mut world = world(seed, 3);
+    for mut world in worlds(10, 3) {
         world.pause(N3);
         // Enough children for some to belong to n3.
         let at = world.now();
@@ -248,8 +250,7 @@ fn children_stop_without_voter_majority() {
 /// Two of four voters restart and abstain. The other two are no majority and renew nothing.
 #[test]
 fn half_of_the_voters_cannot_renew() {
-    for seed in seeds(10) {
-        let mut world = world(seed, 4);
+    for mut world in worlds(10, 4) {
         let children = start_at_once(&mut world, vec![(N1, spec("counter")); 12]);
         let held = world.load(N1) + world.load(N2);
         world.restart(N3);
@@ -305,8 +306,7 @@ fn isolate_and_restart_voters(world: &mut World, holder: Host) {
 /// wins.
 #[test]
 fn split_votes_are_resolved() {
-    for seed in seeds(10) {
-        let mut world = world(seed, 5);
+    for mut world in worlds(10, 5) {
         let mut children = start_leased(&mut world, 10);
         world.shape(&Topology::MajoritiesRing);
         world.kill(home(&world, children[0]));
@@ -342,7 +342,7 @@ fn distant_node_does_not_block_other_claims() {
 /// voters keep the grants until then, although the journal of the node is deleted.
 #[test]
 fn leases_of_evicted_node_must_expire() {
-    for mut world in seeds(10).map(|seed| world(seed, 5)) {
+    for mut world in worlds(10, 5) {
         let children = start_leased(&mut world, 15);
         let holder = home(&world, children[0]);
         let (held, at) = (children_on(&world, holder, &children), world.now());
@@ -414,8 +414,7 @@ fn rejections_can_span_several_answer_parts() {
 /// Each restart has a lease and a token of its own.
 #[test]
 fn restarted_process_has_a_new_token() {
-    for seed in seeds(5) {
-        let mut world = world(seed, 3);
+    for mut world in worlds(5, 3) {
         let crashing = ChildSpec { budget: None, ..spec("crash-after-50ms") };
         let child = start_at_once(&mut world, [(N1, crashing)])[0];
         world.run_for(secs(10));

@@ -6,14 +6,13 @@ use super::*;
 /// does not wait for it.
 #[test]
 fn write_after_leave_message_does_not_delay_leave() {
-    for seed in seeds(20) {
-        let mut world = World::new(seed, 3);
+    for mut world in clusters(20, 3) {
         let process = spawn_named(&mut world, N1, "late");
         world.run_until_converged(CONVERGENCE);
 
         let left = world.now();
         let leave = world.request(N1, Command::Leave);
-        world.run_for(Duration::from_micros(50 * (seed % 20)));
+        world.run_for(Duration::from_micros(50 * (world.seed() % 20)));
         if world.reply(leave).is_some() {
             // All members acknowledged the leave before.
             continue;
@@ -82,11 +81,8 @@ fn leaving_node_first_hands_over_unique_entries() {
 /// a leave.
 #[test]
 fn long_silent_member_does_not_delay_leave() {
-    for seed in seeds(10) {
-        let forget = |_, config: &mut Config| config.forget_after = secs(40);
-        let mut world = World::builder(seed, 3).configure(forget).joined();
-        start_children(&mut world, "ok", 6);
-        world.run_until_converged(CONVERGENCE);
+    for mut world in clusters_with(10, 3, |builder| forgetting(builder, secs(40))) {
+        populate(&mut world, "ok", 6);
         world.crash_machine(N2);
         world.run_for(secs(25));
         world.restart(N3);
@@ -107,8 +103,7 @@ fn members_relay_leave_to_unreachable_member() {
         let mut world = World::builder(seed, 4)
             .configure(|_, config| config.tuning.digest_interval = secs(5))
             .joined();
-        start_children(&mut world, "counter", 4);
-        world.run_until_converged(CONVERGENCE);
+        populate(&mut world, "counter", 4);
         world.partition_closed(&[N1], &[N3]);
         world.leave(N1).unwrap();
         world.run_for(LONG);

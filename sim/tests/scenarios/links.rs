@@ -197,7 +197,6 @@ fn link_recovers_once_both_faults_end() {
     }
 }
 
-/// Two topologies apply at the same time, and are removed one after the other.
 #[test]
 fn topologies_can_overlap() {
     let mut world = idle_world(1, 5);

@@ -57,6 +57,7 @@ mod writes;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use ordu_core::placement::Rebalance;
@@ -98,6 +99,24 @@ fn clusters(count: u64, hosts: u16) -> impl Iterator<Item = World> {
     seeds(count).map(move |seed| World::new(seed, hosts))
 }
 
+/// Like [`clusters`], but `adapt` changes each builder.
+fn clusters_with(
+    count: u64,
+    hosts: u16,
+    adapt: impl Fn(WorldBuilder) -> WorldBuilder,
+) -> impl Iterator<Item = World> {
+    seeds(count).map(move |seed| adapt(World::builder(seed, hosts)).joined())
+}
+
+/// Checks that `scenario` panics with a message that contains `words`.
+#[track_caller]
+fn assert_panics(words: &str, scenario: impl FnOnce()) {
+    let Err(panic) = catch_unwind(AssertUnwindSafe(scenario)) else { panic!("expected {words:?}") };
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    let message = formatted.or(panic.downcast_ref::<&str>().copied());
+    assert!(message.is_some_and(|of| of.contains(words)), "expected {words:?}, found {message:?}");
+}
+
 /// Returns a LAN with the one-way `delay`.
 fn delayed(delay: Duration) -> Network {
     Network { delay, ..Network::lan() }
@@ -111,6 +130,11 @@ fn cart() -> ChildSpec {
 fn rebalance(config: &mut Config, at_once: usize, stable_for: Duration) {
     config.moves_at_once = at_once;
     config.rebalance = Rebalance::Active { stable_for };
+}
+
+/// Makes all nodes forget a member that has been down for `after`.
+fn forgetting(builder: WorldBuilder, after: Duration) -> WorldBuilder {
+    builder.configure(move |_, config| config.forget_after = after)
 }
 
 fn start_command(spec: ChildSpec) -> Command {
@@ -152,6 +176,14 @@ fn start_children(world: &mut World, kind: &str, count: usize) -> Vec<ChildId> {
     (0..count).map(start).collect()
 }
 
+/// Like [`start_children`], and lets the cluster converge.
+#[track_caller]
+fn populate(world: &mut World, kind: &str, count: usize) -> Vec<ChildId> {
+    let children = start_children(world, kind, count);
+    world.run_until_converged(CONVERGENCE);
+    children
+}
+
 /// Cuts all links of `host`, and returns the other machines.
 fn isolate(world: &mut World, host: Host) -> Vec<Host> {
     let rest = others(world, host);
@@ -167,8 +199,7 @@ fn busy_clusters(
     children: usize,
 ) -> impl Iterator<Item = (World, Vec<ChildId>)> {
     clusters(count, hosts).map(move |mut world| {
-        let children = start_children(&mut world, kind, children);
-        world.run_until_converged(CONVERGENCE);
+        let children = populate(&mut world, kind, children);
         (world, children)
     })
 }
@@ -176,6 +207,12 @@ fn busy_clusters(
 /// Cuts the links between two sides, and waits until each side considers the other down.
 fn split(world: &mut World, left: &[Host], right: &[Host]) {
     world.partition(left, right);
+    world.run_for(LONG);
+}
+
+/// Kills `host`, and waits until the others consider it down.
+fn lose(world: &mut World, host: Host) {
+    world.kill(host);
     world.run_for(LONG);
 }
 
@@ -293,7 +330,6 @@ fn count_expired_leases(world: &World) -> usize {
     count_events(world, |event| matches!(event, Event::LeaseExpired(_)))
 }
 
-/// Returns all running machines except `host`.
 fn others(world: &World, host: Host) -> Vec<Host> {
     world.up().into_iter().filter(|&other| other != host).collect()
 }

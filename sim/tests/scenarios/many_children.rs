@@ -52,8 +52,7 @@ fn two_thousand_children_run_on_all_members() {
 /// all names, no child restarts, and only children for the new node are due to move.
 #[test]
 fn join_of_a_large_cluster_disturbs_no_request_and_no_child() {
-    for seed in seeds(2) {
-        let mut world = World::builder(seed, 4).absent(N4).joined();
+    for mut world in clusters_with(2, 4, |builder| builder.absent(N4)) {
         let specs = (0..2_000).map(|number| (N1, named("counter", &format!("cart/{number}"))));
         let children = start_at_once(&mut world, specs);
         world.run_until_converged(CONVERGENCE);
@@ -86,17 +85,12 @@ fn ten_thousand_conflicts_spend_no_failure_budget() {
     let none = Budget { failures: 0, within: secs(3_600), nodes: 1 };
     for mut world in clusters(1, 4) {
         let bystanders = start_children(&mut world, "ok", 8);
-        let start = |number: usize| {
-            start_command(ChildSpec {
-                budget: Some(none),
-                ..named("ok", &format!("twin {number}"))
-            })
-        };
         let (left, right) = ([N1, N2], [N3, N4]);
         split(&mut world, &left, &right);
         for number in 0..CHILDREN {
-            world.request(left[number % 2], start(number));
-            world.request(right[number % 2], start(number));
+            let twin = ChildSpec { budget: Some(none), ..named("ok", &format!("twin {number}")) };
+            world.request(left[number % 2], start_command(twin.clone()));
+            world.request(right[number % 2], start_command(twin));
         }
         world.run_for(LONG);
 

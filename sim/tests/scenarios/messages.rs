@@ -18,12 +18,11 @@ fn process_id_of_earlier_incarnation_is_refused() {
         assert_eq!(running.number, ended.number);
         world.run_until_converged(CONVERGENCE);
 
+        let refused = CallFailure::NoProcess.at(ended.clone());
         for host in [N1, N2] {
-            let called = world.call(host, Target::Process(ended.clone()), "1");
-            assert_eq!(called, Err(CallFailure::NoProcess.at(ended.clone())));
+            assert_eq!(world.call(host, Target::Process(ended.clone()), "1"), Err(refused.clone()));
         }
-        let refused = Err(CallFailure::NoProcess.at(ended.clone()));
-        assert_eq!(world.send(N1, Target::Process(ended.clone()), "1"), refused);
+        assert_eq!(world.send(N1, Target::Process(ended.clone()), "1"), Err(refused));
         let refused = Err(WriteError::NoProcess { process: ended.clone() });
         assert_eq!(world.join_group(N1, "lobby", &ended, ""), refused);
         assert_eq!(world.register(N1, "cart", &ended), refused);

@@ -15,7 +15,6 @@ fn delete(world: &mut World, host: Host, key: &str) {
     assert_read(world, &[host], key, None);
 }
 
-/// Checks that all of `hosts` read `value` under `key`.
 #[track_caller]
 pub(crate) fn assert_read(world: &World, hosts: &[Host], key: &str, value: Option<&str>) {
     for &host in hosts {
@@ -127,9 +126,7 @@ fn replaced_metadata_needs_no_adoption() {
 /// The cluster forgets a node that never returns, but keeps its metadata.
 #[test]
 fn metadata_of_forgotten_node_remains() {
-    for seed in seeds(10) {
-        let forget = |_, config: &mut Config| config.forget_after = secs(120);
-        let mut world = World::builder(seed, 3).configure(forget).joined();
+    for mut world in clusters_with(10, 3, |builder| forgetting(builder, secs(120))) {
         assert_eq!(world.write_meta(N1, "kept", Some("old"), Replicas::Two), Ok(()));
         assert_eq!(world.write_meta(N1, "gone", Some("old"), Replicas::Two), Ok(()));
         delete(&mut world, N1, "gone");
@@ -140,29 +137,13 @@ fn metadata_of_forgotten_node_remains() {
         for host in [N2, N3] {
             assert!(!world.members(host).contains_key(&N1.id()));
             let mut journals = world.node(host).expect("the node is running").journals();
-            assert!(
-                journals.all(|(writer, _)| *writer.node() != N1.id()),
-                "the journal of n1 remains"
-            );
+            assert!(journals.all(|(writer, _)| *writer.node() != N1.id()), "on {host}");
         }
         assert_read(&world, &[N2, N3], "kept", Some("old"));
         assert_read(&world, &[N2, N3], "gone", None);
         world.run_for(DELETE_EXPIRY);
         assert_read(&world, &[N2, N3], "kept", Some("old"));
         assert!(max_writes(&world, &[N2, N3]) <= 2, "the delete remains");
-    }
-}
-
-#[test]
-fn metadata_written_before_a_leave_remains() {
-    for mut world in clusters(20, 3) {
-        put(&mut world, N1, "last", "words");
-        world.leave(N1).unwrap();
-        settle(&mut world);
-        assert_read(&world, &[N2, N3], "last", Some("words"));
-        delete(&mut world, N2, "last");
-        world.run_until_converged(CONVERGENCE);
-        assert_read(&world, &[N2, N3], "last", None);
     }
 }
 

@@ -18,12 +18,10 @@ fn builder(seed: u64, hosts: u16, quorum: Quorum) -> WorldBuilder {
 /// Returns a converged cluster with children.
 fn world(seed: u64, hosts: u16, quorum: Quorum, children: usize) -> (World, Vec<ChildId>) {
     let mut world = builder(seed, hosts, quorum).joined();
-    let children = start_children(&mut world, "ok", children);
-    world.run_until_converged(CONVERGENCE);
+    let children = populate(&mut world, "ok", children);
     (world, children)
 }
 
-/// Returns how many children run on `hosts`.
 fn load(world: &World, hosts: &[Host]) -> usize {
     hosts.iter().map(|&host| world.load(host)).sum()
 }
@@ -137,16 +135,13 @@ fn minority_refuses_starts_and_keeps_reserved_names() {
 
         let refused = NoQuorum { up: 1, of: 3, child: None };
         assert_eq!(world.start_child(N3, spec("ok")), Err(refused.clone()));
-        let unknown = world.start_child(N3, named("ok", "till"));
-        assert_eq!(unknown, Err(refused));
+        assert_eq!(world.start_child(N3, named("ok", "till")), Err(refused));
         let kept = NoQuorum { up: 1, of: 3, child: Some(cart) };
         assert_eq!(world.start_child(N3, named("ok", "cart")), Err(kept));
         for reply in early {
-            let is_kept = matches!(
-                reply,
-                Reply::Start(Ok(_) | Err(NoQuorum { up: 1, of: 3, child: Some(_) }))
-            );
-            assert!(is_kept, "{reply:?}");
+            let Reply::Start(Ok(_) | Err(NoQuorum { up: 1, of: 3, child: Some(_) })) = reply else {
+                panic!("the child is not kept: {reply:?}")
+            };
         }
         assert!(world.start_child(N1, named("ok", "till")).is_ok());
 
@@ -235,8 +230,7 @@ fn nodes_with_different_quorum_rules_cannot_join() {
 /// It keeps the children that it accepted just before, and starts them once there is a majority.
 #[test]
 fn starts_without_voter_majority_are_refused() {
-    for seed in seeds(5) {
-        let mut world = World::builder(seed, 3).exclusive(3).joined();
+    for mut world in clusters_with(5, 3, |builder| builder.exclusive(3)) {
         let early = world.quorum(N1);
         assert!(early.may_run && Some(Duration::ZERO) < early.abstains_for, "{early:?}");
         world.run_for(secs(6));

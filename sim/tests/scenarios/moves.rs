@@ -14,6 +14,10 @@ fn with_redistribution(seed: u64, hosts: u16, at_once: usize) -> WorldBuilder {
     World::builder(seed, hosts).configure(move |_, config| rebalance(config, at_once, STABLE_FOR))
 }
 
+fn room_for_one_on(small: Host) -> impl Fn(Host, &mut Config) {
+    move |host, config| config.max_children = (host == small).then_some(1)
+}
+
 fn places(world: &World, children: &[ChildId]) -> BTreeMap<ChildId, Host> {
     children.iter().map(|&child| (child, home(world, child))).collect()
 }
@@ -67,7 +71,6 @@ fn new_member_receives_only_its_own_children() {
     }
 }
 
-/// No node moves more children at once than configured.
 #[test]
 fn concurrent_moves_are_limited() {
     for seed in seeds(3) {
@@ -138,11 +141,8 @@ fn children_that_stay_move_only_on_leave() {
 #[test]
 fn full_cluster_converges() {
     for seed in seeds(5) {
-        let builder = World::builder(seed, 3).configure(|_, config| {
-            config.max_children = Some(10);
-            rebalance(config, 2, STABLE_FOR);
-        });
-        let mut world = builder.joined();
+        let small = |_, config: &mut Config| config.max_children = Some(10);
+        let mut world = with_redistribution(seed, 3, 2).configure(small).joined();
         let children = start_children(&mut world, "ok", 30);
         world.run_for(LONG);
         world.run_until_converged(LONG);
@@ -165,11 +165,7 @@ fn full_cluster_converges() {
 #[test]
 fn unannounced_room_delays_convergence() {
     for seed in seeds(5) {
-        let builder = World::builder(seed, 3).configure(|host, config| {
-            rebalance(config, 1, STABLE_FOR);
-            config.max_children = (host == N1).then_some(1);
-        });
-        let mut world = builder.joined();
+        let mut world = with_redistribution(seed, 3, 1).configure(room_for_one_on(N1)).joined();
         let children = start_children(&mut world, "ok", 40);
         world.run_until_converged(LONG);
         let on_n1 = children.iter().find(|&&child| home(&world, child) == N1);
@@ -217,12 +213,10 @@ fn leases_on_a_full_node_do_not_delay_moves() {
 #[test]
 fn changes_of_capacity_do_not_delay_moves() {
     for seed in seeds(5) {
-        let builder = World::builder(seed, 4).absent(N3).configure(|host, config| {
-            rebalance(config, 100, STABLE_FOR);
+        let builder = with_redistribution(seed, 4, 100).absent(N3).configure(|host, config| {
             config.kinds = vec![if host == N4 { "echo" } else { "ok" }.to_owned()];
-            config.max_children = (host == N4).then_some(1);
         });
-        let mut world = builder.joined();
+        let mut world = builder.configure(room_for_one_on(N4)).joined();
         start_children(&mut world, "ok", 40);
         world.start(N3);
         for _ in 0..5 {
@@ -238,11 +232,8 @@ fn changes_of_capacity_do_not_delay_moves() {
 #[test]
 fn children_avoid_a_node_that_is_often_full() {
     for seed in seeds(5) {
-        let builder = World::builder(seed, 3).absent(N3).configure(|host, config| {
-            rebalance(config, 100, STABLE_FOR);
-            config.max_children = (host == N3).then_some(1);
-        });
-        let mut world = builder.joined();
+        let builder = with_redistribution(seed, 3, 100).configure(room_for_one_on(N3));
+        let mut world = builder.absent(N3).joined();
         let children = start_children(&mut world, "ok", 40);
         world.start(N3);
         world.run_for(SHORT);

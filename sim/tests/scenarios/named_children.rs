@@ -64,7 +64,6 @@ fn concurrent_ensures_with_placement_strategy_start_one_child() {
     }
 }
 
-/// A request waits for a child that is restarting.
 #[test]
 fn ensure_waits_for_restarting_child() {
     for mut world in clusters(10, 3) {

@@ -13,7 +13,6 @@ fn not_holder(text: &str, process: &ProcessId) -> WriteError {
     WriteError::NotHolder { name: name(text), process: process.clone() }
 }
 
-/// Checks the value of the name `cart` on `hosts`.
 #[track_caller]
 fn assert_value(world: &World, hosts: &[Host], expected: &str) {
     for &host in hosts {

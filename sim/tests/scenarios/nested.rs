@@ -62,8 +62,7 @@ fn nested_children_end_only_with_their_parent() {
         let bystanders = start_children(&mut world, "ok", 4);
         let family = family(&mut world);
         let home_of_all = home(&world, family[0]);
-        world.kill(home_of_all);
-        world.run_for(LONG);
+        lose(&mut world, home_of_all);
         assert_eq!(running_count(&world, &family), family.len());
 
         let host = world.up()[0];

@@ -5,7 +5,6 @@ use ordu_core::{ChildError, Delay, NodeId};
 
 use super::*;
 
-/// Machines 1 and 2 are in zone `a`, all others in zone `b`.
 pub(crate) fn zones(seed: u64, hosts: u16) -> WorldBuilder {
     World::builder(seed, hosts).configure(|host, config| {
         config.labels.insert("zone", zone(host)).expect("the label is valid");
@@ -54,11 +53,9 @@ fn child_runs_only_on_nodes_with_label() {
         assert_eq!(homes(&world, &inside), [N1, N2].into());
         assert_eq!(homes(&world, &outside), [N3, N4].into());
 
-        world.kill(N1);
-        world.run_for(LONG);
+        lose(&mut world, N1);
         assert_eq!(homes(&world, &inside), [N2].into());
-        world.kill(N2);
-        world.run_for(LONG);
+        lose(&mut world, N2);
         assert!(inside.iter().all(|&child| world.running_child(child).is_empty()));
         world.assert_converged();
 
@@ -107,8 +104,7 @@ fn child_of_unsupported_kind_is_reported() {
         let child = world.start_child(host, named("echo", "it")).unwrap().child;
         assert_eq!(home(&world, child), N3);
         world.run_until_converged(CONVERGENCE);
-        world.kill(N3);
-        world.run_for(LONG);
+        lose(&mut world, N3);
         let obstacle = Some(Exclusion::Kind);
         let stranded = Event::ChildStranded { child, kind: "echo".into(), obstacle };
         assert_eq!(count_events(&world, |event| *event == stranded), 1);
@@ -139,8 +135,7 @@ fn with_capacity(seed: u64, hosts: u16, first: usize, other: usize) -> WorldBuil
 fn full_node_leaves_children_to_next_one() {
     for seed in seeds(5) {
         let mut world = with_capacity(seed, 4, 20, 20).joined();
-        let children = start_children(&mut world, "ok", 60);
-        world.run_until_converged(CONVERGENCE);
+        let children = populate(&mut world, "ok", 60);
         let loads = |world: &World| [N1, N2, N3, N4].map(|host| world.load(host));
         assert!(loads(&world).iter().all(|&load| load <= 20), "{:?}", loads(&world));
         assert_eq!(homes(&world, &children).len(), 4);
@@ -251,8 +246,7 @@ fn every_node_explains_where_a_child_runs() {
             assert_eq!((claim.epoch, claim.rank.takeovers, claim.rank.moves), (1, 0, 0));
             assert_eq!((explained.delay, explained.quarantined), (None, false));
         }
-        world.kill(at);
-        world.run_for(LONG);
+        lose(&mut world, at);
         let explained = world.explain(N4, started.child).unwrap();
         let running = explained.claims.iter().find(|claim| claim.running && claim.visible);
         assert_eq!(running.map(|claim| (claim.rank.takeovers, claim.rank.moves)), Some((1, 0)));

@@ -8,13 +8,9 @@ use crate::drift::all_taken_from;
 /// Checks that each of `hosts` knows exactly these as members.
 #[track_caller]
 fn assert_members(world: &World, hosts: &[Host]) {
+    let expected = Vec::from_iter(hosts.iter().map(|host| host.id()));
     for &host in hosts {
-        let members = Vec::from_iter(world.members(host).keys().cloned());
-        assert_eq!(
-            members,
-            Vec::from_iter(hosts.iter().map(|host| host.id())),
-            "the members that {host} knows"
-        );
+        assert_eq!(Vec::from_iter(world.members(host).keys().cloned()), expected, "on {host}");
     }
 }
 
@@ -160,8 +156,7 @@ fn outdated_list_does_not_keep_nodes_out() {
 /// copied the newer list.
 #[test]
 fn node_welcomed_by_an_outdated_list_leaves() {
-    for seed in seeds(5) {
-        let mut world = World::builder(seed, 3).absent(N3).joined();
+    for mut world in clusters_with(5, 3, |builder| builder.absent(N3)) {
         world.cut_link(N1, N2);
         assert_eq!(world.set_members(N1, Some(&[N1, N2])), Ok(()));
         world.start(N3);
@@ -174,8 +169,7 @@ fn node_welcomed_by_an_outdated_list_leaves() {
 /// own.
 #[test]
 fn rejected_node_exits_after_failure_timeout() {
-    for seed in seeds(20) {
-        let mut world = World::builder(seed, 3).absent(N3).joined();
+    for mut world in clusters_with(20, 3, |builder| builder.absent(N3)) {
         assert_eq!(world.set_members(N1, Some(&[N1, N2])), Ok(()));
         world.run_until_converged(CONVERGENCE);
         world.cut_link(N3, N2);
@@ -232,9 +226,7 @@ fn later_member_list_wins() {
 /// The state of a node does not grow with the number of evictions.
 #[test]
 fn evictions_are_eventually_forgotten() {
-    for seed in seeds(5) {
-        let forget = |_, config: &mut Config| config.forget_after = secs(120);
-        let mut world = World::builder(seed, 3).configure(forget).joined();
+    for mut world in clusters_with(5, 3, |builder| forgetting(builder, secs(120))) {
         for _ in 0..3 {
             assert_eq!(world.evict(N1, N3, false), Ok(()));
             world.run_for(CONVERGENCE);
@@ -300,8 +292,7 @@ fn wait_majority_succeeds_or_times_out() {
         world.start(N2);
         assert_eq!(world.wait_majority(N1), Ok(()));
         assert_eq!(world.wait_majority(N2), Ok(()));
-        world.kill(N2);
-        world.run_for(LONG);
+        lose(&mut world, N2);
         assert_eq!(world.wait_majority(N1), Err(WaitError::NoMajority { up: 1, of: 3 }));
 
         world.set_members(N1, None).unwrap();

@@ -8,15 +8,13 @@ use super::*;
 /// Time in which three nodes use up their restart budgets.
 const THREE_BUDGETS: Duration = secs(30);
 
-/// How long nodes in these tests remember a stopped member.
 const FORGET_AFTER: Duration = secs(60);
 
-/// Returns a world and a child in it that three nodes have given up. The child starts once, is
+/// Returns five worlds, each with a child that three nodes have given up. The child starts once, is
 /// killed, and then fails 17 times, which uses up three budgets.
-fn quarantined(seed: u64, hosts: u16, spec: ChildSpec) -> (World, ChildId) {
-    let builder =
-        World::builder(seed, hosts).configure(|_, config| config.forget_after = FORGET_AFTER);
-    spend_budgets(builder, 18, spec)
+fn quarantined(hosts: u16, spec: ChildSpec) -> impl Iterator<Item = (World, ChildId)> {
+    let builder = move |seed| forgetting(World::builder(seed, hosts), FORGET_AFTER);
+    seeds(5).map(move |seed| spend_budgets(builder(seed), 18, spec.clone()))
 }
 
 /// Starts and kills a child of the kind `spent`. Its starts up to number `last_failure` then fail.
@@ -73,8 +71,7 @@ fn crashing_child_is_quarantined_after_three_nodes() {
 /// Each node reports the last failure of the child, and the third also reports the quarantine.
 #[test]
 fn nodes_report_children_they_give_up() {
-    for seed in seeds(5) {
-        let (world, child) = quarantined(seed, 4, spec("spent"));
+    for (world, child) in quarantined(4, spec("spent")) {
         let mut said = Vec::new();
         for (_, _, event) in world.events() {
             if let Event::ChildGivenUp { child: of, reason, given_up_by, quarantined } = event {
@@ -89,8 +86,7 @@ fn nodes_report_children_they_give_up() {
 /// B125. A released child starts again, and keeps running once it works.
 #[test]
 fn released_child_restarts_with_a_full_budget() {
-    for seed in seeds(5) {
-        let (mut world, child) = quarantined(seed, 3, spec("spent"));
+    for (mut world, child) in quarantined(3, spec("spent")) {
         assert_eq!(given_up_by(&world, N2, child).len(), 3);
         let runs = world.runs_of(child).len();
 
@@ -110,8 +106,7 @@ fn released_child_restarts_with_a_full_budget() {
 /// The records of the quarantine are still in the journals when the child is created again.
 #[test]
 fn next_life_is_not_quarantined() {
-    for seed in seeds(5) {
-        let (mut world, child) = quarantined(seed, 3, named("spent", "poison"));
+    for (mut world, child) in quarantined(3, named("spent", "poison")) {
         world.request(N1, Command::Terminate { scope: scope(), child });
         world.start_child(N1, named("spent", "poison")).unwrap();
         assert_eq!(world.explain(N1, child).unwrap().given_up, []);
@@ -124,8 +119,7 @@ fn next_life_is_not_quarantined() {
 #[test]
 fn quarantine_ends_with_the_incarnations_that_gave_the_child_up() {
     for end in ["restart", "leave", "kill"] {
-        for seed in seeds(5) {
-            let (mut world, child) = quarantined(seed, 4, spec("spent"));
+        for (mut world, child) in quarantined(4, spec("spent")) {
             let by = given_up_by(&world, N1, child);
             let hosts = Vec::from_iter(by.iter().filter_map(Host::of));
             match end {
@@ -151,8 +145,7 @@ fn quarantine_ends_with_the_incarnations_that_gave_the_child_up() {
 #[test]
 fn member_that_returns_has_still_given_the_child_up() {
     for is_released in [false, true] {
-        for seed in seeds(5) {
-            let (mut world, child) = quarantined(seed, 3, spec("spent"));
+        for (mut world, child) in quarantined(3, spec("spent")) {
             world.pause(N3);
             world.run_for(LONG);
             assert_eq!(given_up_by(&world, N1, child), [N1.id(), N2.id()]);

@@ -28,8 +28,7 @@ fn cordoned_node_keeps_its_children_and_receives_no_others() {
         let load = world.load(N2);
         set_cordon(&mut world, N2, Some(Cordon::Closed));
         start_children(&mut world, "ok", 30);
-        world.kill(N3);
-        world.run_for(LONG);
+        lose(&mut world, N3);
         assert_eq!((world.load(N1), world.load(N2)), (60 - load, load));
         let candidates = world.explain(N1, children[0]).unwrap().candidates;
         assert!(candidates.iter().any(|of| of.exclusion == Some(Exclusion::Cordoned)));

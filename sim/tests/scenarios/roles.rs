@@ -4,9 +4,9 @@ use ordu_core::{RequestError, Role};
 
 use super::*;
 
-/// Returns the builder of a world in which the machines `chosen` have `role`.
-fn with_role(seed: u64, hosts: u16, chosen: &'static [Host], role: Role) -> WorldBuilder {
-    World::builder(seed, hosts).configure(move |host, config| {
+/// Gives `role` to the machines `chosen`.
+fn with_role(builder: WorldBuilder, chosen: &'static [Host], role: Role) -> WorldBuilder {
+    builder.configure(move |host, config| {
         if chosen.contains(&host) {
             config.role = role;
         }
@@ -16,8 +16,7 @@ fn with_role(seed: u64, hosts: u16, chosen: &'static [Host], role: Role) -> Worl
 /// A client reads, calls, starts and terminates children, and runs none.
 #[test]
 fn children_outlive_the_client_that_started_them() {
-    for seed in seeds(10) {
-        let mut world = with_role(seed, 3, &[N3], Role::Client).joined();
+    for mut world in clusters_with(10, 3, |builder| with_role(builder, &[N3], Role::Client)) {
         let mut children = Vec::new();
         for number in 0..8 {
             let named = named("counter", &format!("c/{number}"));
@@ -47,13 +46,11 @@ fn children_outlive_the_client_that_started_them() {
 #[test]
 fn client_takes_over_no_children() {
     for seed in seeds(10) {
-        let mut world = with_role(seed, 3, &[N2], Role::Client).absent(N3).joined();
-        let children = start_children(&mut world, "ok", 6);
-        world.run_until_converged(CONVERGENCE);
+        let mut world = with_role(World::builder(seed, 3), &[N2], Role::Client).absent(N3).joined();
+        let children = populate(&mut world, "ok", 6);
         assert_eq!(world.load(N1), 6);
 
-        world.kill(N1);
-        world.run_for(LONG);
+        lose(&mut world, N1);
         assert_eq!(world.load(N2), 0);
         assert_eq!(world.children(N2).len(), 6, "the client lists all children");
 
@@ -66,15 +63,13 @@ fn client_takes_over_no_children() {
 /// The names of processes on a client are visible on all nodes until the client is down.
 #[test]
 fn client_names_are_hidden_when_it_stops() {
-    for seed in seeds(10) {
-        let mut world = with_role(seed, 3, &[N3], Role::Client).joined();
+    for mut world in clusters_with(10, 3, |builder| with_role(builder, &[N3], Role::Client)) {
         let process = world.spawn(N3);
         assert_eq!(world.register_on(N3, "browser", &process, Replicas::All), Ok(()));
         assert_holder(&world, "browser", Some(&process));
         assert_eq!(world.count(N1, "browser", 3), Ok(3), "the process can be called");
 
-        world.kill(N3);
-        world.run_for(LONG);
+        lose(&mut world, N3);
         assert_eq!(world.status(N1, N3), Some(MemberStatus::Down));
         assert_eq!(world.lookup(N1, "browser"), None);
         world.run_until_converged(CONVERGENCE);
@@ -84,8 +79,7 @@ fn client_names_are_hidden_when_it_stops() {
 /// Silent clients delay no registration, and reachable ones do not complete a majority.
 #[test]
 fn clients_do_not_count_in_majorities() {
-    for seed in seeds(10) {
-        let mut world = with_role(seed, 4, &[N3, N4], Role::Client).joined();
+    for mut world in clusters_with(10, 4, |builder| with_role(builder, &[N3, N4], Role::Client)) {
         let process = world.spawn(N1);
         // Neither client can acknowledge the name, and no registration waits for them.
         world.partition(&[N1, N2], &[N3, N4]);
@@ -97,8 +91,7 @@ fn clients_do_not_count_in_majorities() {
 
         // The clients do not replace the stopped worker in any count.
         world.heal();
-        world.kill(N2);
-        world.run_for(LONG);
+        lose(&mut world, N2);
         for (name, replicas) in [("t", Replicas::Two), ("n", Replicas::Majority)] {
             let answer = world.register_on(N1, name, &process, replicas);
             assert_eq!(answer, Err(WriteError::TimedOut { wanted: 2 }), "{name}");
@@ -109,8 +102,7 @@ fn clients_do_not_count_in_majorities() {
 /// A worker with only a client beside it reports its starts as not replicated.
 #[test]
 fn client_does_not_count_as_second_copy() {
-    for seed in seeds(10) {
-        let mut world = with_role(seed, 2, &[N2], Role::Client).joined();
+    for mut world in clusters_with(10, 2, |builder| with_role(builder, &[N2], Role::Client)) {
         let started = world.start_child(N1, spec("ok")).expect("the worker runs the child");
         assert!(!started.replicated, "the client does not count as a second copy");
         assert_eq!(world.terminate(N1, started.child), Ok(()));
@@ -124,17 +116,14 @@ fn client_does_not_count_as_second_copy() {
 
 #[test]
 fn keeper_counts_in_majorities_and_runs_nothing() {
-    for seed in seeds(10) {
-        let mut world = with_role(seed, 3, &[N3], Role::Keeper).joined();
-        let children = start_children(&mut world, "ok", 12);
-        world.run_until_converged(CONVERGENCE);
+    for mut world in clusters_with(10, 3, |builder| with_role(builder, &[N3], Role::Keeper)) {
+        let children = populate(&mut world, "ok", 12);
         assert_eq!(world.load(N3), 0);
         assert_eq!(world.load(N1) + world.load(N2), 12);
 
         // Without the other worker, the keeper completes the majority.
         let process = world.spawn(N1);
-        world.kill(N2);
-        world.run_for(LONG);
+        lose(&mut world, N2);
         let held = world.register_on(N1, "m", &process, Replicas::Majority);
         assert_eq!(held, Ok(()));
         world.run_until_converged(CONVERGENCE);
@@ -146,7 +135,8 @@ fn keeper_counts_in_majorities_and_runs_nothing() {
 #[test]
 fn clients_alone_do_not_form_a_cluster() {
     for seed in seeds(10) {
-        let mut world = with_role(seed, 3, &[N2, N3], Role::Client).absent(N1).build();
+        let mut world =
+            with_role(World::builder(seed, 3), &[N2, N3], Role::Client).absent(N1).build();
         world.run_for(LONG * 3);
         for host in [N2, N3] {
             assert!(world.members(host).is_empty(), "{host} is in no cluster");

@@ -1,7 +1,6 @@
 //! User conflict rules: valid rules select the winner, and invalid rules are detected.
 
 use std::cmp::Ordering;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ordu_core::{ConflictRule, Contender, Precedence, Rule};
 
@@ -40,10 +39,7 @@ fn node_dependent_rule_is_detected() {
         let builder = World::builder(seed, 3).configure(|host, config| {
             config.rule = Rule::from(if host == N3 { FEWEST_SEATS } else { MOST_SEATS });
         });
-        let played = catch_unwind(AssertUnwindSafe(|| winning_seats_after_split(builder)));
-        let panic = played.expect_err("the invalid rule was not detected");
-        let found = panic.downcast_ref::<String>().expect("the panic message is a string");
-        assert!(found.starts_with("S11: "), "seed {seed}: {found}");
+        assert_panics("S11: ", || _ = winning_seats_after_split(builder));
     }
 }
 

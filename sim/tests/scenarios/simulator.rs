@@ -134,11 +134,3 @@ impl Machine for Stuck {
 fn stuck_timer_is_detected() {
     World::builder(1, 1).machines(Box::new(|_, _, _| Box::new(Stuck))).build().run_for(SHORT);
 }
-
-#[test]
-#[should_panic(expected = "n2 did not answer in time")]
-fn unanswered_request_is_detected() {
-    let mut world = toy_world(1, 2);
-    world.request(N2, Command::Converged);
-    world.run_for(secs(11));
-}

@@ -7,11 +7,8 @@ use crate::metadata::assert_read;
 /// and metadata of both sides, each once.
 #[test]
 fn long_partition_heals_as_union_of_clusters() {
-    for seed in seeds(10) {
-        let forget = |_, config: &mut Config| config.forget_after = secs(30);
-        let mut world = World::builder(seed, 4).configure(forget).joined();
-        let mut children = start_children(&mut world, "counter", 8);
-        world.run_until_converged(CONVERGENCE);
+    for mut world in clusters_with(10, 4, |builder| forgetting(builder, secs(30))) {
+        let mut children = populate(&mut world, "counter", 8);
         world.partition(&[N1, N2], &[N3, N4]);
         world.run_for(secs(90));
         for (host, side) in [(N1, "left"), (N3, "right")] {
@@ -39,9 +36,7 @@ fn long_partition_heals_as_union_of_clusters() {
 /// node must not end the child.
 #[test]
 fn new_child_of_a_forgotten_node_is_not_terminated() {
-    for seed in seeds(10) {
-        let forget = |_, config: &mut Config| config.forget_after = secs(30);
-        let mut world = World::builder(seed, 4).configure(forget).joined();
+    for mut world in clusters_with(10, 4, |builder| forgetting(builder, secs(30))) {
         world.partition(&[N1, N2], &[N3, N4]);
         world.run_for(secs(90));
         for number in 0..40 {
@@ -145,8 +140,7 @@ fn short_partition_keeps_names_and_children() {
         for closed in [false, true] {
             let mut world = World::new(seed, 3);
             let process = spawn_named(&mut world, N3, "cart");
-            start_children(&mut world, "ok", 9);
-            world.run_until_converged(CONVERGENCE);
+            populate(&mut world, "ok", 9);
 
             let cut = if closed { World::partition_closed } else { World::partition };
             cut(&mut world, &[N1, N2], &[N3]);

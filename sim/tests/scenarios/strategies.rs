@@ -44,12 +44,12 @@ fn builder_with_strategies(seed: u64, hosts: u16) -> WorldBuilder {
     })
 }
 
-fn spec_with_placement(placement: Placement) -> ChildSpec {
+fn placed(placement: Placement) -> ChildSpec {
     ChildSpec { placement, ..spec("ok") }
 }
 
-fn spec_with_strategy(name: &str) -> ChildSpec {
-    spec_with_placement(Placement::User(name.into()))
+fn placed_by(name: &str) -> ChildSpec {
+    placed(Placement::User(name.into()))
 }
 
 /// Returns how many of `children` run on each machine. Panics unless each child runs exactly once.
@@ -70,7 +70,7 @@ fn strategy_is_called_once_for_each_start() {
 
         let mut world = builder_with_strategies(seed, 3).network(delayed(delay)).joined();
         let before = world.now();
-        let started = world.start_child(N1, spec_with_strategy("elsewhere/1")).unwrap();
+        let started = world.start_child(N1, placed_by("elsewhere/1")).unwrap();
         let took = world.now().since(before);
         // The specification, the choice, the claim and the answer take at most five delays, each
         // with some jitter.
@@ -81,7 +81,7 @@ fn strategy_is_called_once_for_each_start() {
         let explained = world.explain(N3, started.child).unwrap();
         assert_eq!(explained.strategy, "elsewhere/1");
 
-        let specs = [N1, N2, N3].map(|host| (host, spec_with_strategy("second/1")));
+        let specs = [N1, N2, N3].map(|host| (host, placed_by("second/1")));
         let children = start_at_once(&mut world, specs.into_iter().cycle().take(30));
         assert_eq!(counts(&world, &children), [(N2, 30)].into());
     }
@@ -92,7 +92,7 @@ fn strategy_is_called_once_for_each_start() {
 fn child_waits_while_strategy_chooses_no_member() {
     for seed in seeds(5) {
         let mut world = builder_with_strategies(seed, 3).absent(N2).joined();
-        let refused = world.start_child(N1, spec_with_strategy("second/1"));
+        let refused = world.start_child(N1, placed_by("second/1"));
         let Err(StartChildError::TimedOut { child }) = refused else {
             panic!("{refused:?}");
         };
@@ -114,7 +114,7 @@ fn member_without_voter_majority_is_not_chosen() {
             world.cut_link(N4, N1);
             world.cut_link(N4, N2);
             world.run_for(LONG);
-            let specs = (0..20).map(|_| (N5, spec_with_placement(placement.clone())));
+            let specs = (0..20).map(|_| (N5, placed(placement.clone())));
             let children = start_at_once(&mut world, specs);
             assert_eq!(counts(&world, &children), [(N5, 20)].into(), "{placement:?}");
         }
@@ -136,10 +136,8 @@ fn with_heavy_node(seed: u64, heavy: Host, times: u16) -> World {
 fn bounded_loads_respect_weights() {
     for seed in seeds(3) {
         let mut world = with_heavy_node(seed, N1, 2);
-        let spec = ChildSpec {
-            placement_key: Some("one key".into()),
-            ..spec_with_placement(Placement::bounded(120))
-        };
+        let placement = Placement::bounded(120);
+        let spec = ChildSpec { placement, placement_key: Some("one key".into()), ..spec("ok") };
         let start = |host| world.start_child(host, spec.clone()).unwrap().child;
         let children = Vec::from_iter([N1, N2, N3].into_iter().cycle().take(80).map(start));
         let counts = counts(&world, &children);
@@ -167,10 +165,8 @@ fn weight_sets_the_share_of_the_ring() {
 fn children_of_one_key_spread_over_zones() {
     for seed in seeds(5) {
         let mut world = zones(seed, 4).joined();
-        let spec = ChildSpec {
-            placement_key: Some("copies".into()),
-            ..spec_with_placement(Placement::spread_over("zone"))
-        };
+        let placement = Placement::spread_over("zone");
+        let spec = ChildSpec { placement, placement_key: Some("copies".into()), ..spec("ok") };
         let mut children = Vec::new();
         for (number, host) in world.up().into_iter().enumerate() {
             children.push(world.start_child(host, spec.clone()).unwrap().child);
@@ -202,7 +198,7 @@ fn child_starts_though_chosen_member_crashes() {
     for seed in seeds(20) {
         let mut world = World::new(seed, 4);
 
-        let start = start_command(spec_with_placement(Placement::Random));
+        let start = start_command(placed(Placement::Random));
         let requests = [N4; 12].map(|host| world.request_within(host, start.clone(), LONG));
         // Some choices are in flight, and some have arrived. Any member but the requested one may
         // crash.
@@ -230,7 +226,7 @@ fn randomly_placed_starts_do_not_delay_rebalancing() {
         let children = start_at_once(&mut world, (0..40).map(|_| (N2, spec("ok"))));
         world.start(N4);
         for _ in 0..20 {
-            let random = (0..10).map(|_| (N2, spec_with_placement(Placement::Random)));
+            let random = (0..10).map(|_| (N2, placed(Placement::Random)));
             start_at_once(&mut world, random);
             world.run_for(secs(1));
         }
@@ -248,7 +244,7 @@ fn new_member_relieves_overloaded_members() {
         let mut world = builder.absent(N3).joined();
         let specs = (0..60).map(|number| {
             let placement = if number < 40 { Placement::bounded(110) } else { Placement::Random };
-            (N1, spec_with_placement(placement))
+            (N1, placed(placement))
         });
         let children = start_at_once(&mut world, specs);
         let (bounded, random) = children.split_at(40);

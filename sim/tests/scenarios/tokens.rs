@@ -71,12 +71,8 @@ fn token_of_a_removal_shows_free_name() {
         let ended = world.request(N1, Command::Terminate { scope: scope(), child });
         let unregister = Command::Unregister { scope: scope(), name: name("process"), process };
         let unregistered = world.request(N2, unregister);
-        let Reply::Terminate(Ok(mut token)) = world.answer(ended) else {
-            panic!("unexpected reply")
-        };
-        let Reply::Write(Ok(other)) = world.answer(unregistered) else {
-            panic!("unexpected reply")
-        };
+        let Reply::Terminate(Ok(mut token)) = world.answer(ended) else { panic!("refused") };
+        let Reply::Write(Ok(other)) = world.answer(unregistered) else { panic!("refused") };
         token.join(&other);
         assert_eq!(catch_up(&mut world, N3, &token, LONG), Ok(()));
         spawn_named(&mut world, N3, "process");

@@ -10,10 +10,8 @@ use ordu_sim::Machine;
 
 use super::*;
 
-/// The interval between the heartbeats of a toy.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = millis(100);
 
-/// One input of a toy.
 pub(crate) struct LoggedInput {
     pub(crate) incarnation: Incarnation,
     pub(crate) at: Time,

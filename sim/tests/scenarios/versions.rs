@@ -39,8 +39,7 @@ fn unreadable_member_does_not_delay_placement() {
         assert_eq!(world.load(N1) + world.load(N2), 8);
 
         // Failover ignores the unreadable member too.
-        world.kill(N2);
-        world.run_for(LONG);
+        lose(&mut world, N2);
         assert_eq!(homes(&world, &children), [N1].into());
     }
 }

@@ -114,7 +114,6 @@ fn start_cart(hosts: u16, nodes: MachineMaker) {
     world.assert_converged();
 }
 
-/// Returns the member that `output` shows as down.
 fn shown_down(output: &Output) -> Option<&NodeId> {
     let Output::View(ViewChange::Member { node, view: Some(view) }) = output else { return None };
     (view.status == MemberStatus::Down).then_some(node)
@@ -132,114 +131,134 @@ fn unaltered_nodes_keep_every_promise() {
 }
 
 #[test]
-#[should_panic(expected = "L12: ")]
-fn excess_idle_traffic_is_detected() {
-    run_idle(repeating(3, |output| matches!(output, Output::Send { .. })));
+fn missing_outputs_are_detected() {
+    let check = |promise, is_chosen: fn(&Output) -> bool| {
+        assert_panics(promise, || run_scenario(repeating(0, is_chosen)));
+    };
+    check("S8: ", |of| matches!(of, Output::View(ViewChange::Name { .. })));
+    check("S8: ", |of| matches!(of, Output::View(ViewChange::Child { .. })));
+    check("S36: ", |of| matches!(of, Output::Merge { .. }));
+    assert_panics("S5: ", || run_scenario(editing_deltas(|entries| drop(entries.pop()))));
+    assert_panics("L13: ", || crash_member(repeating(0, |output| shown_down(output).is_some())));
+
+    let hiding_itself = altered_nodes(|node, output| {
+        let Output::View(ViewChange::Member { node: of, .. }) = &output else {
+            return vec![output];
+        };
+        if Some(of) == node.member_id().map(|me| me.node()) { vec![] } else { vec![output] }
+    });
+    assert_panics("S9: ", || run_scenario(hiding_itself));
 }
 
 #[test]
-#[should_panic(expected = "L13: ")]
-fn suspicion_of_live_member_is_detected() {
-    run_idle(adding(|output| {
+fn duplicate_outputs_are_detected() {
+    let check = |promise, is_chosen: fn(&Output) -> bool| {
+        assert_panics(promise, || run_scenario(repeating(2, is_chosen)));
+    };
+    check("S3: ", |of| matches!(of, Output::Event(Event::Joined { .. })));
+    check("S12: ", |of| matches!(of, Output::Stop { reason: StopReason::Conflict(_), .. }));
+    check("S16: ", |of| matches!(of, Output::View(ViewChange::Name { holder: Some(_), .. })));
+
+    let answering_twice = repeating(2, |output| matches!(output, Output::Reply { .. }));
+    assert_panics("is not open, and is answered", || start_cart(1, answering_twice));
+}
+
+#[test]
+fn floods_are_detected() {
+    let sending = |times| repeating(times, |output| matches!(output, Output::Send { .. }));
+    assert_panics("L12: ", || run_idle(sending(3)));
+    assert_panics("S32: ", || run_scenario(sending(50)));
+    let dialling = repeating(2_000, |output| matches!(output, Output::Dial { .. }));
+    assert_panics("caused 1001 outputs", || drop(cluster_of(2, dialling)));
+}
+
+#[test]
+fn false_judgements_of_members_are_detected() {
+    let suspecting_live_members = adding(|output| {
         let Output::Event(Event::MemberUp { member_id }) = output else { return None };
         Some(Output::Event(Event::MemberSuspect { member_id: member_id.clone() }))
-    }));
+    });
+    assert_panics("L13: ", || run_idle(suspecting_live_members));
+
+    let forgetting_early = adding(|output| {
+        Some(Output::View(ViewChange::Member { node: shown_down(output)?.clone(), view: None }))
+    });
+    assert_panics("S38: ", || crash_member(forgetting_early));
 }
 
 #[test]
-#[should_panic(expected = "L13: ")]
-fn unreported_crash_is_detected() {
-    crash_member(repeating(0, |output| shown_down(output).is_some()));
-}
-
-#[test]
-#[should_panic(expected = "S3: ")]
-fn decreasing_heartbeat_is_detected() {
-    run_scenario(editing(|output| {
+fn wrong_messages_are_detected() {
+    let counting_down = editing(|output| {
         let Output::Send { envelope, .. } = output else { return };
         envelope.heartbeat = 100_u64.saturating_sub(envelope.heartbeat);
-    }));
-}
+    });
+    assert_panics("S3: ", || run_scenario(counting_down));
 
-#[test]
-#[should_panic(expected = "S3: ")]
-fn duplicate_join_is_detected() {
-    run_scenario(repeating(2, |output| matches!(output, Output::Event(Event::Joined { .. }))));
-}
-
-#[test]
-#[should_panic(expected = "S5: ")]
-fn incomplete_delta_is_detected() {
-    run_scenario(editing_deltas(|entries| drop(entries.pop())));
-}
-
-#[test]
-#[should_panic(expected = "S5: ")]
-fn overwritten_entry_in_delta_is_detected() {
-    let nodes = editing_deltas(|entries| {
+    let with_stale_entry = editing_deltas(|entries| {
         let Some(first) = entries.first_mut().filter(|entry| entry.step > 1) else { return };
         first.step -= 1;
         let stale = DeltaEntry { step: 1, ..first.clone() };
         entries.insert(0, stale);
     });
     // With this seed the entry was overwritten before it was sent. Otherwise S2 fails first.
-    run_scenario_in(World::builder(5, 3).machines(nodes).joined());
+    let builder = World::builder(5, 3).machines(with_stale_entry);
+    assert_panics("S5: ", || run_scenario_in(builder.joined()));
 }
 
 #[test]
-#[should_panic(expected = "S8: ")]
-fn reply_before_visible_name_is_detected() {
-    run_scenario(repeating(0, |output| matches!(output, Output::View(ViewChange::Name { .. }))));
-}
-
-#[test]
-#[should_panic(expected = "S8: ")]
-fn child_missing_from_view_is_detected() {
-    run_scenario(repeating(0, |output| matches!(output, Output::View(ViewChange::Child { .. }))));
-}
-
-#[test]
-#[should_panic(expected = "S9: ")]
-fn member_missing_from_view_is_detected() {
-    run_scenario(altered_nodes(|node, output| {
-        let Output::View(ViewChange::Member { node: of, .. }) = &output else {
-            return vec![output];
-        };
-        if Some(of) == node.member_id().map(|me| me.node()) { vec![] } else { vec![output] }
-    }));
-}
-
-#[test]
-#[should_panic(expected = "S12: ")]
-fn duplicate_conflict_stop_is_detected() {
-    run_scenario(repeating(2, |output| {
-        matches!(output, Output::Stop { reason: StopReason::Conflict(_), .. })
-    }));
-}
-
-#[test]
-#[should_panic(expected = "S16: ")]
-fn duplicate_forwarded_change_is_detected() {
-    run_scenario(repeating(2, |output| {
-        matches!(output, Output::View(ViewChange::Name { holder: Some(_), .. }))
-    }));
-}
-
-#[test]
-#[should_panic(expected = "S32: ")]
-fn message_flood_is_detected() {
-    run_scenario(repeating(50, |output| matches!(output, Output::Send { .. })));
-}
-
-#[test]
-#[should_panic(expected = "S33: ")]
-fn wrong_placement_is_detected() {
-    run_scenario(editing(|output| {
+fn wrong_starts_are_detected() {
+    let misplacing = editing(|output| {
         let Output::Start(start) = output else { return };
         let mut bytes = start.child.to_bytes();
         bytes.reverse();
         start.child = ChildId::from_bytes(bytes);
-    }));
+    });
+    assert_panics("S33: ", || run_scenario(misplacing));
+
+    let starting_twice = adding(|output| {
+        let Output::Start(start) = output else { return None };
+        Some(Output::Start(Start { number: start.number + 1_000, ..start.clone() }))
+    });
+    assert_panics("starts twice on n1, as 1 and 1001", || start_cart(1, starting_twice));
+}
+
+#[test]
+fn false_replies_are_detected() {
+    let always_terminated = editing_replies(|reply| {
+        let Reply::Terminate(result @ Err(_)) = reply else { return };
+        *result = Ok(CausalToken::default());
+    });
+    assert_panics("S34: ", || request_while_isolated(TERMINATE, always_terminated));
+
+    let always_left = editing_replies(|reply| {
+        let Reply::Leave(result) = reply else { return };
+        *result = Ok(());
+    });
+    assert_panics("S37: ", || request_while_isolated(LEAVE, always_left));
+
+    let of_wrong_type = editing_replies(|reply| *reply = Reply::Converged(Ok(())));
+    assert_panics("is answered Converged", || start_cart(1, of_wrong_type));
+}
+
+#[test]
+fn false_convergence_is_detected() {
+    let showing_other_process = unchecked_nodes(|_, output| {
+        let Output::View(ViewChange::Child { view: Some(view), .. }) = output else { return };
+        view.process.iter_mut().for_each(|process| process.number += 1);
+    });
+    assert_panics("does not run", || start_cart(1, showing_other_process));
+
+    let forgetting_child = unchecked_nodes(|_, output| {
+        let Output::Reply { reply: Reply::Start(Ok(started)), .. } = output else { return };
+        started.child = ChildId::of_name(&name("forgotten"));
+    });
+    assert_panics("accepted child", || start_cart(1, forgetting_child));
+
+    let disagreeing = unchecked_nodes(|node, output| {
+        let Output::View(ViewChange::Child { view, .. }) = output else { return };
+        view.take_if(|_| node.member_id().is_some_and(|me| *me.node() == N2.id()));
+    });
+    assert_panics("L5: on n1 and n2, the child", || start_cart(2, disagreeing));
 }
 
 #[test]
@@ -256,16 +275,6 @@ fn false_replication_report_is_detected() {
 }
 
 #[test]
-#[should_panic(expected = "S34: ")]
-fn false_termination_reply_is_detected() {
-    let nodes = editing_replies(|reply| {
-        let Reply::Terminate(result @ Err(_)) = reply else { return };
-        *result = Ok(CausalToken::default());
-    });
-    request_while_isolated(TERMINATE, nodes);
-}
-
-#[test]
 #[should_panic(expected = "S35: ")]
 fn restarted_temporary_child_is_detected() {
     let nodes = editing(|output| {
@@ -277,30 +286,6 @@ fn restarted_temporary_child_is_detected() {
     let _ = world.start_child(N1, temporary);
     let _ = world.leave(world.running_name("cart")[0]);
     world.run_for(LONG);
-}
-
-#[test]
-#[should_panic(expected = "S36: ")]
-fn missing_state_merge_is_detected() {
-    run_scenario(repeating(0, |output| matches!(output, Output::Merge { .. })));
-}
-
-#[test]
-#[should_panic(expected = "S37: ")]
-fn false_leave_reply_is_detected() {
-    let nodes = editing_replies(|reply| {
-        let Reply::Leave(result) = reply else { return };
-        *result = Ok(());
-    });
-    request_while_isolated(LEAVE, nodes);
-}
-
-#[test]
-#[should_panic(expected = "S38: ")]
-fn early_forgotten_member_is_detected() {
-    crash_member(adding(|output| {
-        Some(Output::View(ViewChange::Member { node: shown_down(output)?.clone(), view: None }))
-    }));
 }
 
 #[test]
@@ -337,62 +322,4 @@ fn timeout_in_healthy_cluster_is_detected() {
 #[should_panic(expected = "n1 has other outputs when it is replayed")]
 fn output_that_does_not_replay_is_detected() {
     cluster_of(1, adding(|_| Some(Output::HangUp { address: N2.address() }))).assert_replays(N1);
-}
-
-#[test]
-#[should_panic(expected = "caused 1001 outputs")]
-fn output_flood_is_detected() {
-    cluster_of(2, repeating(2_000, |output| matches!(output, Output::Dial { .. })));
-}
-
-#[test]
-#[should_panic(expected = "is not open, and is answered")]
-fn second_answer_is_detected() {
-    start_cart(1, repeating(2, |output| matches!(output, Output::Reply { .. })));
-}
-
-#[test]
-#[should_panic(expected = "is answered Converged")]
-fn answer_of_wrong_type_is_detected() {
-    start_cart(1, editing_replies(|reply| *reply = Reply::Converged(Ok(()))));
-}
-
-#[test]
-#[should_panic(expected = "starts twice on n1, as 1 and 1001")]
-fn child_started_twice_is_detected() {
-    let nodes = adding(|output| {
-        let Output::Start(start) = output else { return None };
-        Some(Output::Start(Start { number: start.number + 1_000, ..start.clone() }))
-    });
-    start_cart(1, nodes);
-}
-
-#[test]
-#[should_panic(expected = "does not run")]
-fn child_without_process_is_detected() {
-    let nodes = unchecked_nodes(|_, output| {
-        let Output::View(ViewChange::Child { view: Some(view), .. }) = output else { return };
-        view.process.iter_mut().for_each(|process| process.number += 1);
-    });
-    start_cart(1, nodes);
-}
-
-#[test]
-#[should_panic(expected = "accepted child")]
-fn forgotten_child_is_detected() {
-    let nodes = unchecked_nodes(|_, output| {
-        let Output::Reply { reply: Reply::Start(Ok(started)), .. } = output else { return };
-        started.child = ChildId::of_name(&name("forgotten"));
-    });
-    start_cart(1, nodes);
-}
-
-#[test]
-#[should_panic(expected = "L5: on n1 and n2, the child")]
-fn disagreeing_nodes_are_detected() {
-    let nodes = unchecked_nodes(|node, output| {
-        let Output::View(ViewChange::Child { view, .. }) = output else { return };
-        view.take_if(|_| node.member_id().is_some_and(|me| *me.node() == N2.id()));
-    });
-    start_cart(2, nodes);
 }

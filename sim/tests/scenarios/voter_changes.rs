@@ -263,9 +263,8 @@ fn voters_without_store_reject_changes() {
         assert_eq!(refused, ChangeVotersError::NoStore { nodes });
         let text = "too many voters have no store; start these with one: n1, n2";
         assert_eq!(refused.to_string(), text);
-        let unknown = change_voters(&mut world, N4, VoterChange::Add(NodeId::new("n9").unwrap()));
-        let node = NodeId::new("n9").unwrap();
-        assert_eq!(unknown, Err(ChangeVotersError::Unknown { node }));
+        let unknown = change_voters(&mut world, N4, add(N6));
+        assert_eq!(unknown, Err(ChangeVotersError::Unknown { node: N6.id() }));
     }
 }
 
