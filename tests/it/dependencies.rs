@@ -61,10 +61,8 @@ fn core_dependencies_are_allowed() {
 /// `deny.toml` ignores the advisory of bincode for this reason.
 #[test]
 fn only_core_depends_on_bincode() {
-    assert_eq!(
-        Vec::from_iter(tree("--workspace --invert bincode --depth 1")),
-        ["bincode", "ordu-core"]
-    );
+    let users = tree("--workspace --invert bincode --depth 1");
+    assert_eq!(Vec::from_iter(users), ["bincode", "ordu-core"]);
 }
 
 #[test]

@@ -12,15 +12,11 @@ const UNIT: &str = "deploy/ordu-shop.service";
 const PROGRAM: &str = "examples/service.rs";
 
 #[test]
-fn service_publishes_pods_that_are_not_ready() {
+fn pods_start_together_and_are_published_before_they_are_ready() {
     let manifest = settings(MANIFEST);
     assert_eq!(word_after(&manifest, "clusterIP: "), "None");
     assert_eq!(word_after(&manifest, "publishNotReadyAddresses: "), "true");
-}
-
-#[test]
-fn pods_start_together() {
-    assert_eq!(word_after(&settings(MANIFEST), "podManagementPolicy: "), "Parallel");
+    assert_eq!(word_after(&manifest, "podManagementPolicy: "), "Parallel");
 }
 
 #[test]

@@ -11,12 +11,11 @@ use hickory_resolver::proto::rr::Record;
 use ordu::config::{Discovery, DnsSeeds, Role, SeedFile};
 use ordu::{Node, NodeBuilder, Secret};
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The limit of every wait, sized for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The interval of all lookups.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(100);
 
 fn describe(node: &str, listen: SocketAddr) -> NodeBuilder {
@@ -25,13 +24,11 @@ fn describe(node: &str, listen: SocketAddr) -> NodeBuilder {
 }
 
 async fn wait_for_members(node: &Node, members: usize) {
-    let all = async {
-        while node.members().len() != members {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let seen = timeout(TIMEOUT, all).await;
-    assert!(seen.is_ok(), "{} sees {:?}, not {members}", node.id(), node.members());
+    let deadline = Instant::now() + TIMEOUT;
+    while node.members().len() != members {
+        assert!(Instant::now() < deadline, "{} sees {:?}", node.id(), node.members());
+        sleep(Duration::from_millis(10)).await;
+    }
 }
 
 /// Replaces a file atomically.

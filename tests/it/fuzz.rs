@@ -57,12 +57,8 @@ fn frame_size_limit_is_enforced() {
         let bytes = Blob::from(vec![7; payload_bytes]);
         let message = Message::StateChunk(StateChunk { id, bytes });
         let incarnation = Incarnation { counter: u64::MAX, nonce: u64::MAX };
-        encode_frame(&Envelope {
-            incarnation,
-            heartbeat: u64::MAX,
-            to: Some(MemberKey(u64::MAX)),
-            message,
-        })
+        let to = Some(MemberKey(u64::MAX));
+        encode_frame(&Envelope { incarnation, heartbeat: u64::MAX, to, message })
     };
     for payload_bytes in [PAYLOAD_BYTES_MAX - 1, PAYLOAD_BYTES_MAX] {
         assert_eq!(fuzz::message(&frame(payload_bytes)), MessageRun::Read(25));

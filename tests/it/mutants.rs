@@ -9,7 +9,6 @@ use ordu_sim::plan::Profile;
 use ordu_tests::mutants::{Detector, Mutant, Replacement, with_switches};
 use ordu_tests::root;
 
-/// The minimum number of mutants.
 const MUTANTS_MIN: usize = 44;
 
 #[test]
@@ -35,11 +34,7 @@ fn every_mutant_names_an_existing_detector() {
         match &mutant.detector {
             Detector::Simulator { promises, profile, .. } => {
                 for promise in promises {
-                    assert!(
-                        known.contains(promise.as_str()),
-                        "{} names the unknown invariant {promise}",
-                        mutant.name
-                    );
+                    assert!(known.contains(&**promise), "{}: unknown {promise}", mutant.name);
                 }
                 assert!(profile.parse::<Profile>().is_ok(), "{}: {profile}", mutant.name);
             }

@@ -9,7 +9,6 @@ use ordu_tests::{root, sources};
 /// The crates in which no modules import from each other.
 const LAYERED: &[&str] = &["ordu", "sim"];
 
-/// The maximum number of files with methods of one type.
 const FILES_PER_TYPE_MAX: usize = 3;
 
 /// For each module of `package`, the modules beside it from which it or its submodules import. A

@@ -5,7 +5,6 @@ use std::fs;
 
 use ordu_tests::{root, sources};
 
-/// The maximum number of columns in a line of code or comment.
 const COLUMNS_MAX: usize = 100;
 
 /// The workspace crates that each crate may depend on. Tests and examples may use more.
@@ -94,7 +93,6 @@ fn no_line_is_too_wide() {
     forbid_lines("shorten", &["rs", "toml"], is_wide);
 }
 
-/// Unfinished code and ignored tests are not allowed.
 #[test]
 fn sources_contain_no_unfinished_code() {
     let marks = ["TO\u{44}O", "FIX\u{4d}E", "to\u{64}o!(", "unimple\u{6d}ented!(", "#[igno\u{72}e"];

@@ -18,11 +18,7 @@ use crate::counter::{
 use crate::harness::CONVERGENCE_TIMEOUT;
 
 /// Runs `scenario` twice on each seed and transport.
-fn replay_on_all_transports<S, F>(scenario: S)
-where
-    S: Fn(Log, Medium) -> F + Sync,
-    F: Future<Output = ()>,
-{
+fn replay_on_all_transports<F: Future<Output = ()>>(scenario: impl Fn(Log, Medium) -> F + Sync) {
     for medium in Medium::ALL {
         for seed in seeds(5) {
             replay(seed, |log| scenario(log, medium));
@@ -42,8 +38,7 @@ async fn counters_at_five(log: &Log, medium: Medium) -> (Cluster, Vec<ChildId>) 
 
 /// Returns the children that run on `n3`. Panics if there are none.
 fn children_on_n3(children: &[ChildId]) -> Vec<ChildId> {
-    let there = |child: &ChildId| running(*child) == [N3];
-    let those: Vec<_> = children.iter().copied().filter(there).collect();
+    let those = Vec::from_iter(children.iter().copied().filter(|&child| running(child) == [N3]));
     assert!(!those.is_empty(), "none of {CHILD_COUNT} children runs on n3");
     those
 }

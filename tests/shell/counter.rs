@@ -59,14 +59,10 @@ impl Drop for Counter {
 pub(crate) fn running(child: ChildId) -> Vec<Host> {
     RUNNING.with_borrow(|running| {
         let of_child = running.iter().filter(|&(_, &of)| of == child);
-        let host = |process: &ProcessId| Host::of(process.node());
-        of_child
-            .map(|(process, _)| host(process).expect("the node id is the name of a host"))
-            .collect()
+        of_child.map(|(process, _)| Host::of(process.node()).expect("it is a host")).collect()
     })
 }
 
-/// Boots three nodes, and waits until they have converged.
 pub(crate) async fn boot_three_nodes(log: &Log, medium: Medium) -> Cluster {
     converged(log, medium, 3, |node| node.kind::<Counter>(())).await
 }
@@ -126,11 +122,8 @@ pub(crate) async fn assert_each_runs_once(
         assert!(cluster.up().contains(&hosts[0]), "{child} runs on {hosts:?}");
         for host in cluster.up() {
             let found = cluster.node(host).supervisor("default").lookup(counter_name(number));
-            assert_eq!(
-                found.and_then(|found| Some((found.id, Host::of(found.process?.node())?))),
-                Some((child, hosts[0])),
-                "{host} shows another child or none"
-            );
+            let found = found.and_then(|found| Some((found.id, Host::of(found.process?.node())?)));
+            assert_eq!(found, Some((child, hosts[0])), "{host} shows another child or none");
             let told = add(cluster, host, number, 0).await;
             assert_eq!(told, Ok(total(child)), "call from {host} to {}", counter_name(number));
         }

@@ -21,10 +21,6 @@ impl Directory {
         *self.found() = Some(hosts.iter().map(address).collect());
     }
 
-    fn fail(&self) {
-        *self.found() = None;
-    }
-
     fn found(&self) -> MutexGuard<'_, Option<Vec<Address>>> {
         self.0.lock().expect("the lock is not poisoned")
     }
@@ -71,7 +67,7 @@ fn nodes_join_with_unreliable_discovery() {
 
         // The other nodes keep the addresses of the last lookup, and connect to the restarted node,
         // which finds none.
-        directory.fail();
+        *directory.found() = None;
         cluster.kill(N3);
         cluster.pass(Duration::from_secs(10)).await;
         cluster.restart(N3);

@@ -19,12 +19,10 @@ where
 }
 
 /// Like [`on_seeds`], on each transport.
-pub(crate) fn on_transports<F>(
+pub(crate) fn on_transports<F: Future<Output = ()>>(
     count: u64,
     scenario: impl Fn(Log, Medium) -> F + Copy + Send + 'static,
-) where
-    F: Future<Output = ()>,
-{
+) {
     for medium in Medium::ALL {
         on_seeds(count, move |log| scenario(log, medium));
     }

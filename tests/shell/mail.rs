@@ -72,8 +72,7 @@ async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: 
     let slow = slow_from(&new);
     let sender = spawn(async move {
         for number in count..count + 20 {
-            let message = slow.add(number, String::new());
-            message.deliver().await.expect("it arrives");
+            slow.add(number, String::new()).deliver().await.expect("it arrives");
         }
     });
     cluster.leave(source).await;
@@ -149,8 +148,8 @@ fn confirmed_message_to_an_ending_child_is_counted() {
 }
 
 /// Lets the node of a child with a state leave, while it receives 700 kB for each of `sleeps`. The
-/// messages follow the leave by `delay`. Returns how many messages were dropped.
-async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Duration>) -> u64 {
+/// messages follow the leave by `delay`. Checks that `lost` messages are dropped.
+async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Duration>, lost: u64) {
     let (cluster, source, target) = boot(&log, Medium::Mem).await;
     let (old, new) = (cluster.node(source), cluster.node(target));
     let slow = slow_from(&old);
@@ -171,34 +170,27 @@ async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Dur
     };
     let list = slow_from(&new).list();
     assert_eq!(list.timeout(Duration::from_secs(100)).await, Ok(vec![7]));
-    let dropped = old.dropped_messages() + new.dropped_messages();
-    assert_eq!(left.err(), (0 < dropped).then_some(LeaveError::StateLost { children: 1 }));
-    dropped
+    assert_eq!(old.dropped_messages() + new.dropped_messages(), lost);
+    assert_eq!(left.err(), (0 < lost).then_some(LeaveError::StateLost { children: 1 }));
 }
 
 /// The excess takes longer than the grace period, and than the timeout of the leave.
 #[test]
 fn slow_excess_messages_lose_nothing() {
-    on_seeds(1, async |log| {
-        assert_eq!(leave_with_large_messages(log, vec![3; 36], None).await, 0);
-    });
+    on_seeds(1, |log| leave_with_large_messages(log, vec![3; 36], None, 0));
 }
 
 #[test]
 fn stopping_child_refuses_messages_that_do_not_fit() {
-    on_seeds(1, async |log| {
-        let delay = Some(Duration::from_millis(500));
-        assert_eq!(leave_with_large_messages(log, vec![0; 30], delay).await, 0);
-    });
+    let delay = Some(Duration::from_millis(500));
+    on_seeds(1, move |log| leave_with_large_messages(log, vec![0; 30], delay, 0));
 }
 
 /// The first message is handled, the second one hangs, and 23 fit beside the state.
 #[test]
 fn hanging_excess_message_does_not_cost_the_state() {
-    on_seeds(1, async |log| {
-        let sleeps = [vec![2, 1_000], vec![0; 28]].concat();
-        assert_eq!(leave_with_large_messages(log, sleeps, None).await, 6);
-    });
+    let sleeps = || [vec![2, 1_000], vec![0; 28]].concat();
+    on_seeds(1, move |log| leave_with_large_messages(log, sleeps(), None, 6));
 }
 
 /// The frozen node returns while the replacement is in a message of four seconds.

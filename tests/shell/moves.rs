@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu::admin::{DrainError, EvictError};
 use ordu::placement::Rebalance;
-use ordu::{Context, LeaveError, Node, StopReason};
+use ordu::{Context, LeaveError, Node, NodeBuilder, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, spawn};
 use ordu_sim::{N1, N2};
 use serde::{Deserialize, Serialize};
@@ -53,13 +53,10 @@ impl Table {
 /// Boots two nodes, and cordons `n2`, so that children start on `n1`.
 async fn boot(log: &Log) -> Cluster {
     let threads = Arc::new(Semaphore::new(2));
-    let cluster = converged(log, Medium::Mem, 2, move |builder| {
-        builder
-            .kind::<Document>(())
-            .kind::<Table>(Arc::clone(&threads))
-            .rebalance(Rebalance::ACTIVE)
-    })
-    .await;
+    let describe = move |node: NodeBuilder| {
+        node.kind::<Document>(()).kind::<Table>(Arc::clone(&threads)).rebalance(Rebalance::ACTIVE)
+    };
+    let cluster = converged(log, Medium::Mem, 2, describe).await;
     cluster.node(N1).admin().cordon(&N2.id()).await.expect("n2 is a member");
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     cluster

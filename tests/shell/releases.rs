@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ordu::Budget;
+use ordu::{Budget, NodeBuilder};
 use ordu_sim::shell::{Cluster, Log, Medium};
 use ordu_sim::{N1, N2, N3};
 use serde::{Deserialize, Serialize};
@@ -41,14 +41,11 @@ impl Deployment {
     async fn boot(log: &Log, budget: Option<Budget>) -> Self {
         let is_bad = Arc::new(AtomicBool::new(false));
         let release = Arc::clone(&is_bad);
-        let cluster = converged(log, Medium::Mem, 3, move |builder| {
-            if release.load(Ordering::Relaxed) {
-                builder.kind::<Bad>(())
-            } else {
-                builder.kind::<Counter>(())
-            }
-        })
-        .await;
+        let describe = move |node: NodeBuilder| match release.load(Ordering::Relaxed) {
+            true => node.kind::<Bad>(()),
+            false => node.kind::<Counter>(()),
+        };
+        let cluster = converged(log, Medium::Mem, 3, describe).await;
         for number in 0..CHILDREN {
             let supervisor = cluster.node(N1).supervisor("default");
             let child = supervisor.ensure::<Counter>(counter_name(number), ()).budget(budget).await;

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use ordu::config::{ConflictRule, Contender, Rule};
 use ordu::inspect::ClaimKey;
-use ordu::{Node, ProcessId};
+use ordu::{Node, NodeBuilder, ProcessId};
 use ordu_sim::{N1, N2, N3};
 
 use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_transports};
 
-/// Prefers the process with the highest precedence.
 struct HighestPrecedence;
 
 impl ConflictRule for HighestPrecedence {
@@ -37,10 +36,8 @@ async fn spawn_with_names(node: Node, precedence: &str, names: [&str; 2]) -> Pro
 #[test]
 fn user_rule_selects_the_winner() {
     on_transports(2, async |log, medium| {
-        let mut cluster = converged(&log, medium, 3, |builder| {
-            builder.conflict_rule(Rule::from(HighestPrecedence))
-        })
-        .await;
+        let describe = |node: NodeBuilder| node.conflict_rule(Rule::from(HighestPrecedence));
+        let mut cluster = converged(&log, medium, 3, describe).await;
         cluster.partition(&[N1, N2], &[N3]);
         cluster.pass(Duration::from_secs(10)).await;
         let first = spawn_with_names(cluster.node(N1), "1", ["left", "right"]).await;

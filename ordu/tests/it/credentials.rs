@@ -79,10 +79,8 @@ async fn certificate_is_reported_in_the_last_tenth_of_its_validity() {
     };
     let node = started(Node::builder("a").credentials(credentials(91, 9))).await;
     let problems = node.health().await.problems;
-    assert_eq!(
-        problems[0].to_string(),
-        "the certificate of this node expires within 9 h; renew it"
-    );
+    let expected = "the certificate of this node expires within 9 h; renew it";
+    assert_eq!(problems[0].to_string(), expected);
     for (age, left, count) in [(2, 1, 0), (89, 11, 0), (50_000, 719, 1), (50_000, 721, 0)] {
         node.admin().set_credentials(credentials(age, left)).unwrap();
         assert_eq!(codes(&node).await, vec!["certificate-expires"; count], "{left} h left");

@@ -131,12 +131,13 @@ impl World {
         self.network.node(name).store(store).shards(1).entity::<Tally>(Arc::clone(&self.outside))
     }
 
-    /// Returns a node, and its tally `7` with the sum 1.
-    async fn tally(&self) -> (Node, TallyHandle) {
-        let node = started(self.node("a")).await;
+    /// Also returns the node `a`, and its tally `7` with the sum 1.
+    async fn with_tally() -> (Self, Node, TallyHandle) {
+        let world = Self::new();
+        let node = started(world.node("a")).await;
         let tally = node.entity::<Tally>("7");
         assert_eq!(tally.add(1).await, Ok(1));
-        (node, tally)
+        (world, node, tally)
     }
 
     fn set_fault(&self, fault: impl Into<Option<Fault>>) {
@@ -154,8 +155,7 @@ impl World {
 
 #[tokio::test(start_paused = true)]
 async fn idle_entity_sleeps_and_a_read_wakes_it_without_a_write() {
-    let world = World::new();
-    let (node, tally) = world.tally().await;
+    let (world, node, tally) = World::with_tally().await;
     pass(63).await;
     assert_eq!((world.outside().sleeps, node.stats().entities.awake), (1, 0));
 
@@ -173,8 +173,7 @@ async fn idle_entity_sleeps_and_a_read_wakes_it_without_a_write() {
 
 #[tokio::test(start_paused = true)]
 async fn metrics_count_entities_and_their_errors() {
-    let world = World::new();
-    let (node, tally) = world.tally().await;
+    let (world, node, tally) = World::with_tally().await;
     let arm = |key| node.entity::<Tally>(key).arm("once".into(), 9).into_future();
     try_join_all(["x", "y"].map(arm)).await.unwrap();
     pass(2).await;
@@ -213,8 +212,7 @@ async fn memory_store_conforms() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_turn_leaves_no_trace() {
-    let world = World::new();
-    let (node, tally) = world.tally().await;
+    let (world, node, tally) = World::with_tally().await;
     let other = node.entity::<Tally>("other");
     let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
     world.set_fault(Fault::Delay(SECOND / 100));
@@ -234,8 +232,7 @@ async fn failed_turn_leaves_no_trace() {
 #[tokio::test(start_paused = true)]
 async fn nothing_leaves_while_the_store_fails_and_all_continues_afterwards() {
     for fault in [Fault::Refuse, Fault::LoseAnswer(SECOND), Fault::Delay(99 * SECOND)] {
-        let world = World::new();
-        let (node, tally) = world.tally().await;
+        let (world, node, tally) = World::with_tally().await;
         let process = node.spawn::<Tally>(Arc::default(), ()).await.unwrap();
         let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
         let client = started(world.network.node("c").role(Role::Client).seeds(["a"])).await;
@@ -258,8 +255,7 @@ async fn nothing_leaves_while_the_store_fails_and_all_continues_afterwards() {
 
 #[tokio::test(start_paused = true)]
 async fn call_takes_effect_once_if_the_owner_dies_between_commit_and_reply() {
-    let world = World::new();
-    let (a, _) = world.tally().await;
+    let (world, a, _) = World::with_tally().await;
     let b = started(world.node("b").seeds(["a"])).await;
     let before = world.record("7").await;
     world.set_fault(Fault::LoseAnswer(Duration::ZERO));
@@ -273,8 +269,8 @@ async fn call_takes_effect_once_if_the_owner_dies_between_commit_and_reply() {
 
 #[tokio::test(start_paused = true)]
 async fn two_sides_of_a_split_share_one_history_and_both_progress() {
-    let world = World::new();
-    let (a, b) = (world.tally().await.1, started(world.node("b")).await.entity::<Tally>("7"));
+    let (world, _, a) = World::with_tally().await;
+    let b = started(world.node("b")).await.entity::<Tally>("7");
     assert_eq!((b.add(1).await, a.sum().await), (Ok(2), Ok(2)));
     world.set_fault(Fault::Delay(SECOND / 50));
     let add = async |tally: &TallyHandle| {
@@ -294,8 +290,7 @@ async fn two_sides_of_a_split_share_one_history_and_both_progress() {
 
 #[tokio::test(start_paused = true)]
 async fn timers_wake_entities_and_fire_late_after_an_outage() {
-    let world = World::new();
-    let (a, tally) = world.tally().await;
+    let (world, a, tally) = World::with_tally().await;
     for (name, seconds) in [("periodic", 100), ("once", 5), ("once", 170), ("canceled", 9)] {
         tally.arm(name.into(), seconds).await.unwrap();
     }
@@ -316,8 +311,7 @@ async fn timers_wake_entities_and_fire_late_after_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn failing_timer_is_retried_ever_later_and_blocks_no_other() {
-    let world = World::new();
-    let (node, tally) = world.tally().await;
+    let (world, node, tally) = World::with_tally().await;
     world.outside().is_broken = true;
     tally.arm("once".into(), 1).await.unwrap();
     tally.arm("robust".into(), 99).await.unwrap();
@@ -331,8 +325,7 @@ async fn failing_timer_is_retried_ever_later_and_blocks_no_other() {
 
 #[tokio::test(start_paused = true)]
 async fn deleted_entity_is_unlisted_and_its_record_goes_later() {
-    let world = World::new();
-    let (node, tally) = world.tally().await;
+    let (world, node, tally) = World::with_tally().await;
     tally.arm("once".into(), 9).await.unwrap();
     try_join_all(["x", "y", "z"].map(|key| node.entity::<Tally>(key).add(1).send())).await.unwrap();
     assert_eq!((tally.delete().await, tally.delete().await), (Ok(true), Ok(false)));
@@ -347,8 +340,7 @@ async fn deleted_entity_is_unlisted_and_its_record_goes_later() {
 
 #[tokio::test(start_paused = true)]
 async fn undecodable_record_fails_its_own_calls_and_stays() {
-    let world = World::new();
-    let (node, tally) = world.tally().await;
+    let (world, node, tally) = World::with_tally().await;
     let mut renamed = world.record("7").await.unwrap().to_vec();
     let field = renamed.windows(3).position(|bytes| bytes == b"sum").unwrap();
     renamed[field] = b'g';
@@ -368,8 +360,7 @@ async fn undecodable_record_fails_its_own_calls_and_stays() {
 
 #[tokio::test(start_paused = true)]
 async fn start_refuses_a_store_that_does_not_fit() {
-    let world = World::new();
-    world.tally().await;
+    let (world, ..) = World::with_tally().await;
     for (builder, fault, advice) in [
         (world.network.node("b").entity::<Tally>(Arc::default()), None, "add `.store(..)`"),
         (world.node("c").shards(2), None, "set `.shards(1)`"),
@@ -384,8 +375,7 @@ async fn start_refuses_a_store_that_does_not_fit() {
 
 #[tokio::test(start_paused = true)]
 async fn shard_does_not_continue_on_another_store() {
-    let world = World::new();
-    let (a, _) = world.tally().await;
+    let (world, a, _) = World::with_tally().await;
     let b = started(world.node("b").store(MemoryStore::new()).seeds(["a"])).await;
     a.abort().await;
     let error = b.entity::<Tally>("7").sum().timeout(60 * SECOND).await.unwrap_err();
@@ -449,8 +439,7 @@ async fn shards_spread_evenly_and_move_while_a_client_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_store_still_answers_and_a_repeated_call_runs_once() {
-    let world = World::new();
-    let (node, tally) = world.tally().await;
+    let (world, node, tally) = World::with_tally().await;
     let process = node.spawn::<Tally>(Arc::default(), ()).await.unwrap();
     world.set_fault(Fault::Delay(SECOND * 11 / 10));
     assert_eq!(tally.add(1).timeout(30 * SECOND).await, Ok(2));
@@ -459,8 +448,8 @@ async fn slow_store_still_answers_and_a_repeated_call_runs_once() {
 
 #[tokio::test(start_paused = true)]
 async fn start_hook_does_not_postpone_the_timer_that_wakes_its_entity() {
-    let world = World::new();
-    world.tally().await.0.entity::<Tally>("self-arming").sum().await.unwrap();
+    let (world, node, _) = World::with_tally().await;
+    node.entity::<Tally>("self-arming").sum().await.unwrap();
     pass(101).await;
     assert_eq!(world.outside().alarms, 1);
 }
@@ -477,8 +466,7 @@ async fn receivers_can_call_a_sender_with_many_unsent_messages() {
 
 #[tokio::test(start_paused = true)]
 async fn send_leaves_if_its_commit_outlasts_the_shard() {
-    let world = World::new();
-    let (a, tally) = world.tally().await;
+    let (world, a, tally) = World::with_tally().await;
     let b = started(world.node("b").seeds(["a"])).await;
     let process = b.spawn::<Tally>(Arc::default(), ()).await.unwrap();
     world.set_fault(Fault::Delay(SECOND * 9 / 10));

@@ -126,7 +126,6 @@ impl Runtime for Machine {
     }
 }
 
-/// Lets virtual time pass.
 pub(crate) async fn pass(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }

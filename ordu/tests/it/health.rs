@@ -267,10 +267,8 @@ async fn children_are_reported_while_they_cannot_run() {
     assert_eq!(b.leave().await, Err(LeaveError::StateLost { children: 1 }));
     pass(1).await;
     let (name, kind) = (None, "puppet".to_owned());
-    assert_eq!(
-        problems(&a).await,
-        [Problem::Stranded { supervisor, count: 1, children, name, kind }]
-    );
+    let stranded = Problem::Stranded { supervisor, count: 1, children, name, kind };
+    assert_eq!(problems(&a).await, [stranded]);
     assert_eq!((a.fresh_stats().await.machine.stranded, b.stats().totals.lost_states), (1, 1));
     assert_eq!(problems(&b).await, [Problem::Stopped { reason: Some(ExitReason::Left) }]);
     assert!(!b.health().await.is_alive);

@@ -69,11 +69,8 @@ async fn inconsistent_settings_are_refused() {
     let fast = || isolated_node().failure_timeout(Duration::from_secs(1));
     let error = config_error(fast()).await;
     assert!(matches!(error, ConfigError::TooShort { what: "failure_timeout", .. }), "{error:?}");
-    fast()
-        .configure(|of| of.heartbeat_interval = Duration::from_millis(100))
-        .start()
-        .await
-        .unwrap();
+    let consistent = fast().configure(|of| of.heartbeat_interval = Duration::from_millis(100));
+    consistent.start().await.unwrap();
     config_error(isolated_node().configure(|of| of.tuning.starts_at_once = 0)).await;
 
     let error = Node::builder("a").role(Role::Client).start().await.unwrap_err();

@@ -58,8 +58,7 @@ async fn many_small_integers_travel() {
 
 #[tokio::test(start_paused = true)]
 async fn handle_travels_to_another_node() {
-    let network = Network::new();
-    let [a, b] = network.pair(|node| node.kind::<Room>(0)).await;
+    let [a, b] = Network::new().pair(|node| node.kind::<Room>(0)).await;
     let ensure = |name: &str| a.supervisor("default").ensure::<Room>(name, vec![300]);
     let near = ensure("near").needs_node(a.id().clone()).await.unwrap();
     let far = ensure("far").needs_node(b.id().clone()).await.unwrap();
@@ -68,8 +67,7 @@ async fn handle_travels_to_another_node() {
 
 #[tokio::test(start_paused = true)]
 async fn call_after_ensure_reaches_a_child_that_has_ended_in_between() {
-    let network = Network::new();
-    for node in network.pair(|node| node.kind::<Room>(0)).await {
+    for node in Network::new().pair(|node| node.kind::<Room>(0)).await {
         let supervisor = node.supervisor("default");
         let room = supervisor.ensure::<Room>("room", vec![1]).restart(Restart::Transient);
         let room = room.await.unwrap();

@@ -95,10 +95,8 @@ async fn causal_token_makes_writes_visible_elsewhere() {
     token.join(&cart.causal_token());
     for node in [c, b] {
         node.wait_for(&token).await.unwrap();
-        assert_eq!(
-            node.registry("default").lookup("alias").map(|of| of.process),
-            cart.process_id()
-        );
+        let holder = node.registry("default").lookup("alias").map(|of| of.process);
+        assert_eq!(holder, cart.process_id());
         assert_eq!(node.supervisor("default").lookup("cart").unwrap().process, cart.process_id());
     }
 }

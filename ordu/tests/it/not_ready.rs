@@ -66,10 +66,8 @@ async fn operations_on_a_stopped_node_fail_immediately() {
     assert_eq!(freed, Err(error().into()));
     let (supervisor, groups) = (node.supervisor("default"), node.groups("default"));
     assert_eq!(supervisor.start::<Counter>(()).await.map(drop), Err(error().into()));
-    assert_eq!(
-        supervisor.child(ChildId::from_bytes([1; 16])).terminate().await,
-        Err(error().into())
-    );
+    let child = supervisor.child(ChildId::from_bytes([1; 16]));
+    assert_eq!(child.terminate().await, Err(error().into()));
     assert_eq!(node.handle::<Counter>(&process).add(1).await, Err(error().into()));
     assert_eq!(node.handle::<Counter>(&process).add(1).send().await, Err(error().into()));
     assert_eq!(node.spawn_fn(async |_: Context| ()).await, Err(error()));

@@ -29,8 +29,7 @@ async fn read<T: ordu::manual::Data>(ticks: &mut Subscription<T>) -> Vec<Result<
 
 #[tokio::test(start_paused = true)]
 async fn stream_continues_when_the_publisher_moves() {
-    let network = Network::new();
-    let [a, b] = network.pair(|node| node.kind::<Ticker>(())).await;
+    let [a, b] = Network::new().pair(|node| node.kind::<Ticker>(())).await;
     let ticker = a.supervisor("default").ensure::<Ticker>("ticker", ()).await.unwrap();
     let (host, reader) =
         if ticker.process_id().unwrap().node() == a.id() { (a, b) } else { (b, a) };
@@ -47,8 +46,7 @@ async fn stream_continues_when_the_publisher_moves() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_reader_wrong_type_and_crash_are_gaps() {
-    let network = Network::new();
-    let [a, b] = network.pair(|node| node.messages_max(2)).await;
+    let [a, b] = Network::new().pair(|node| node.messages_max(2)).await;
     let mut ticks = a.groups("default").subscribe::<u64>("ticks").await.unwrap();
     for tick in 1..=5 {
         b.groups("default").publish("ticks", &tick).await.unwrap();

@@ -22,7 +22,6 @@ const LEASE: Duration = Duration::from_millis(600);
 /// How long a child blocks, which is longer than any test waits.
 const BLOCKED: Duration = Duration::from_secs(300);
 
-/// The supervisor that runs its children under leases.
 const SUPERVISOR: &str = "payments";
 
 #[derive(Clone, Copy, Deserialize, PartialEq, Serialize)]

@@ -33,7 +33,6 @@ impl Recorder {
     }
 }
 
-/// Spawns a process that records its stop reason.
 async fn spawn_recorder(node: &Node) -> (ProcessId, RecordedReason) {
     let reason = RecordedReason::default();
     let recorder = node.spawn::<Recorder>(Arc::clone(&reason), ()).await.unwrap();

@@ -90,7 +90,6 @@ fn describe(builder: NodeBuilder, name: &str) -> NodeBuilder {
 }
 
 impl Harness {
-    /// Waits until all nodes have converged.
     pub(super) async fn wait_converged(&self) {
         match self {
             Self::Sockets(nodes) => {
@@ -102,7 +101,6 @@ impl Harness {
         }
     }
 
-    /// Waits until `is_so` returns true.
     pub(super) async fn until(&self, what: &str, mut is_so: impl AsyncFnMut() -> bool) {
         if let Self::Machines(cluster) = self {
             return cluster.until(what, TIMEOUT, is_so).await;

@@ -11,7 +11,6 @@ use ordu_tests::{root, sources};
 
 const BEHAVIOURS: u16 = 155;
 
-/// The directories that contain tests.
 const TESTS: [&str; 6] = ["core/src", "core/tests", "ordu/src", "ordu/tests", "sim/tests", "tests"];
 
 #[test]
@@ -69,7 +68,6 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Returns the tests that cover each behaviour.
 fn tests_by_behaviour() -> BTreeMap<u16, BTreeSet<String>> {
     let mut tests_by_behaviour = BTreeMap::<u16, BTreeSet<String>>::new();
     let is_searched = |path: &str| TESTS.iter().any(|folder| path.starts_with(folder));
@@ -80,13 +78,13 @@ fn tests_by_behaviour() -> BTreeMap<u16, BTreeSet<String>> {
                 comment += text;
             } else if line.starts_with("#[") {
                 is_test |= line.starts_with("#[test]") || line.starts_with("#[tokio::test");
-            } else if let Some(name) = function(line).filter(|_| is_test) {
-                for number in numbers(&comment) {
-                    let test = format!("`{path}` {name}");
-                    tests_by_behaviour.entry(number).or_default().insert(test);
-                }
-                (comment, is_test) = (String::new(), false);
             } else {
+                if let Some(name) = function(line).filter(|_| is_test) {
+                    for number in numbers(&comment) {
+                        let test = format!("`{path}` {name}");
+                        tests_by_behaviour.entry(number).or_default().insert(test);
+                    }
+                }
                 (comment, is_test) = (String::new(), false);
             }
         }

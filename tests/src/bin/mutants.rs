@@ -31,7 +31,6 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// How the line of a failed test ends.
 const FAILED: &str = " ... FAILED";
 
-/// The parsed command line.
 struct Options {
     names: Vec<String>,
     base: u64,
