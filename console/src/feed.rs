@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::model::{ApiError, ErrorCode, Snapshot, Update};
 use crate::source::Source;
 
-/// The maximum number of open streams.
 const STREAMS_MAX: usize = 32;
 /// The shortest and the longest pause between two updates of a changing source.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -34,9 +34,7 @@ pub struct Server {
 impl Server {
     pub(crate) fn start(listener: TcpListener, address: SocketAddr, router: Router) -> Self {
         let (stop, mut stopped) = watch::channel(());
-        tokio::spawn(async move {
-            accept(listener, router, &mut stopped).await;
-        });
+        tokio::spawn(async move { accept(listener, router, &mut stopped).await });
         Self { address, stop }
     }
 

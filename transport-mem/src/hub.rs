@@ -34,7 +34,6 @@ pub(crate) struct Network {
     counter: u64,
 }
 
-/// The state of one transport.
 pub(crate) struct Endpoint {
     address: Address,
     greeting: Greeting,
@@ -155,8 +154,7 @@ impl Network {
         endpoints.find(|(_, end)| !end.is_closed && end.address == *address)
     }
 
-    /// Adds a transport and returns its id. `wake` is notified when the next event of the transport
-    /// changes.
+    /// Adds a transport and returns its id.
     pub(crate) fn insert(
         &mut self,
         address: Address,
@@ -211,7 +209,6 @@ impl Network {
         }
     }
 
-    /// Sends `frame` from the transport `id` to `peer`.
     pub(crate) fn send(
         &mut self,
         id: u64,

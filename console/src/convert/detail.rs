@@ -118,10 +118,8 @@ fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
     }
     if let Some(last) = of.history.last() {
         let (from, to) = (&last.from, &last.to);
-        say(format!(
-            "Earlier, it moved from {from} to {to}, because {}.",
-            cause_text(last.cause, from)
-        ));
+        let cause = cause_text(last.cause, from);
+        say(format!("Earlier, it moved from {from} to {to}, because {cause}."));
     }
     sentences
 }

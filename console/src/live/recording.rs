@@ -99,7 +99,6 @@ impl Recording {
     }
 }
 
-/// Reads the state machine of `node`.
 pub(super) async fn read<T: Send + 'static>(
     node: &Node,
     read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
@@ -111,10 +110,8 @@ pub(super) async fn read<T: Send + 'static>(
 }
 
 pub(super) fn scope_names(node: &Node) -> ScopeNames {
-    ScopeNames::new(
-        node.admin().supervisors().into_iter().map(|(name, _)| name),
-        node.admin().registries(),
-    )
+    let supervisors = node.admin().supervisors().into_iter().map(|(name, _)| name);
+    ScopeNames::new(supervisors, node.admin().registries())
 }
 
 pub(super) fn now_ms() -> u64 {

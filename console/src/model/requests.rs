@@ -3,47 +3,27 @@
 use serde::{Deserialize, Serialize};
 
 /// An operation on the cluster. In JSON, the field `action` contains its name. Unknown fields are
-/// an error.
+/// an error. A child and a node are given by their ids, and a supervisor by its name.
 // Serde ignores the unknown fields of a variant without braces.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Action {
     /// Restarts the process of a child.
-    Restart {
-        /// The id of the child.
-        child: String,
-    },
+    Restart { child: String },
     /// Releases a child from quarantine.
-    Release {
-        /// The id of the child.
-        child: String,
-    },
+    Release { child: String },
     /// Starts to move all children away from a member. [`Member::cordon`](super::Member::cordon)
     /// shows the progress.
-    Drain {
-        /// The id of the member.
-        node: String,
-    },
+    Drain { node: String },
     /// Closes a member to further children.
-    Cordon {
-        /// The id of the member.
-        node: String,
-    },
+    Cordon { node: String },
     /// Removes a cordon, and cancels a drain.
-    Uncordon {
-        /// The id of the member.
-        node: String,
-    },
+    Uncordon { node: String },
     /// Pauses the rebalancing of a supervisor.
-    PauseMoves {
-        /// The name of the supervisor.
-        supervisor: String,
-    },
+    PauseMoves { supervisor: String },
     /// Resumes the rebalancing of a supervisor.
-    ResumeMoves {
-        /// The name of the supervisor.
-        supervisor: String,
-    },
+    ResumeMoves { supervisor: String },
     /// Writes a flight dump of the observer, on its machine.
     Dump {},
 }
@@ -52,6 +32,7 @@ pub enum Action {
 /// contains its name. Unknown fields are an error.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "control", rename_all = "snake_case", deny_unknown_fields)]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Control {
     /// Goes to another time.
     Seek {
@@ -66,52 +47,27 @@ pub enum Control {
         speed: f64,
     },
     /// Stops time, or lets it continue.
-    Pause {
-        /// Whether time stands still.
-        paused: bool,
-    },
+    Pause { paused: bool },
     /// Shows the cluster as another node sees it.
-    Observe {
-        /// The new observer.
-        node: String,
-    },
+    Observe { node: String },
     /// Makes a link lose all frames.
     Cut {
-        /// The sender.
         from: String,
-        /// The receiver.
         to: String,
         /// Whether the opposite direction keeps working. Default: `false`.
         #[serde(default)]
         one_way: bool,
     },
     /// Repairs both directions of a link.
-    Heal {
-        /// One end of the link.
-        from: String,
-        /// The other end.
-        to: String,
-    },
+    Heal { from: String, to: String },
     /// Stops a node as in a crash.
-    Kill {
-        /// The id of the node.
-        node: String,
-    },
+    Kill { node: String },
     /// Suspends a node.
-    Freeze {
-        /// The id of the node.
-        node: String,
-    },
+    Freeze { node: String },
     /// Lets a suspended node continue.
-    Resume {
-        /// The id of the node.
-        node: String,
-    },
+    Resume { node: String },
     /// Starts a node again, as a new incarnation.
-    RestartNode {
-        /// The id of the node.
-        node: String,
-    },
+    RestartNode { node: String },
     /// Replaces the run by the one of a shared link.
     Load {
         /// The text from [`Controls::script`](super::Controls::script).

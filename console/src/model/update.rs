@@ -13,40 +13,30 @@ use crate::model::snapshot::{Child, Controls, Event, Health, Link, Member, Snaps
 /// name in the [`Snapshot`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub struct Update {
     /// The time of the later snapshot. It is lower than before after a step back.
     pub time_ms: u64,
-    /// The new observer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observer: Option<String>,
-    /// All supported actions and controls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub can: Option<Vec<String>>,
-    /// The new health report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// All members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<Member>>,
-    /// All links.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub links: Option<Vec<Link>>,
-    /// All supervisors.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub supervisors: Option<Vec<Supervisor>>,
-    /// All registries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registries: Option<Vec<String>>,
-    /// The children that differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub children: Option<Changes<Child, String>>,
-    /// All numbers of the entities.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entities: Option<Entities>,
-    /// The entries of the timeline that differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub events: Option<Changes<Event, u64>>,
-    /// The new state of time and faults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub controls: Option<Controls>,
 }

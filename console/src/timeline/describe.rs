@@ -1,12 +1,10 @@
 //! The events of a node in words.
 
-use ordu_core::ClaimKey;
-use ordu_core::{ChildId, Conflict, Event, NodeId};
+use ordu_core::{ChildId, ClaimKey, Conflict, Event, NodeId};
 
 use crate::convert::text::{list, name_text};
 use crate::model::Severity::{self, Error, Info, Warning};
 
-/// One event in words.
 pub(super) struct Occurrence {
     pub(super) severity: Severity,
     pub(super) text: String,

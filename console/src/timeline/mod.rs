@@ -15,7 +15,6 @@ use crate::convert::{SeenChildren, seen_children};
 use crate::model::{Event, Severity};
 use crate::timeline::describe::{Occurrence, describe};
 
-/// The maximum number of entries in the timeline.
 const ENTRIES_MAX: usize = 500;
 /// The maximum number of events in the histories of all children together.
 const CHILD_EVENTS_MAX: usize = 32_768;

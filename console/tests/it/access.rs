@@ -119,7 +119,7 @@ async fn router_works_under_any_prefix() {
     let routes =
         routes.nest_service("/deep/ordu", console.clone()).nest("/nested", console.clone());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let http = Http::new(format!("http://{}/", listener.local_addr().unwrap()));
+    let http = Http { url: format!("http://{}/", listener.local_addr().unwrap()) };
     tokio::spawn(axum::serve(listener, routes.merge(console)).into_future());
 
     for prefix in ["", "deep/ordu/", "nested/"] {

@@ -117,10 +117,8 @@ async fn history_of_a_child_covers_other_nodes() {
     assert!(kinds.eq(["started", "restarted", "moved", "moved", "failed_over"]), "{detail:#?}");
     assert_eq!(detail.sentences[0], "The child runs on a.");
     assert!(detail.sentences.iter().any(|text| text.contains("b was down")), "{detail:#?}");
-    assert_eq!(
-        detail.explanation["moves"].as_array().unwrap().last().unwrap()["cause"],
-        "node_lost"
-    );
+    let moves = detail.explanation["moves"].as_array().unwrap();
+    assert_eq!(moves.last().unwrap()["cause"], "node_lost");
     let candidate = &detail.explanation["candidates"][0];
     assert!(candidate["node"].is_string() && candidate["with_same_key"].is_u64(), "{candidate}");
     wait_until("all failovers", async || snapshot(&http).await.members[0].children == 20).await;

@@ -97,7 +97,7 @@ pub(crate) async fn pair(a: NodeBuilder) -> (Node, Node, Http) {
 }
 
 pub(crate) async fn serve(console: Console) -> Http {
-    Http::new(console.serve("127.0.0.1:0").await.expect("the port is free").url())
+    Http { url: console.serve("127.0.0.1:0").await.expect("the port is free").url() }
 }
 
 /// Registers the name of each child for its process.

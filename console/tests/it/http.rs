@@ -37,10 +37,6 @@ impl Response {
 }
 
 impl Http {
-    pub(crate) fn new(url: String) -> Self {
-        Self { url }
-    }
-
     pub(crate) async fn get(&self, path: &str) -> Response {
         self.send("GET", path, &[], "").await
     }

@@ -53,7 +53,7 @@ async fn probes_fail_after_a_crash() {
 async fn idle_connections_give_way_until_the_server_stops() {
     let node = started(builder("a")).await;
     let server = Console::new(node).serve("127.0.0.1:0").await.unwrap();
-    let (http, address) = (Http::new(server.url()), server.local_addr());
+    let (http, address) = (Http { url: server.url() }, server.local_addr());
     let (_, mut stream) = http.open("GET", "api/stream", &[], "").await;
     let mut idle = Vec::new();
     for _ in 0..130 {
@@ -82,7 +82,7 @@ async fn connection_without_a_request_is_closed() {
     let server = Console::new(node).serve("127.0.0.1:0").await.unwrap();
     let idle = TcpStream::connect(server.local_addr()).await.unwrap();
     // The server accepts connections in their order.
-    Http::new(server.url()).get("").await;
+    Http { url: server.url() }.get("").await;
     pause();
     sleep(Duration::from_secs(11)).await;
     resume();

@@ -102,10 +102,8 @@ impl TestNode {
 
     /// Returns the next event, or `None` once the transport is closed. Panics after a timeout.
     pub(super) async fn event(&mut self, awaited: &str) -> Option<TransportEvent> {
-        match self.event_within(EVENT_TIMEOUT).await {
-            Ok(event) => event,
-            Err(TimedOut) => panic!("timeout: node {} never reported {awaited}", self.node),
-        }
+        let event = self.event_within(EVENT_TIMEOUT).await;
+        event.unwrap_or_else(|_| panic!("timeout: node {} never reported {awaited}", self.node))
     }
 
     pub(super) async fn expect_silence(&mut self, duration: Duration, after: &str) {
@@ -184,6 +182,5 @@ impl TestNode {
     }
 }
 
-/// No event arrived in time.
 #[derive(Debug)]
 pub(super) struct TimedOut;

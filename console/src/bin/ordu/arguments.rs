@@ -18,6 +18,7 @@ Exit status:
 
 pub(crate) fn command() -> Command {
     let url = option("url", "URL", "The address of a console, with its path prefix");
+    let json = Arg::new("json").long("json").help("Print JSON instead of tables");
     Command::new("ordu")
         .version(env!("CARGO_PKG_VERSION"))
         .about("Inspects and operates an Ordu cluster through the console of any node")
@@ -25,7 +26,7 @@ pub(crate) fn command() -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .arg(url.env("ORDU_URL").default_value("http://127.0.0.1:8080").global(true))
-        .arg(flag("json", "Print JSON instead of tables").global(true))
+        .arg(json.action(ArgAction::SetTrue).global(true))
         .subcommands(queries())
         .subcommands(actions())
         .subcommand(
@@ -39,6 +40,7 @@ fn queries() -> [Command; 8] {
     let prefix = || Arg::new("prefix").help("Only names that begin with this text");
     let states = PossibleValuesParser::new(["running", "waiting", "stranded", "quarantined"]);
     let count = option("count", "N", "Exit after N screens; default: 1, or no limit on a terminal");
+    let without = "Plan as if this member had left; fail if children would stay";
     [
         Command::new("health").about("List the problems of the node; fail if one is an error"),
         Command::new("members").about("List the members"),
@@ -54,19 +56,13 @@ fn queries() -> [Command; 8] {
         Command::new("explain")
             .about("Explain where a child runs, or why it does not")
             .arg(child()),
-        Command::new("entity").about("Show the node, the timers and the state of an entity").args(
-            [
-                Arg::new("kind").required(true).help("The kind of the entity"),
-                Arg::new("key").required(true).help("Its key"),
-            ],
-        ),
+        Command::new("entity")
+            .about("Show the node, the timers and the state of an entity")
+            .arg(Arg::new("kind").required(true).help("The kind of the entity"))
+            .arg(Arg::new("key").required(true).help("Its key")),
         Command::new("plan").about("List the moves of a rebalance, without moving").args([
             option("supervisor", "NAME", "Only moves of this supervisor"),
-            option(
-                "without",
-                "NODE",
-                "Plan as if this member had left; fail if children would stay",
-            ),
+            option("without", "NODE", without),
         ]),
         Command::new("top")
             .about("Show the members, entities, problems and latest events every second")
@@ -98,8 +94,4 @@ fn child() -> Arg {
 
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
-}
-
-fn flag(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }

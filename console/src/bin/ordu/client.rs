@@ -11,7 +11,6 @@ const TIMEOUT: u64 = 30;
 const RESPONSE_BYTES_MAX: u64 = 512 << 20;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Why a command has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The cluster is not in the wanted state.

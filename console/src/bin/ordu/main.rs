@@ -83,7 +83,6 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-/// One run of a command.
 struct Run<'a> {
     client: Client,
     options: &'a ArgMatches,

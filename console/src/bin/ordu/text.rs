@@ -124,11 +124,8 @@ fn entities(observer: &str, of: &Entities) -> String {
         of.overdue_timers.to_string(),
     ];
     let headings = ["ENTITIES ON", "SHARDS", "AWAKE", "COMMIT", "BATCH", "OVERDUE TIMERS"];
-    if of.kinds.is_empty() {
-        String::new()
-    } else {
-        format!("\n{}", table(headings, [row].into_iter()))
-    }
+    let table = table(headings, [row].into_iter());
+    if of.kinds.is_empty() { String::new() } else { format!("\n{table}") }
 }
 
 /// Returns one screen. If the terminal has a `size`, omits the oldest events and then the last
@@ -184,7 +181,6 @@ fn short(id: &str) -> String {
     id.chars().take(12).collect()
 }
 
-/// Returns `text` as one line.
 pub(crate) fn line(text: &str) -> String {
     harmless(text) + "\n"
 }
