@@ -92,10 +92,8 @@ impl Limits {
             ("unauthenticated", self.unauthenticated == 0),
             ("sessions", self.sessions == 0),
         ];
-        match limits.into_iter().find(|&(_, is_zero)| is_zero) {
-            Some((limit, _)) => Err(BindError::ZeroLimit { limit }),
-            None => Ok(()),
-        }
+        let zero = limits.into_iter().find(|&(_, is_zero)| is_zero);
+        zero.map_or(Ok(()), |(limit, _)| Err(BindError::ZeroLimit { limit }))
     }
 }
 
@@ -113,41 +111,27 @@ impl Default for Limits {
 /// The reason why a transport did not start. No part of the transport is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum BindError {
     /// The name of the cluster is empty or longer than 64 bytes.
     #[error("cluster name has {bytes} bytes, expected 1 to {CLUSTER_BYTES_MAX}")]
-    ClusterName {
-        /// The length of the name.
-        bytes: usize,
-    },
+    ClusterName { bytes: usize },
     /// Other machines could connect without authentication. Set a secret or a certificate, or
     /// listen on loopback.
     #[error(
         "listening on {listen} requires a secret or a certificate; set one, or listen on loopback"
     )]
-    NoSecret {
-        /// The requested address.
-        listen: SocketAddr,
-    },
+    NoSecret { listen: SocketAddr },
     /// The credentials do not fit this node.
     #[error("invalid credentials")]
-    Credentials {
-        /// Why the credentials do not fit.
-        source: CredentialsError,
-    },
+    Credentials { source: CredentialsError },
     /// The node listens on all interfaces, so it does not know the address that peers must dial.
     /// Set [`Config::advertise`].
     #[error("peers cannot dial {listen}; set `advertise` to an address that they can reach")]
-    NoAdvertise {
-        /// The requested address.
-        listen: SocketAddr,
-    },
+    NoAdvertise { listen: SocketAddr },
     /// [`Config::advertise`] is not a valid address.
     #[error("invalid advertised address")]
-    Advertise {
-        /// Why the address is invalid.
-        source: IdError,
-    },
+    Advertise { source: IdError },
     /// A limit is zero.
     #[error("limit {limit} must not be zero")]
     ZeroLimit {
@@ -157,18 +141,10 @@ pub enum BindError {
     /// Another process or node already listens on the address. Stop the other process, or choose
     /// another port.
     #[error("address {listen} is already in use; stop the other process, or choose another port")]
-    AddrInUse {
-        /// The requested address.
-        listen: SocketAddr,
-    },
+    AddrInUse { listen: SocketAddr },
     /// The system refused to listen on the address.
     #[error("cannot listen on {listen}")]
-    Io {
-        /// The requested address.
-        listen: SocketAddr,
-        /// The error of the system.
-        source: io::Error,
-    },
+    Io { listen: SocketAddr, source: io::Error },
 }
 
 #[cfg(test)]

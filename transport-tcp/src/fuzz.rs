@@ -10,9 +10,7 @@ pub(crate) struct Bytes<'b>(pub(crate) &'b [u8]);
 
 impl<'b> Bytes<'b> {
     pub(crate) fn next(&mut self) -> Option<u8> {
-        let (&first, rest) = self.0.split_first()?;
-        self.0 = rest;
-        Some(first)
+        self.0.split_off_first().copied()
     }
 
     pub(crate) fn byte(&mut self) -> u8 {

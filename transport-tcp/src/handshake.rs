@@ -223,7 +223,6 @@ impl Handshake {
         result
     }
 
-    /// Returns the bytes to send and clears them.
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
         self.channel.encrypt_stream(&mut self.output, 0);
         std::mem::take(&mut self.output)

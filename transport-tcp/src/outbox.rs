@@ -42,7 +42,6 @@ struct Queue {
     bytes: usize,
 }
 
-/// The reason why a frame was not queued.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum PushError {
     Full,

@@ -223,7 +223,6 @@ impl Unpacker {
     }
 }
 
-/// The reason why a record was rejected.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum RecordError {
     /// The record was altered, repeated or reordered, or an earlier record was lost.

@@ -80,21 +80,6 @@ impl TokioNet {
         });
         thread.as_ref().map_or(&self.handle, |(timers, _end)| timers)
     }
-
-    fn listen(&self, address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
-        let _guard = self.handle.enter();
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        // After a restart, connections of the previous process can still occupy the port. On Unix,
-        // `SO_REUSEADDR` allows a new listener on this port. On Windows, `SO_REUSEADDR` would allow
-        // two listeners to share the port.
-        if cfg!(unix) {
-            socket.set_reuseaddr(true)?;
-        }
-        socket.bind(address)?;
-        let listener = socket.listen(Self::BACKLOG)?;
-        let address = listener.local_addr()?;
-        Ok((listener, address))
-    }
 }
 
 impl Runtime for TokioNet {
@@ -145,7 +130,18 @@ impl Net for TokioNet {
     type Listener = TcpListener;
 
     async fn bind(&self, address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
-        self.listen(address)
+        let _guard = self.handle.enter();
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        // After a restart, connections of the previous process can still occupy the port. On Unix,
+        // `SO_REUSEADDR` allows a new listener on this port. On Windows, `SO_REUSEADDR` would allow
+        // two listeners to share the port.
+        if cfg!(unix) {
+            socket.set_reuseaddr(true)?;
+        }
+        socket.bind(address)?;
+        let listener = socket.listen(Self::BACKLOG)?;
+        let address = listener.local_addr()?;
+        Ok((listener, address))
     }
 
     async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
@@ -220,10 +216,7 @@ fn elapsed() -> Duration {
     #[cfg(not(any(target_os = "linux", target_os = "android", target_os = "fuchsia")))]
     const CLOCK: ClockId = ClockId::Monotonic;
 
-    let now = clock_gettime(CLOCK);
-    let seconds = u64::try_from(now.tv_sec).expect("the time is not negative");
-    let nanoseconds = u32::try_from(now.tv_nsec).expect("the nanoseconds fit into 32 bits");
-    Duration::new(seconds, nanoseconds)
+    Duration::try_from(clock_gettime(CLOCK)).expect("the time is not negative")
 }
 
 /// Returns the time since the first call, on the clock of the standard library.

@@ -29,11 +29,7 @@ impl Secret {
         if bytes.len() < Self::BYTES_MIN {
             return Err(SecretError::TooShort { bytes: bytes.len() });
         }
-        let mut seen = [false; 256];
-        for &byte in bytes.iter() {
-            seen[usize::from(byte)] = true;
-        }
-        if seen.iter().filter(|&&seen| seen).count() < Self::DISTINCT_MIN {
+        if (0..=u8::MAX).filter(|byte| bytes.contains(byte)).count() < Self::DISTINCT_MIN {
             return Err(SecretError::Repetitive);
         }
         Ok(Self(Arc::new(bytes)))
@@ -72,12 +68,8 @@ impl FromStr for Secret {
     fn from_str(text: &str) -> Result<Self, SecretError> {
         let text = text.trim();
         if text.len().is_multiple_of(2) && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            let digit =
-                |byte: u8| (byte as char).to_digit(16).expect("all characters are digits") as u8;
-            let pairs = text.as_bytes().chunks_exact(2);
-            return Self::from_bytes(
-                pairs.map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect::<Vec<u8>>(),
-            );
+            let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("two digits");
+            return Self::from_bytes(Vec::from_iter((0..text.len()).step_by(2).map(byte)));
         }
         Self::from_bytes(text)
     }
@@ -92,29 +84,21 @@ impl fmt::Debug for Secret {
 /// The reason why a secret was rejected. Errors never contain a part of the secret.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum SecretError {
     /// The environment variable is not set. Set the variable to the secret of the cluster.
     #[error("environment variable {variable} is not set; set it to the secret of the cluster")]
-    NotSet {
-        /// The name of the variable.
-        variable: String,
-    },
+    NotSet { variable: String },
     /// The environment variable is not valid Unicode. Write binary secrets in hexadecimal digits.
     #[error("environment variable {variable} is not Unicode; write the secret in hexadecimal")]
-    NotText {
-        /// The name of the variable.
-        variable: String,
-    },
+    NotText { variable: String },
     /// The secret is too short. Generate at least 32 random bytes.
     #[error(
         "a secret of {bytes} bytes is too short; use at least {} random bytes, for example from \
          `openssl rand -hex 32`",
         Secret::BYTES_MIN
     )]
-    TooShort {
-        /// The length in bytes.
-        bytes: usize,
-    },
+    TooShort { bytes: usize },
     /// The secret repeats a few bytes, so it is easy to guess. Generate at least 32 random bytes.
     #[error(
         "the secret repeats a few bytes; use random bytes, for example from `openssl rand -hex 32`"
@@ -143,6 +127,8 @@ mod tests {
         assert_eq!(error(&HEX[..62]), SecretError::TooShort { bytes: 31 });
         assert_eq!(error(&"07".repeat(64)), SecretError::Repetitive);
         assert_eq!(error(&"secret".repeat(9)), SecretError::Repetitive);
+        assert_eq!(error(&"changeme".repeat(4)), SecretError::Repetitive);
+        assert_eq!(error("31 bytes are one less than need"), SecretError::TooShort { bytes: 31 });
     }
 
     #[test]

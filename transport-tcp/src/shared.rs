@@ -1,6 +1,6 @@
 //! The state that the tasks of a transport share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -60,19 +60,13 @@ pub(crate) struct Messages<N> {
 
 type Receive = dyn Fn(&NodeId, &Blob) -> bool + Send + Sync;
 
-/// An event in the queue for [`Transport::next`](ordu_core::transport::Transport::next).
+/// An event in the queue for [`Transport::next`](ordu_core::transport::Transport::next). The caller
+/// can send frames to a session between its two events. `room` is the part of the peer's budget
+/// that a frame occupies until it is delivered.
 pub(crate) enum Delivery {
-    /// The caller can send frames to the session after this event.
     Connected(Arc<Session>),
-    /// The caller cannot send frames to the session after this event.
     Disconnected(Arc<Session>),
-    /// `room` is the part of the peer's budget that the frame occupies until the frame is
-    /// delivered.
-    Frame {
-        peer: NodeId,
-        frame: Blob,
-        room: OwnedSemaphorePermit,
-    },
+    Frame { peer: NodeId, frame: Blob, room: OwnedSemaphorePermit },
     Other(TransportEvent),
 }
 
@@ -101,7 +95,6 @@ impl<N: Net> Shared<N> {
         }
     }
 
-    /// Returns the runtime of the second connections.
     pub(crate) fn second_net(&self) -> &N {
         self.messages.get().map_or(&self.net, |messages| &messages.net)
     }
@@ -203,17 +196,6 @@ impl<N: Net> Shared<N> {
     pub(crate) fn end(&self, session: &Session) {
         self.state().table.end(&session.peer, session.id);
         session.end.raise();
-    }
-
-    /// Ends the sessions that the current credentials would not admit, and returns their peers.
-    ///
-    /// A handshake checks its credentials under the lock of the state, so none starts later.
-    pub(crate) fn end_outdated(&self) -> BTreeSet<NodeId> {
-        let keyring = Arc::clone(&self.identity.keyring());
-        let mut sessions: Vec<_> = self.state().table.sessions().cloned().collect();
-        sessions.retain(|session| !session.proofs().all(|proof| keyring.accepts(proof)));
-        sessions.iter().for_each(|session| self.end(session));
-        sessions.iter().map(|session| session.peer.clone()).collect()
     }
 
     /// Reports that an incoming connection was rejected. The rate of these reports is limited.

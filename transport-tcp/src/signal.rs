@@ -16,7 +16,6 @@ impl Default for Signal {
 }
 
 impl Signal {
-    /// Raises the flag. Has no effect if the flag is already raised.
     pub(crate) fn raise(&self) {
         self.0.close();
     }
@@ -25,7 +24,6 @@ impl Signal {
         self.0.is_closed()
     }
 
-    /// Waits until the flag is raised.
     pub(crate) async fn raised(&self) {
         let permit = self.0.acquire().await;
         assert!(permit.is_err(), "the semaphore has no permits");

@@ -54,14 +54,10 @@ struct HeldSession<S> {
     session: S,
 }
 
-/// The result of the decision on a connection.
+/// Whether a connection has become the session with its peer. The caller must end a `replaced` one.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Outcome<S> {
-    /// The connection has become the session with the peer.
-    Admitted {
-        /// The previous session with the peer, which the caller must end.
-        replaced: Option<S>,
-    },
+    Admitted { replaced: Option<S> },
     Refused,
 }
 

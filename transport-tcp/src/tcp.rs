@@ -101,7 +101,12 @@ impl<N: Net> Tcp<N> {
     /// certificate that the peer has shown has expired. A renewal under the same authority ends no
     /// session. With certificates, the call verifies the chain of each session.
     pub fn end_outdated_sessions(&self) -> BTreeSet<NodeId> {
-        self.shared.end_outdated()
+        // A handshake checks its credentials under the lock of the state, so none starts later.
+        let keyring = Arc::clone(&self.shared.identity.keyring());
+        let mut sessions: Vec<_> = self.shared.state().table.sessions().cloned().collect();
+        sessions.retain(|session| !session.proofs().all(|proof| keyring.accepts(proof)));
+        sessions.iter().for_each(|session| self.shared.end(session));
+        sessions.iter().map(|session| session.peer.clone()).collect()
     }
 
     /// Sends the frames of the [data plane](Plane::Data) on a second connection of their session,

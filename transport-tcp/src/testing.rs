@@ -35,7 +35,6 @@ impl VirtualNet {
         Self { ip, origin: Instant::now(), listeners, connections, is_blocked }
     }
 
-    /// Returns the view of the host with this number.
     pub(crate) fn host(&self, number: u8) -> Self {
         Self { ip: IpAddr::from([192, 0, 2, number]), ..self.clone() }
     }

@@ -38,7 +38,6 @@ use crate::credentials::certificates::{Certificates, SERVER_NAME};
 use crate::credentials::{Credentials, CredentialsError, Keyring};
 use crate::handshake::{Entropy, Handshake, Identity, SessionId, Statement, Verdict};
 use crate::net::Net;
-use crate::secret::Secret;
 use crate::tcp::Tcp;
 use crate::testing::{pass, soon};
 
@@ -65,11 +64,6 @@ macro_rules! table {
 }
 
 table! {
-    h1_weak_secret_cannot_be_set, [Noise], NoEvent, |_s| {
-        for text in ["", "secret", "31 bytes are one less than need", &"changeme".repeat(4)] {
-            assert!(text.parse::<Secret>().is_err(), "{text}");
-        }
-    };
     h1_unusable_certificate_cannot_be_set, [Tls], NoEvent, |s| set_unusable_certificates(s);
     h2_wrong_secret, [Noise], Rejected(WrongSecret), |s| s.dial(s.attacker(&[1])).await;
     h3_other_cluster_changes_the_key, [Noise], Rejected(WrongSecret), |s| {

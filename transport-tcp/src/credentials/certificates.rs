@@ -322,12 +322,9 @@ mod tests {
         let load = |chain: String| Credentials::tls(chain, key.serialize_pem(), root.pem());
 
         let (of_own, of_root) = (fingerprint(own.der()), fingerprint(root.der()));
-        assert_eq!(
-            load(own.pem() + &unused.pem() + &middle.pem()).unwrap().to_string(),
-            format!(
-                "certificate {of_own}, valid until 2300-01-01T00:00:00Z, authorities {of_root}"
-            )
-        );
+        let text = load(own.pem() + &unused.pem() + &middle.pem()).unwrap().to_string();
+        let end = "2300-01-01T00:00:00Z";
+        assert_eq!(text, format!("certificate {of_own}, valid until {end}, authorities {of_root}"));
         for (chain, words) in [(own.pem(), "append"), (middle.pem() + &own.pem(), "node first")] {
             let error = load(chain).unwrap_err();
             assert!(error.to_string().contains(words), "{error}");

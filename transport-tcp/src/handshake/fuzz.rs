@@ -115,7 +115,6 @@ impl HandshakeSetup {
     }
 }
 
-/// One side of the handshake, with its unread bytes and its result.
 struct Side {
     handshake: Option<Handshake>,
     unread: Vec<u8>,
@@ -123,11 +122,9 @@ struct Side {
     session: Option<(Box<dyn Channel>, Vec<u8>)>,
 }
 
-/// A handshake with an attacker between the two sides.
 struct AttackedHandshake {
     setup: HandshakeSetup,
     sides: [Side; 2],
-    /// All bytes that the two sides have sent.
     sent_bytes: Vec<u8>,
     is_attacked: bool,
 }

@@ -36,8 +36,7 @@ pub fn frame(bytes: &[u8], long_of: u64) -> FrameRun {
     assert!(long_of > 0, "`long_of` is not 0");
     let is_long = hash64(bytes).is_multiple_of(long_of);
     let mut bytes = Bytes(bytes);
-    let mode = bytes.byte();
-    let (stream, sent) = match mode {
+    let (stream, sent) = match bytes.byte() {
         0..=127 => packed_records(&mut bytes, is_long),
         128..=191 => altered_records(&mut bytes, is_long),
         192..=223 => arbitrary_records(&mut bytes),
@@ -75,11 +74,8 @@ impl QueuedFrames {
     }
 }
 
-const fn place(lane: Lane) -> usize {
-    match lane {
-        Lane::Control => 0,
-        Lane::Bulk => 1,
-    }
+fn place(lane: Lane) -> usize {
+    usize::from(lane == Lane::Bulk)
 }
 
 /// The frames that were sent, by lane.

@@ -118,7 +118,6 @@ impl Pair {
         self.tables[side].end(&name(1 - side), id);
     }
 
-    /// Breaks a connection during its handshake.
     fn break_connection(&mut self, index: usize) {
         let Connection { dialer, id, incarnations, .. } = self.connections.remove(index);
         let peer =

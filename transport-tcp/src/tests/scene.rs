@@ -169,7 +169,6 @@ impl Scene {
         }
     }
 
-    /// Returns the reasons of the rejections so far.
     pub(super) fn reasons(&self) -> Vec<String> {
         let events = self.events.lock().unwrap();
         let reasons = events.iter().filter_map(|event| {

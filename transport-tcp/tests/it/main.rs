@@ -51,7 +51,6 @@ async fn event(transport: &dyn Transport) -> TransportEvent {
     event.expect("an event arrives in time").expect("the transport is open")
 }
 
-/// Checks that no event happens for a while.
 async fn expect_no_event(transport: &dyn Transport) {
     if let Ok(event) = tokio::time::timeout(NO_EVENT_PERIOD, transport.next()).await {
         panic!("unexpected event {event:?}");
