@@ -35,7 +35,6 @@ const CACHE_BYTES: usize = 64 << 20;
 
 pub(crate) type DiskResult<T> = Result<T, redb::Error>;
 
-/// Where a file is.
 #[derive(Clone, Debug)]
 pub(crate) enum Place {
     File(PathBuf),

@@ -30,11 +30,11 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct Host {
-    node: NodeId,
+    pub(crate) node: NodeId,
     proposed: Manifest,
     place: Option<Place>,
-    named: Names,
-    runtime: Arc<dyn Runtime>,
+    pub(crate) named: Names,
+    pub(crate) runtime: Arc<dyn Runtime>,
     state: Mutex<HostState>,
 }
 
@@ -106,14 +106,6 @@ impl Host {
         Ok(())
     }
 
-    pub(crate) fn node(&self) -> &NodeId {
-        &self.node
-    }
-
-    pub(crate) fn named(&self) -> &Names {
-        &self.named
-    }
-
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
         lock(&self.state).replica.clone()
     }
@@ -122,7 +114,7 @@ impl Host {
     pub(crate) fn lineage(&self) -> Option<u64> {
         let state = lock(&self.state);
         let stored = state.file.as_ref().and_then(|file| file.identity);
-        stored.or(state.replica.as_ref().map(|of| of.identity())).map(|of| of.lineage)
+        stored.or(state.replica.as_ref().map(|of| of.identity)).map(|of| of.lineage)
     }
 
     /// Returns whether this node may begin to use a store. A named node first binds its file to it.
@@ -188,7 +180,7 @@ impl Host {
                 return error.clone();
             }
             if let Some(replica) = self.replica() {
-                replica.network().set_muted(hangs);
+                replica.network.set_muted(hangs);
                 replica.expire_backups();
                 if let Err(error) = replica.with_metrics(|of| of.running_state.clone()) {
                     return StoreError::new(error.to_string());
@@ -247,9 +239,8 @@ impl Host {
                     if let Answer::Presence(found) = answer { Some((node, found)) } else { None }
                 };
                 let nodes = &Names::from_iter(members) | &self.named;
-                let found = Vec::from_iter(
-                    join_all(nodes.into_iter().map(probe)).await.into_iter().flatten(),
-                );
+                let answers = join_all(nodes.into_iter().map(probe)).await;
+                let found = Vec::from_iter(answers.into_iter().flatten());
                 let Err(obstacle) = check_founder(&self.node, &self.named, &found) else { return };
                 lock(&self.state).obstacle = obstacle;
             }
@@ -278,10 +269,10 @@ impl Host {
                 self.invite(lineage);
                 Some(Answer::Presence(presence))
             }
-            (Request::Lead(lineage, operation), Some(of)) if of.identity().lineage == lineage => {
+            (Request::Lead(lineage, operation), Some(of)) if of.identity.lineage == lineage => {
                 of.lead(operation).await
             }
-            (Request::Replica(id, rpc), Some(of)) if of.identity().replica == id => {
+            (Request::Replica(id, rpc), Some(of)) if of.identity.replica == id => {
                 of.follow(rpc).await
             }
             (Request::Lead(..) | Request::Replica(..), _) => None,
@@ -296,7 +287,7 @@ impl Host {
     }
 
     fn holding(&self) -> Holding {
-        let identity = self.replica().map(|of| of.identity());
+        let identity = self.replica().map(|of| of.identity);
         let file = lock(&self.state).file.clone();
         match (identity.or(file.as_ref().and_then(|file| file.identity)), file) {
             _ if self.trouble().is_some() => Holding::Nothing,
@@ -332,10 +323,8 @@ fn check_founder(
     } else if !missing.is_empty() {
         format!("a new store needs all of {}; start {}", list(named), list(&missing))
     } else if !dissenters.is_empty() {
-        format!(
-            "the names of the replicas differ on {}; give all nodes the same names",
-            list(&dissenters)
-        )
+        let nodes = list(&dissenters);
+        format!("the names of the replicas differ on {nodes}; give all nodes the same names")
     } else if 1 < seeds.len() || !seeds.is_subset(named) {
         format!("{} have a backup; restore it on one of {}", list(&seeds), list(named))
     } else {

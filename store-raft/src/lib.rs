@@ -47,7 +47,6 @@ use crate::host::Host;
 use crate::protocol::{Answer, Command, Names, Operation};
 pub use crate::protocol::{ReplicaState, ReplicaStatus, Status};
 use crate::runtime::sleep;
-use crate::wire::Wire;
 
 /// A [`Store`](ordu::store::Store) on the disks of one, three or five nodes. It answers while a
 /// majority of them does, and waits otherwise.
@@ -63,7 +62,7 @@ pub struct Raft {
 /// Empty unless the node runs.
 #[derive(Clone, Default)]
 struct Parts {
-    host: Option<(Arc<Host>, Arc<dyn Runtime>)>,
+    host: Option<Arc<Host>>,
     client: Option<Arc<Client>>,
 }
 
@@ -114,7 +113,7 @@ impl Raft {
     /// Fails if the node is no member, or is missing for 10 s. In that case it stays on the list.
     pub async fn add_replica(&self, node: &str) -> Result<(), StoreError> {
         let (client, node) = (self.client()?, name(node)?);
-        if !client.wire().members().unwrap_or_default().contains(&node) {
+        if !client.wire.members().unwrap_or_default().contains(&node) {
             return Err(StoreError::new(format!("{node} is no member; start it first")));
         }
         client.call(Operation::Write(Command::Add(node.clone()))).await?;
@@ -155,7 +154,7 @@ impl Raft {
     }
 
     fn host(&self) -> Option<Arc<Host>> {
-        lock(&self.parts).host.clone().map(|(host, _)| host)
+        lock(&self.parts).host.clone()
     }
 }
 
@@ -164,9 +163,9 @@ async fn wait_for_state(
     node: &NodeId,
     goal: Option<ReplicaState>,
 ) -> Result<(), StoreError> {
-    let mut active = client.runtime().now();
+    let mut active = client.runtime.now();
     loop {
-        let (replicas, now) = (client.status().await?.replicas, client.runtime().now());
+        let (replicas, now) = (client.status().await?.replicas, client.runtime.now());
         let state = replicas.iter().find(|of| of.node == *node).map(|of| of.state);
         if state == goal {
             return Ok(());
@@ -176,7 +175,7 @@ async fn wait_for_state(
             let advice = "the change waits for a missing replica; start it with a directory";
             return Err(StoreError::new(format!("{advice}, or remove it")));
         }
-        sleep(client.runtime(), Duration::from_millis(100)).await;
+        sleep(&*client.runtime, Duration::from_millis(100)).await;
     }
 }
 
@@ -198,7 +197,7 @@ impl Embedded for Raft {
         };
         let host = Host::mount((node, proposed), self.place.clone(), named, Arc::clone(runtime));
         let host = Arc::new(host.await?);
-        lock(&self.parts).host = Some((host, Arc::clone(runtime)));
+        lock(&self.parts).host = Some(host);
         Ok(())
     }
 
@@ -212,20 +211,19 @@ impl Embedded for Raft {
             }
         }
 
-        let (host, runtime) = lock(&self.parts).host.clone().expect("`mount` has succeeded");
-        let wire = Arc::new(Wire::new(peers, Arc::clone(&runtime)));
-        let client = Arc::new(Client::new(Arc::clone(&host), wire, runtime));
+        let host = self.host().expect("`mount` has succeeded");
+        let client = Arc::new(Client::new(Arc::clone(&host), peers));
         lock(&self.parts).client = Some(Arc::clone(&client));
         let running = Running(self);
         Box::pin(async move {
             let _running = running;
-            join(host.run(client.wire()), client.watch()).await;
+            join(host.run(&client.wire), client.watch()).await;
         })
     }
 
     async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8> {
         let (Some(host), Ok(client)) = (self.host(), self.client()) else { return Vec::new() };
-        client.wire().answer(from, request, |request| host.answer(request)).await
+        client.wire.answer(from, request, |request| host.answer(request)).await
     }
 
     fn delay(&self) -> Option<String> {

@@ -65,27 +65,14 @@ pub(crate) fn weight(entry: &Entry) -> usize {
     256 + commits.iter().flat_map(|commit| &commit.writes).map(size).sum::<usize>()
 }
 
+/// `Check` has commits without writes. The answer to `Load` may cover only the first keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
-    /// Commits without writes.
     Check(Vec<Commit>),
-    /// The answer may cover only the first keys.
     Load(Vec<(Shard, Key)>),
-    Due {
-        shard: Shard,
-        after: Option<(WallTime, Key)>,
-        until: WallTime,
-        limit: usize,
-    },
-    Scan {
-        kind: String,
-        after: Option<Key>,
-        limit: usize,
-    },
-    Export {
-        after: Option<(String, Key)>,
-        limit: usize,
-    },
+    Due { shard: Shard, after: Option<(WallTime, Key)>, until: WallTime, limit: usize },
+    Scan { kind: String, after: Option<Key>, limit: usize },
+    Export { after: Option<(String, Key)>, limit: usize },
 }
 
 /// What the leader does for any node.

@@ -32,7 +32,7 @@ impl StoreBuilder<Types, Log, Machine, TempDir> for Files {
 
 #[tokio::test]
 async fn storage_passes_the_suite_of_openraft() {
-    let scope = Scope::new(Arc::new(TokioNet::new(tokio::runtime::Handle::current())));
+    let scope = Scope::new(Arc::new(TokioNet::current()));
     scope.enter(Suite::test_all(Files)).await.unwrap();
 }
 

@@ -100,11 +100,8 @@ pub(crate) struct Network {
 impl Network {
     /// The wall clock begins at `hours` after 1970.
     pub(crate) fn at(hours: u64) -> Self {
-        let random = TokioNet::new(tokio::runtime::Handle::current());
-        Self {
-            hub: Hub::new(1),
-            runtime: Arc::new(Clock(Instant::now(), hours * 3_600_000, random)),
-        }
+        let clock = Clock(Instant::now(), hours * 3_600_000, TokioNet::current());
+        Self { hub: Hub::new(1), runtime: Arc::new(clock) }
     }
 
     pub(crate) fn builder(&self, name: &str, seeds: &[&str], store: impl Store) -> NodeBuilder {
