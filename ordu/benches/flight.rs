@@ -21,7 +21,6 @@ const CALLERS: u64 = 16;
 const CALLS: u64 = 4_000;
 const PAYLOAD: usize = 200;
 
-/// A child that replies with the length of each message.
 #[derive(Default)]
 struct Echo;
 
@@ -68,9 +67,7 @@ async fn round(payloads: Option<Payloads>) -> Duration {
         node("b", payloads).seeds([a.local_addr()]).start().await.expect("loopback has free ports");
     b.wait_ready().timeout(Duration::from_secs(20)).await.expect("the other node listens");
     b.wait_converged().await.expect("the cluster converges");
-    let holder = a.spawn_fn(async |context: Context| {
-        context.stopped().await;
-    });
+    let holder = a.spawn_fn(async |context: Context| drop(context.stopped().await));
     let holder = holder.await.expect("the process runs");
     let before = processor_time();
     for number in 0..CHILDREN {
@@ -96,9 +93,7 @@ async fn round(payloads: Option<Payloads>) -> Duration {
             }
         });
     }
-    while let Some(ended) = callers.join_next().await {
-        ended.expect("no caller panics");
-    }
+    callers.join_all().await;
     let took = processor_time() - before;
     a.abort().await;
     b.abort().await;

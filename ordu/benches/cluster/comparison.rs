@@ -23,7 +23,6 @@ pub(crate) enum Work {
 }
 
 impl Work {
-    /// Returns the title of the row in the results.
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::LocalCall => "local call, one caller",

@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     };
     let sizes =
         [arg!(--nodes <N>).default_value("50"), arg!(--children <N>).default_value("10000")];
-    let command = part("cluster", &rows::GROUPS)
+    let command = part("cluster", &rows::GROUPS.map(|(name, _)| name))
         .arg(arg!(--json "Print JSON instead of text"))
         // Cargo passes this flag.
         .arg(arg!(--bench).hide(true).global(true))
@@ -69,13 +69,10 @@ fn main() -> ExitCode {
 
 fn print_rows(is_chosen: impl Fn(&str) -> bool, json: bool) {
     let mut rows = Vec::new();
-    rows::measure(is_chosen, |row| {
-        if json {
-            rows.push(row);
-        } else {
-            print_row(&row);
-        }
-    });
+    let mut report = |row| if json { rows.push(row) } else { print_row(&row) };
+    for (_, measurements) in rows::GROUPS.iter().filter(|(name, _)| is_chosen(name)) {
+        measurements.iter().for_each(|measure| measure(&mut report));
+    }
     if json {
         println!("{}", serde_json::to_string(&rows).expect("rows are serializable"));
     }

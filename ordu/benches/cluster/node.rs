@@ -36,6 +36,8 @@ impl Sum {
         self.0 += number;
         self.0
     }
+
+    fn discard(&self, _bytes: Blob) {}
 }
 
 /// A child with 1 kB of state, which each message changes.
@@ -51,15 +53,6 @@ impl Page {
     fn write(&mut self, number: usize) {
         self.0.replace_range(..10, &format!("{number:10}"));
     }
-}
-
-/// A child that discards the bytes that it receives.
-#[derive(Default)]
-struct Sink;
-
-#[ordu::process(kind = "sink", stateless)]
-impl Sink {
-    fn discard(&self, _bytes: Blob) {}
 }
 
 /// Runs a node process until the benchmark closes its standard input.
@@ -94,8 +87,7 @@ impl Bench {
             (None, Some([chain, key, authority])) => Some(Credentials::tls(chain, key, authority)?),
             (None, None) => None,
         };
-        let mut builder =
-            Node::builder(setup.node.as_str()).kind::<Sum>(()).kind::<Page>(()).kind::<Sink>(());
+        let mut builder = Node::builder(setup.node.as_str()).kind::<Sum>(()).kind::<Page>(());
         builder = builder.may_create_cluster(setup.seeds.is_empty());
         builder = builder.cluster("bench").seeds(setup.seeds);
         // Rebalancing would add its work to whatever another row measures.
@@ -109,7 +101,7 @@ impl Bench {
         }
         let mut faults = FaultControl::default();
         if options.is_observed {
-            let net = Arc::new(TokioNet::new(tokio::runtime::Handle::current()));
+            let net = Arc::new(TokioNet::current());
             let loopback = (std::net::Ipv4Addr::LOCALHOST, 0);
             let mut config = Config::new("bench", setup.node, loopback.into());
             config.credentials = credentials;
@@ -169,7 +161,7 @@ impl Bench {
             Request::Leave => node.leave().await?,
             Request::Measure(work) => return Ok(self.measure(work).await?.into()),
             Request::Transfer { count, bytes } => {
-                let sink = supervisor.start::<Sink>(()).needs_node(id(1)).await?;
+                let sink = self.sum_on(id(1)).await?;
                 let message = Blob::from(vec![7; bytes]);
                 run_concurrently(count, 16, move |_| sink.discard(message.clone())).await?;
             }
@@ -323,7 +315,6 @@ impl Bench {
     }
 }
 
-/// Calls a process `times` times.
 async fn call(sum: SumHandle, times: usize) {
     for _ in 0..times {
         sum.add(0).await.expect("the process replies");

@@ -34,17 +34,14 @@ pub(crate) const DRILLS: [(&str, u64, bool); 6] = [
     ("long-join", 1_000, true),
 ];
 
-/// Runs the chosen drills.
 pub(crate) fn run(is_chosen: impl Fn(&str) -> bool) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
-    for (name, turn_ms, has_newcomer) in DRILLS {
-        if is_chosen(name) {
-            match drill(Duration::from_millis(turn_ms), has_newcomer) {
-                Ok(report) => println!("{name}: passed: {report}"),
-                Err(report) => {
-                    println!("{name}: FAILED: {report}");
-                    code = ExitCode::FAILURE;
-                }
+    for (name, turn_ms, has_newcomer) in DRILLS.into_iter().filter(|drill| is_chosen(drill.0)) {
+        match drill(Duration::from_millis(turn_ms), has_newcomer) {
+            Ok(report) => println!("{name}: passed: {report}"),
+            Err(report) => {
+                println!("{name}: FAILED: {report}");
+                code = ExitCode::FAILURE;
             }
         }
     }

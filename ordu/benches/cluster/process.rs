@@ -76,7 +76,6 @@ impl Cluster {
         NodeProcess::start(&mut this_program(), &setup).expect("failed to start a node process")
     }
 
-    /// Runs a request on the node at `index`.
     pub(crate) fn run(&self, index: usize, request: &Request) -> Span {
         self.nodes[index].call(request)
     }
@@ -114,7 +113,6 @@ impl Cluster {
         self.begin(0..self.nodes.len(), &Await(Condition::Members(count)))()
     }
 
-    /// Waits until all nodes report that the cluster has converged.
     pub(crate) fn await_converged(&self) {
         (0..self.nodes.len()).for_each(|index| _ = self.run(index, &Request::AwaitConverged));
     }

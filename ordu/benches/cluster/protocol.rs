@@ -135,7 +135,6 @@ pub(crate) fn id(index: usize) -> NodeId {
 
 /// Returns the wall-clock time in nanoseconds. All processes on the machine share this clock.
 pub(crate) fn wall_nanos() -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let nanos = now.expect("the clock is past 1970").as_nanos();
+    let nanos = std::time::UNIX_EPOCH.elapsed().expect("the clock is past 1970").as_nanos();
     u64::try_from(nanos).expect("the time fits into 64 bits")
 }

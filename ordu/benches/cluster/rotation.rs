@@ -154,12 +154,10 @@ pub(crate) async fn rotate(all: &Generations, folder: &Path, rate: u32, pause: D
     let failed = replies.join_all().await.into_iter().filter(|is_ok| !is_ok).count();
 
     // The sessions from before the rotation are still open. Their successors are up to date.
-    assert!(a.admin().end_outdated_sessions().contains(b.id()), "the old sessions have continued");
+    let ends_outdated = || a.admin().end_outdated_sessions().contains(b.id());
+    assert!(ends_outdated(), "the old sessions have continued");
     until("a new session", async || echo.echo(0).await.is_ok()).await;
-    assert!(
-        !a.admin().end_outdated_sessions().contains(b.id()),
-        "new sessions use the new credentials"
-    );
+    assert!(!ends_outdated(), "new sessions use the new credentials");
     for node in [a, b] {
         node.abort().await;
     }

@@ -52,15 +52,13 @@ struct Attacker {
     sent: u64,
 }
 
-/// Attacks the node at `address` for `duration`.
 pub(super) fn run(attack: Attack, address: &str, secret: Vec<u8>, duration: Duration) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("failed to start the runtime").block_on(async {
         let me = member(if attack == Attack::Hijack { "n2" } else { "attacker" });
         let mut config = Config::new("bench", me.node().clone(), (Ipv4Addr::LOCALHOST, 0).into());
         config.secret = Some(Secret::from_bytes(secret).expect("the secret is valid"));
-        let net = Arc::new(TokioNet::new(tokio::runtime::Handle::current()));
-        let tcp = Tcp::bind(net, config).await.expect("failed to listen");
+        let tcp = Tcp::bind(Arc::new(TokioNet::current()), config).await.expect("failed to listen");
         let journal = Journal::new();
         let mut attacker = Attacker { tcp, me, victim: None, round: 0, journal, sent: 0 };
 

@@ -37,15 +37,12 @@ pub(crate) const ATTACKS: [(&str, Option<Attack>, &str); 13] = [
     ("flood", Some(Attack::Flood), "sends small requests as fast as it can"),
 ];
 
-/// Runs the chosen attacks, and prints a table.
 pub(crate) fn print_table(is_chosen: impl Fn(&str) -> bool) {
     println!("{DURATION:?} for each attack; journal_bytes_max = {} MiB\n", JOURNAL_BYTES_MAX >> 20);
     println!("| attack | the attacker | peak memory | CPU | failed calls | the victim |");
     println!("|---|---|---|---|---|---|");
-    for (name, attack, action) in ATTACKS {
-        if is_chosen(name) {
-            println!("| {name} | {action} | {} |", measure(attack));
-        }
+    for (name, attack, action) in ATTACKS.into_iter().filter(|attack| is_chosen(attack.0)) {
+        println!("| {name} | {action} | {} |", measure(attack));
     }
 }
 

@@ -8,7 +8,6 @@ use crate::protocol::Request::Await;
 use crate::protocol::{Census, Condition, Request, id, wall_nanos};
 use crate::rows::{ReportRow, Row, row};
 
-/// Measures starts on a single node.
 pub(super) fn on_one_node(report: ReportRow<'_>) {
     let work = Work::Starts.title();
     let value = Cluster::start(1).nodes[0].call(&Request::Measure(Work::Starts));
@@ -16,7 +15,6 @@ pub(super) fn on_one_node(report: ReportRow<'_>) {
     report(Row { work, value, unit: "children/s", target, peers: "Horde 5,000–16,000" });
 }
 
-/// Measures starts on three nodes, and the failover after one of them is killed.
 pub(super) fn on_three_nodes(report: ReportRow<'_>) {
     let work = Work::StartsOnThreeNodes.title();
     let value = Cluster::start(3).nodes[0].call(&Request::Measure(Work::StartsOnThreeNodes));

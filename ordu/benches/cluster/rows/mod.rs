@@ -12,11 +12,8 @@ use serde::Serialize;
 pub(crate) struct Row {
     /// The measured operation.
     pub work: &'static str,
-    /// The value.
     pub value: f64,
-    /// The unit of the value.
     pub unit: &'static str,
-    /// The target for the value.
     pub target: &'static str,
     /// The values of other projects on a machine with two cores. Compare only ratios within one
     /// run.
@@ -31,42 +28,18 @@ fn row(work: &'static str, value: f64, unit: &'static str) -> Row {
 /// Receives each row as soon as it is measured.
 type ReportRow<'a> = &'a mut dyn FnMut(Row);
 
-/// The groups of measurements.
-pub(crate) const GROUPS: [&str; 7] =
-    ["children", "capacity", "states", "rebalancing", "names", "channels", "rotation"];
-
 /// The default number of names in a measurement.
 const COUNT: usize = 10_000;
 
-/// Runs the chosen groups of measurements. Passes each row to `report` as soon as it is measured.
-pub(crate) fn measure(is_chosen: impl Fn(&str) -> bool, mut report: impl FnMut(Row)) {
-    if is_chosen("children") {
-        children::on_one_node(&mut report);
-        children::on_three_nodes(&mut report);
-        children::memory(&mut report);
-    }
-    if is_chosen("capacity") {
-        children::capacity(&mut report);
-    }
-    if is_chosen("states") {
-        states::moves(&mut report);
-    }
-    if is_chosen("rebalancing") {
-        states::rebalancing(&mut report);
-    }
-    if is_chosen("names") {
-        names::on_one_node(&mut report);
-        names::lookups(&mut report);
-        names::large_registry(&mut report);
-        names::on_three_nodes(&mut report);
-        names::joining_node(&mut report);
-        names::conflicts_after_split(&mut report);
-        names::recovery_after_split(&mut report);
-    }
-    if is_chosen("channels") {
-        channels::side_by_side(&mut report);
-    }
-    if is_chosen("rotation") {
-        channels::rotations(&mut report);
-    }
-}
+type Measurement = fn(ReportRow<'_>);
+
+/// The measurements, by the name of their group.
+pub(crate) const GROUPS: [(&str, &[Measurement]); 7] = [
+    ("children", &[children::on_one_node, children::on_three_nodes, children::memory]),
+    ("capacity", &[children::capacity]),
+    ("states", &[states::moves]),
+    ("rebalancing", &[states::rebalancing]),
+    ("names", names::ALL),
+    ("channels", &[channels::side_by_side]),
+    ("rotation", &[channels::rotations]),
+];

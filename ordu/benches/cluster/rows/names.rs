@@ -5,9 +5,18 @@ use std::time::Duration;
 use crate::process::Cluster;
 use crate::protocol::Request::Await;
 use crate::protocol::{Condition, Request, wall_nanos};
-use crate::rows::{COUNT, ReportRow, Row};
+use crate::rows::{COUNT, Measurement, ReportRow, Row};
 
-/// The number of names in a large registry.
+pub(super) const ALL: &[Measurement] = &[
+    on_one_node,
+    lookups,
+    large_registry,
+    on_three_nodes,
+    joining_node,
+    conflicts_after_split,
+    recovery_after_split,
+];
+
 const LARGE_COUNT: usize = 100_000;
 /// The number of names on one or both sides of a network split.
 const SPLIT_COUNT: usize = 1_000;
@@ -18,8 +27,7 @@ fn register(cluster: &Cluster, prefix: &str, count: usize, concurrency: usize) -
     cluster.run(0, &request).nanos() / count as f64 / 1e3
 }
 
-/// Measures registrations and lookups by prefix on a single node.
-pub(super) fn on_one_node(report: ReportRow<'_>) {
+fn on_one_node(report: ReportRow<'_>) {
     let cluster = Cluster::start(1);
     let value = register(&cluster, "one/", COUNT, 1);
     let work = "register 10k names, one node, one at a time";
@@ -35,8 +43,7 @@ pub(super) fn on_one_node(report: ReportRow<'_>) {
     report(Row { work, value, unit: "ns per name", target: "≤ 3 × a lookup", peers: "" });
 }
 
-/// Measures lookups of local names, and lookups in a plain concurrent map for comparison.
-pub(super) fn lookups(report: ReportRow<'_>) {
+fn lookups(report: ReportRow<'_>) {
     let prefix = || "there/".to_owned();
     let cluster = Cluster::start(1);
     register(&cluster, "there/", LARGE_COUNT, 64);
@@ -54,8 +61,7 @@ pub(super) fn lookups(report: ReportRow<'_>) {
     look_up("… during 10,000 writes per second", true);
 }
 
-/// Measures 100,000 parallel registrations, and registrations in a registry with a million names.
-pub(super) fn large_registry(report: ReportRow<'_>) {
+fn large_registry(report: ReportRow<'_>) {
     const MILLION: usize = 1_000_000;
     let cluster = Cluster::start(1);
     let value = register(&cluster, "at-once/", LARGE_COUNT, LARGE_COUNT) * LARGE_COUNT as f64 / 1e3;
@@ -71,8 +77,7 @@ pub(super) fn large_registry(report: ReportRow<'_>) {
     report(Row { work, value, unit: "µs each", target, peers });
 }
 
-/// Measures how long a node takes to join another one, without names and with 100,000 names.
-pub(super) fn joining_node(report: ReportRow<'_>) {
+fn joining_node(report: ReportRow<'_>) {
     let mut cluster = Cluster::start_observed(1);
     let began = wall_nanos();
     cluster.join();
@@ -100,8 +105,7 @@ pub(super) fn joining_node(report: ReportRow<'_>) {
     report(Row { work, value, unit: "bytes per name", target: "≤ 45 + name (12)", peers });
 }
 
-/// Measures how fast name conflicts are resolved after a network split.
-pub(super) fn conflicts_after_split(report: ReportRow<'_>) {
+fn conflicts_after_split(report: ReportRow<'_>) {
     let cluster = Cluster::start_observed(2);
     cluster.cut(1);
     cluster.await_members(1);
@@ -121,7 +125,7 @@ pub(super) fn conflicts_after_split(report: ReportRow<'_>) {
 }
 
 /// Measures how fast a node sees the names of another node again after a network split.
-pub(super) fn recovery_after_split(report: ReportRow<'_>) {
+fn recovery_after_split(report: ReportRow<'_>) {
     let cluster = Cluster::start_observed(2);
     register(&cluster, "behind/", SPLIT_COUNT, 64);
     cluster.run(1, &Await(Condition::Names(SPLIT_COUNT)));
@@ -149,7 +153,7 @@ fn report_reconnect_time(report: ReportRow<'_>, healed: u64, met: u64) {
 }
 
 /// Measures how fast names of one node reach two others, and the cost in bytes and memory.
-pub(super) fn on_three_nodes(report: ReportRow<'_>) {
+fn on_three_nodes(report: ReportRow<'_>) {
     let cluster = Cluster::start_observed(3);
     let mut visible_us = measure_visibility(&cluster);
     visible_us.sort_by(f64::total_cmp);
