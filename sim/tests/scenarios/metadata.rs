@@ -147,6 +147,19 @@ fn metadata_of_forgotten_node_remains() {
     }
 }
 
+#[test]
+fn metadata_written_before_a_leave_remains() {
+    for mut world in clusters(20, 3) {
+        put(&mut world, N1, "last", "words");
+        world.leave(N1).unwrap();
+        settle(&mut world);
+        assert_read(&world, &[N2, N3], "last", Some("words"));
+        delete(&mut world, N2, "last");
+        world.run_until_converged(CONVERGENCE);
+        assert_read(&world, &[N2, N3], "last", None);
+    }
+}
+
 /// After the retention time one write remains for each value.
 #[test]
 fn deleted_and_replaced_metadata_is_collected() {
