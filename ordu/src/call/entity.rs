@@ -7,7 +7,7 @@ use ordu_core::messages::AnswerWhen;
 use ordu_core::messages::routing::Resend;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, CallFailure, Name, RequestError};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::call::recipient::To;
 use crate::call::route::Route;
@@ -57,7 +57,7 @@ pub(crate) enum Action {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Verdict {
     Reply(Blob),
-    Failed(Box<CallError>),
+    Failed(#[serde(deserialize_with = "buffered")] Box<CallError>),
     /// The store has this problem. The request may still take effect.
     Stalled(String),
     /// The entity may have forgotten each call below this number.
@@ -66,6 +66,17 @@ pub(crate) enum Verdict {
     Shards(u32),
     /// The request does not name the store of the shard, which has this id.
     Store(u64),
+}
+
+/// Serde reads an untagged enum from its own buffer. To read the many variants of the error
+/// directly would take a third of the compile time of this crate.
+fn buffered<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<CallError>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "an error that this release knows")]
+    enum Buffered {
+        Error(Box<CallError>),
+    }
+    Buffered::deserialize(deserializer).map(|Buffered::Error(error)| error)
 }
 
 impl From<CallError> for Verdict {
