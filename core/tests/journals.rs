@@ -71,17 +71,11 @@ fn arbitrary_deltas() -> impl Strategy<Value = Delta> {
     let written = prop_oneof![3 => values().prop_map(Written::Value), 1 => deleted];
     let entry = (step, keys(), written);
     let entry = entry.prop_map(|(step, key, written)| DeltaEntry { step, key, written });
-    (incarnations(), [number(), number(), number(), number()], number(), vec(entry, 0..8)).prop_map(
-        |(member_id, [from, to, until, floor], silence_ms, entries)| Delta {
-            member_id,
-            from,
-            to,
-            until,
-            floor,
-            silence_ms,
-            entries,
-        },
-    )
+    let numbers = [number(), number(), number(), number(), number()];
+    (incarnations(), numbers, vec(entry, 0..8)).prop_map(|(member_id, numbers, entries)| {
+        let [from, to, until, floor, silence_ms] = numbers;
+        Delta { member_id, from, to, until, floor, silence_ms, entries }
+    })
 }
 
 proptest! {

@@ -445,6 +445,7 @@ mod tests {
         limit("strategies", 64, |of, count| {
             (0..count).for_each(|number| of.strategies.insert(Named(number.to_string())));
         });
+        limit("kinds", KINDS_MAX, |of, count| of.kinds = alloc::vec!["cart".into(); count]);
         limit("min_members", 1_024, |of, count| of.min_members = count);
         assert_eq!(config().delta_limits(), DeltaLimits::default());
 
@@ -492,6 +493,12 @@ mod tests {
         );
         assert_eq!(text(|of| of.delta_bytes_max = 0), "delta_bytes_max must not be zero");
         assert_eq!(text(|of| of.moves_at_once = 0), "moves_at_once must not be zero");
+        assert_eq!(text(|of| of.journal_bytes_max = 0), "journal_bytes_max must not be zero");
+        let zero = |what| Err(ConfigError::Zero { what });
+        assert_eq!(check(|of| of.heartbeat_interval = Duration::ZERO), zero("heartbeat_interval"));
+        assert_eq!(check(|of| of.tuning.digest_interval = Duration::ZERO), zero("digest_interval"));
+        assert_eq!(check(|of| of.backoff_min = Duration::ZERO), zero("backoff_min"));
+        assert!(text(|of| of.voters = Some(Voters::new([]))).contains("0 voters configured"));
         let unlisted = check(|of| of.members = Some(BTreeSet::new()));
         assert_eq!(unlisted, Err(ConfigError::NotListed { node: id(0) }));
     }
@@ -502,8 +509,10 @@ mod tests {
             Config { heartbeat_interval, failure_timeout, forget_after, ..config() }.check()
         };
         assert_eq!(check([1, 3, 12].map(Duration::from_secs)), Ok(()));
-        let refusal = check([Duration::MAX; 3]);
-        assert!(matches!(refusal, Err(ConfigError::TooShort { what: "failure_timeout", .. })));
+        for times in [[1, 0, 12].map(Duration::from_secs), [Duration::MAX; 3]] {
+            let refusal = check(times);
+            assert!(matches!(refusal, Err(ConfigError::TooShort { what: "failure_timeout", .. })));
+        }
         let refusal = check([Duration::from_secs(1), Duration::MAX / 2, Duration::MAX]);
         assert!(matches!(refusal, Err(ConfigError::TooShort { what: "forget_after", .. })));
     }

@@ -79,13 +79,8 @@ impl SharedEntry {
     /// Records that the journal of `holder` contains `write`. If `write` is `None`, removes the
     /// write with this `dot`. Takes O(log w) time for w stored writes.
     pub fn set(&mut self, holder: &MemberId, dot: Dot, write: Option<Write>) {
-        let key = (holder.clone(), dot);
-        match write {
-            Some(write) => {
-                self.writes.insert(key, HeldWrite { holder: holder.clone(), dot, write })
-            }
-            None => self.writes.remove(&key),
-        };
+        let held = write.map(|write| HeldWrite { holder: holder.clone(), dot, write });
+        self.writes.set((holder.clone(), dot), held);
     }
 
     /// Returns the write with the id `dot` from the journal of `holder`. Takes O(log w) time for w

@@ -266,11 +266,8 @@ impl Membership {
             JoinPhase::Joined => None,
         };
         let others = [join_deadline, self.rivals.poll_timeout(), self.peers.next_redial()];
-        others
-            .into_iter()
-            .flatten()
-            .chain([self.next_heartbeat, self.timeouts.poll_timeout(self.now)])
-            .min()
+        let always = [self.next_heartbeat, self.timeouts.poll_timeout(self.now)];
+        others.into_iter().flatten().chain(always).min()
     }
 
     pub(crate) fn poll_output(&mut self) -> Option<MembershipOutput> {
@@ -470,10 +467,8 @@ impl Membership {
     /// Applies the evictions and the member list to all members, including this node.
     fn apply_policy(&mut self) {
         let unwanted = self.members.remembered().filter_map(|member_id| {
-            Some((
-                self.policy.exclusion(member_id.node(), member_id.incarnation())?,
-                member_id.clone(),
-            ))
+            let excluded = self.policy.exclusion(member_id.node(), member_id.incarnation())?;
+            Some((excluded, member_id.clone()))
         });
         for (unwanted, member_id) in unwanted.collect::<Vec<_>>() {
             let at_once = self.policy.is_evicted_at_once(member_id.node(), member_id.incarnation());

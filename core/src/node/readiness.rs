@@ -160,12 +160,10 @@ impl Readiness {
     /// Drops each digest that a member may have sent before it was ready, because such a digest
     /// does not list the whole state. Returns these members.
     pub(super) fn drop_outdated_reports(&mut self, cluster: &Cluster<'_>) -> Vec<NodeId> {
-        let Some(bootstrap) = self.bootstrap.as_ref().filter(|_| !self.is_ready()) else {
+        let lacks_state = |own: &&Bootstrap| !self.is_ready() && !has_state(cluster, own);
+        let Some(bootstrap) = self.bootstrap.as_ref().filter(lacks_state) else {
             return Vec::new();
         };
-        if has_state(cluster, bootstrap) {
-            return Vec::new();
-        }
         let ready =
             bootstrap.complete().filter(|(member, _)| cluster.membership.table().is_ready(member));
         let members: Vec<MemberId> = ready.map(|(member, _)| member.clone()).collect();

@@ -81,10 +81,7 @@ impl Ring {
         let shift = u64::BITS.saturating_sub(bits);
         let mut starts = Vec::with_capacity(1 << bits);
         for (number, point) in (0_u32..).zip(&points) {
-            let bucket = (point >> shift) as usize;
-            while starts.len() <= bucket {
-                starts.push(number);
-            }
+            starts.resize((point >> shift) as usize + 1, number);
         }
         let all = u32::try_from(points.len()).expect("members times weight is below 2³²");
         starts.resize(1 << bits, all);

@@ -204,10 +204,7 @@ mod tests {
 
     #[test]
     fn majority_is_more_than_half_the_voters() {
-        for (count, majority) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)] {
-            assert_eq!(voters(count).majority(), majority, "of {count}");
-            assert!(2 * majority > count, "two majorities must share a voter");
-        }
+        assert_eq!([1, 2, 3, 4, 5, 6, 7].map(|of| voters(of).majority()), [1, 2, 2, 3, 3, 4, 4]);
     }
 
     #[test]
@@ -233,12 +230,14 @@ mod tests {
 
     #[test]
     fn invalid_voters_are_rejected() {
+        assert_eq!(Voters::new([0, 0, 0, 1].map(id)), voters(2), "a voter counts once");
         assert_eq!(voters(1).check(), Ok(()));
         assert_eq!(voters(VOTERS_MAX).check(), Ok(()));
         let refusal = |voters: Voters| voters.check().unwrap_err().to_string();
         assert_eq!(refusal(voters(0)), "0 voters configured; use 1 to 7, preferably 3 or 5");
         assert_eq!(refusal(voters(8)), "8 voters configured; use 1 to 7, preferably 3 or 5");
-        for lease in [Duration::ZERO, Duration::from_millis(199), Duration::from_secs(3_601)] {
+        let ms = Duration::from_millis;
+        for lease in [Duration::ZERO, ms(199), ms(3_601_000), Duration::MAX] {
             let refusal = refusal(Voters { lease, ..voters(3) });
             assert!(refusal.contains("is out of range: use 200ms to 3600s"), "{refusal}");
         }

@@ -268,7 +268,10 @@ impl Supervisor {
             CandidateChange::Members => self.moves.restart_wait(context.now),
         }
         self.placer.check_all(context);
-        self.recheck_requests(context);
+        // Members request a child's lease in an order that depends on the membership.
+        for key in self.runs.instances().awaiting_lease().clone() {
+            self.withdraw_if_outranked(context, key);
+        }
     }
 
     /// Handles a change of a cordon or a rollout.
@@ -299,14 +302,6 @@ impl Supervisor {
 
     pub(crate) fn handle_leave(&mut self, context: &mut Context<'_>) {
         self.moves.handle_leave(context, &mut self.runs);
-    }
-
-    /// Members request a child's lease in an order that depends on the membership. Withdraws each
-    /// pending request if a member that now comes earlier also claims the child.
-    fn recheck_requests(&mut self, context: &mut Context<'_>) {
-        for key in self.runs.instances().awaiting_lease().clone() {
-            self.withdraw_if_outranked(context, key);
-        }
     }
 
     fn withdraw_if_outranked(&mut self, context: &mut Context<'_>, key: ChildKey) {

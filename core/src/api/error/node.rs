@@ -178,20 +178,13 @@ pub enum WaitError {
 }
 
 fn unfinished_steps(remaining: usize, unaware: &[NodeId], unshared: &[NodeId]) -> String {
-    let mut unfinished_steps = Vec::new();
-    if 0 < remaining {
-        unfinished_steps.push(format!("{remaining} children had not stopped"));
-    }
-    if !unaware.is_empty() {
-        unfinished_steps.push(format!("{} had not acknowledged its status", listed(unaware)));
-    }
-    if !unshared.is_empty() {
-        unfinished_steps.push(format!("no remaining member had all data of {}", listed(unshared)));
-    }
-    if unfinished_steps.is_empty() {
-        unfinished_steps.push(String::from("the other members were not notified"));
-    }
-    unfinished_steps.join(", and ")
+    let steps = [
+        (0 < remaining, format!("{remaining} children had not stopped")),
+        (!unaware.is_empty(), format!("{} had not acknowledged its status", listed(unaware))),
+        (!unshared.is_empty(), format!("no remaining member had all data of {}", listed(unshared))),
+    ];
+    let open: Vec<String> = steps.into_iter().filter_map(|(is, text)| is.then_some(text)).collect();
+    if open.is_empty() { "the other members were not notified".into() } else { open.join(", and ") }
 }
 
 fn listed(nodes: &[NodeId]) -> String {

@@ -1,4 +1,4 @@
-//! Tests how a node handles invalid children, forged leases, and invalid settings.
+//! Tests how a node handles invalid children and forged leases.
 
 use super::*;
 use crate::spec::{Budget, Requirement};
@@ -78,6 +78,16 @@ const CHILDREN: &[Row] = &[
         assert!((3..=8).contains(&c.seen.starts), "{}", c.seen.starts);
         c.request("a", Command::Terminate { scope: scope(), child: child("job") });
     }),
+    ("A-6", "endless intervals", Bounded, |c| {
+        *c = Cluster::new(|config| {
+            (config.tuning.digest_interval, config.forget_after) = (Duration::MAX, Duration::MAX);
+            (config.backoff_min, config.backoff_max) = (Duration::MAX, Duration::MAX);
+        });
+        c.write_spec("job", ChildSpec::new("crash", ""));
+        c.run_for(3 * SECOND);
+        assert_eq!(c.seen.starts, 1);
+        c.request("a", Command::Terminate { scope: scope(), child: child("job") });
+    }),
 ];
 
 /// Starts a cluster with `voter` as its only voter. Children of the supervisor `locks` require a
@@ -143,51 +153,6 @@ const LEASES: &[Row] = &[
     }),
 ];
 
-/// Applies `change` to a configuration, and records the validation error.
-fn check(c: &mut Cluster, change: impl FnOnce(&mut Config)) {
-    let mut config = Config::new(id("c"), Address::new("c").expect("the address is valid"));
-    change(&mut config);
-    c.seen.errors.push(format!("{:?}", config.check()));
-}
-
-const SETTINGS: &[Row] = &[
-    ("Q-10", "leases that are too short or too long", Fails("Lease"), |c| {
-        for lease in [Duration::ZERO, 3_601 * SECOND, Duration::MAX] {
-            check(c, |config| config.voters = Some(Voters { lease, ..Voters::new([id("a")]) }));
-        }
-    }),
-    ("Q-11", "no voters, or eight", Fails("Count"), |c| {
-        for count in [0, VOTERS_MAX + 1] {
-            let nodes = (0..count).map(|number| id(&format!("n{number}")));
-            check(c, |config| config.voters = Some(Voters::new(nodes)));
-        }
-    }),
-    ("Q-11", "a voter that is listed twice", Bounded, |_| {
-        assert_eq!(Voters::new(["a", "a", "a", "b"].map(id)), Voters::new(["a", "b"].map(id)));
-    }),
-    ("A-6", "intervals and limits of zero", Fails("Zero"), |c| {
-        check(c, |config| config.heartbeat_interval = Duration::ZERO);
-        check(c, |config| config.tuning.digest_interval = Duration::ZERO);
-        check(c, |config| config.backoff_min = Duration::ZERO);
-        check(c, |config| config.journal_bytes_max = 0);
-    }),
-    ("A-6", "timeouts that do not exceed their intervals", Fails("TooShort"), |c| {
-        check(c, |config| config.failure_timeout = Duration::ZERO);
-        check(c, |config| config.heartbeat_interval = Duration::MAX);
-        check(c, |config| config.failure_timeout = Duration::MAX);
-    }),
-    ("A-6", "endless intervals", Bounded, |c| {
-        *c = Cluster::new(|config| {
-            (config.tuning.digest_interval, config.forget_after) = (Duration::MAX, Duration::MAX);
-            (config.backoff_min, config.backoff_max) = (Duration::MAX, Duration::MAX);
-        });
-        c.write_spec("job", ChildSpec::new("crash", ""));
-        c.run_for(3 * SECOND);
-        assert_eq!(c.seen.starts, 1);
-        c.request("a", Command::Terminate { scope: scope(), child: child("job") });
-    }),
-];
-
 #[test]
 fn invalid_children() {
     run(CHILDREN);
@@ -196,9 +161,4 @@ fn invalid_children() {
 #[test]
 fn forged_leases() {
     run(LEASES);
-}
-
-#[test]
-fn invalid_settings() {
-    run(SETTINGS);
 }

@@ -169,10 +169,4 @@ fn long_lists_in_entries_are_truncated() {
     };
     let decoded = MemberEntry::decode(&with(10_000, 10_000).encode());
     assert_eq!(decoded, Some(with(KINDS_MAX, STRATEGIES_MAX)));
-
-    // `Config::check` rejects more than `KINDS_MAX` process kinds. A correct node therefore never
-    // sends a list of kinds that its peers would truncate.
-    let mut config = Config::new(id("c"), Address::new("c").unwrap());
-    config.kinds = (0..=KINDS_MAX).map(|number| format!("{number}")).collect();
-    assert!(format!("{:?}", config.check()).contains("TooLarge"));
 }

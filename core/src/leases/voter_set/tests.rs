@@ -159,8 +159,7 @@ impl Model {
     }
 
     fn check_decided(&mut self, voter_set: &VoterSet) {
-        let known = self.decided.iter().find(|known| known.epoch == voter_set.epoch);
-        match known {
+        match self.decided.iter().find(|known| known.epoch == voter_set.epoch) {
             Some(known) => assert_eq!(known, voter_set, "two voter sets for one epoch"),
             None => self.decided.push(voter_set.clone()),
         }
@@ -307,11 +306,8 @@ fn repeated_proposal_is_persisted_once() {
     let ballot = Ballot { round: 1, proposer: MemberKey(9) };
     let vote = |answer| Vote { epoch: 1, ballot, answer };
     let mut voter = Acceptor::new(first(3), &VoterStore::Empty, PROMISE, Time::ZERO);
-    for nodes in [None, Some(first(4).nodes)] {
-        let answer = match nodes {
-            None => VoteAnswer::Promised { accepted: None },
-            Some(_) => VoteAnswer::Accepted,
-        };
+    let promised = VoteAnswer::Promised { accepted: None };
+    for (nodes, answer) in [(None, promised), (Some(first(4).nodes), VoteAnswer::Accepted)] {
         let proposal = Proposal { epoch: 1, ballot, nodes };
         let persist = voter.handle_proposal(now, &id(9), proposal.clone()).unwrap().unwrap();
         assert_eq!(voter.handle_proposal(now, &id(9), proposal.clone()), Ok(None));
