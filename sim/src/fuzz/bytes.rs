@@ -28,9 +28,7 @@ impl<'b> Bytes<'b> {
     }
 
     fn next(&mut self) -> Option<u8> {
-        let (&first, rest) = self.0.split_first()?;
-        self.0 = rest;
-        Some(first)
+        self.take(1).first().copied()
     }
 
     pub(super) fn byte(&mut self) -> u8 {

@@ -82,16 +82,9 @@ impl DeltaScenario {
         }
     }
 
-    /// Returns one of the deltas sent so far, the latest for 0.
-    fn pick_delta(&self, bytes: &mut Bytes<'_>) -> Option<Delta> {
-        let sent = &self.follower.sent;
-        let back = usize::from(bytes.byte());
-        sent.iter().rev().nth(back % sent.len().max(1)).cloned()
-    }
-
     /// Truncates a delta after some of its entries, as a smaller budget does.
     fn deliver_truncated_delta(&mut self, bytes: &mut Bytes<'_>) {
-        let Some(mut delta) = self.pick_delta(bytes) else { return };
+        let Some(mut delta) = self.follower.pick(bytes.byte().into()) else { return };
         if delta.entries.len() > 1 {
             delta.entries.truncate(1 + bytes.below(delta.entries.len() - 1));
             delta.to = delta.from + delta.entries.iter().map(|entry| entry.step).sum::<u64>();
@@ -101,7 +94,8 @@ impl DeltaScenario {
     }
 
     fn deliver_forged_delta(&mut self, bytes: &mut Bytes<'_>) {
-        let mut delta = self.pick_delta(bytes).unwrap_or_else(|| self.random_delta(bytes));
+        let sent = self.follower.pick(bytes.byte().into());
+        let mut delta = sent.unwrap_or_else(|| self.random_delta(bytes));
         for _ in 0..=bytes.byte() % 3 {
             change(&mut delta, bytes);
         }

@@ -65,6 +65,11 @@ impl Follower {
         &self.copy
     }
 
+    /// Returns one of the deltas sent so far, the latest for 0.
+    pub(crate) fn pick(&self, back: usize) -> Option<Delta> {
+        self.sent.iter().rev().nth(back % self.sent.len().max(1)).cloned()
+    }
+
     /// Executes one step, and checks that the copy shows a state that the owner had.
     pub(crate) fn turn(&mut self, turn: &JournalStep) {
         let share = |share: u8| u64::from(share).saturating_mul(self.owner.head()) / 255;
@@ -75,8 +80,7 @@ impl Follower {
             JournalStep::Send(from, budget) => self.send(share(*from), *budget),
             JournalStep::Answer(budget) => self.send(self.copy.need(self.owner.floor()), *budget),
             JournalStep::Deliver(back) => {
-                let sent = self.sent.iter().rev().nth(back % self.sent.len().max(1));
-                if let Some(delta) = sent.cloned() {
+                if let Some(delta) = self.pick(*back) {
                     self.deliver(delta);
                 }
             }

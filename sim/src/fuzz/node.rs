@@ -351,14 +351,9 @@ impl FuzzCluster {
     }
 
     fn hash(&self) -> u64 {
-        let mut bytes = Vec::new();
-        for member in &self.members {
-            bytes.extend(member.node.state_hash().to_le_bytes());
-        }
-        for flight in &self.in_flight {
-            bytes.extend(&flight.frame);
-        }
-        hash64(&bytes)
+        let states = self.members.iter().flat_map(|member| member.node.state_hash().to_le_bytes());
+        let frames = self.in_flight.iter().flat_map(|flight| flight.frame.iter().copied());
+        hash64(&Vec::from_iter(states.chain(frames)))
     }
 }
 

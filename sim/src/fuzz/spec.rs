@@ -51,12 +51,10 @@ pub fn spec(bytes: &[u8], one_in: u64) -> SpecRun {
     let is_asked = hash64(bytes).is_multiple_of(one_in);
     let mut bytes = Bytes::new(bytes);
     let spec = match bytes.byte() {
-        0..=127 => match decode_spec(bytes.rest()) {
-            Some(spec) => spec,
-            None => return SpecRun::Malformed,
-        },
-        mode @ 128..=255 => build_spec(mode, &mut bytes),
+        0..=127 => decode_spec(bytes.rest()),
+        mode @ 128..=255 => Some(build_spec(mode, &mut bytes)),
     };
+    let Some(spec) = spec else { return SpecRun::Malformed };
     let wire = encode(&spec);
     if wire.len() <= FRAME_BYTES_MAX {
         assert_eq!(decode(&wire).as_ref(), Ok(&spec), "an encoded value changed after decoding");

@@ -51,8 +51,7 @@ impl Checker {
         }
         self.check_node(world, host, |invariant, context| invariant.handle_output(context, output));
         if let Output::Renew { until, except } = output {
-            let clock = |host| local_time(world, host);
-            world.require(self.leases.renew(host, *until, except, clock));
+            self.leases.renew(world, host, *until, except);
         }
         if let Output::Event(Event::VotersChanged { voter_set }) = output {
             let added = self.voter_sets.add(world.now(), host, voter_set);
@@ -63,23 +62,13 @@ impl Checker {
         }
     }
 
-    /// Checks a node after all outputs of `input` are carried out. It must have told every process
-    /// with an expired lease to stop, and may release only children without a running process.
+    /// Checks a node after all outputs of `input` are carried out.
     pub(crate) fn handle_step(&mut self, world: &WorldState, host: Host, input: &Input) {
         self.check_node(world, host, |invariant, context| invariant.handle_step(context, input));
         if let Some(node) = world.running(host).machine().node() {
-            world.require(self.leases.check_releases(host, node));
+            self.leases.check_releases(world, host, node);
         }
-        let local = local_time(world, host);
-        for (number, (_, child), until) in self.leases.on(host) {
-            if until <= local && world.processes.should_run(host, number) {
-                let reason = format!(
-                    "{host} has not stopped process {number} of {child}; lease expired {:?} ago",
-                    local.since(until)
-                );
-                world.violate("S22", reason);
-            }
-        }
+        self.leases.check_stops(world, host);
     }
 
     pub(crate) fn handle_router_input(
@@ -106,10 +95,8 @@ impl Checker {
     pub(crate) fn handle_start(&mut self, world: &WorldState, host: Host, start: &Start) {
         let mode = world.host(host).config().modes.get(&start.scope);
         if mode.is_some_and(|mode| mode.is_exclusive()) {
-            let (clock, may_forget) =
-                (|host| local_time(world, host), self.may_forget(world, host));
-            let times = (world.now(), clock(host));
-            world.require(self.leases.begin(host, start, times, clock, may_forget));
+            let may_forget = self.may_forget(world, host);
+            self.leases.begin(world, host, start, may_forget);
         } else if start.lease.is_some() {
             world.violate("S18", format!("{host} uses a lease where none is needed"));
         }
@@ -145,11 +132,6 @@ impl Checker {
             let reason = format!("{host} reports the end of {process}, which runs since {since}");
             world.violate("S47", reason);
         }
-    }
-
-    /// Returns whether the lease of a process has expired, so that it is no longer polled.
-    pub(crate) fn is_lease_expired(&mut self, world: &WorldState, host: Host, number: u64) -> bool {
-        self.leases.is_lease_expired(host, number, local_time(world, host))
     }
 
     /// Checks the deadlines of requests and calls, and the whole world if an audit is due.
@@ -245,8 +227,4 @@ impl Checker {
             }
         }
     }
-}
-
-fn local_time(world: &WorldState, host: Host) -> Time {
-    world.host(host).clock().local(world.now())
 }

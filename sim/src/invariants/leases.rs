@@ -10,8 +10,9 @@ use ordu_core::crdt::Version;
 use ordu_core::{ChildId, FencingToken, Lease, MemberId, Node, Scope, Start, Time};
 
 use crate::base::host::Host;
-use crate::base::promises::Breach;
+use crate::state::WorldState;
 
+/// Its methods panic if they find a broken promise.
 #[derive(Debug, Default)]
 pub(crate) struct ProcessLeases {
     held: BTreeMap<(Host, u64), HeldLease>,
@@ -36,57 +37,37 @@ struct HeldLease {
 }
 
 impl ProcessLeases {
-    /// Records that a process starts on `host`, when its clock shows `local`. `clock` returns the
-    /// local time of any machine.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the process has no valid lease, if another process of the child may
-    /// still run, or if the fencing token does not increase. A lower token is allowed if
-    /// `may_forget` returns that voters may have forgotten the previous one.
+    /// Checks and records the lease of a process that starts on `host`. Its fencing token must
+    /// increase, unless `may_forget` returns that voters may have forgotten the previous one.
     pub(crate) fn begin(
         &mut self,
+        world: &WorldState,
         host: Host,
         start: &Start,
-        (now, local): (Time, Time),
-        clock: impl Fn(Host) -> Time,
         may_forget: impl Fn(Time) -> bool,
-    ) -> Result<(), Breach> {
+    ) {
         let (child, number) = ((start.scope, start.child), start.number);
         let Some(Lease { token, until }) = start.lease else {
-            return Err(("S18", format!("{host} starts child {} without a lease", child.1)));
+            world.violate("S18", format!("{host} starts child {} without a lease", child.1));
         };
-        if until <= local {
-            let reason = format!("{host} starts child {} under an expired lease", child.1);
-            return Err(("S18", reason));
+        if until <= local_time(world, host) {
+            world.violate("S18", format!("{host} starts child {} under an expired lease", child.1));
         }
-        self.check_exclusive(host, child, &clock)?;
-        if let Some((before, at)) = self.tokens.insert(child, (token, now))
+        self.check_exclusive(world, host, child);
+        if let Some((before, at)) = self.tokens.insert(child, (token, world.now()))
             && token <= before
             && !may_forget(at)
         {
-            let reason = format!("child {} has token {token} after {before}", child.1);
-            return Err(("S20", reason));
+            world.violate("S20", format!("child {} has token {token} after {before}", child.1));
         }
         self.started += 1;
         self.held.insert((host, number), HeldLease { child, token, until, has_expired: false });
-        Ok(())
     }
 
-    /// Records that the node on `host` renews its leases until `until`, except for the processes in
-    /// `except`.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if a renewed lease has expired, or if another process of its child may run.
-    pub(crate) fn renew(
-        &mut self,
-        host: Host,
-        until: Time,
-        except: &[u64],
-        clock: impl Fn(Host) -> Time,
-    ) -> Result<(), Breach> {
-        let local = clock(host);
+    /// Checks and records that the node on `host` renews its leases until `until`, except for the
+    /// processes in `except`.
+    pub(crate) fn renew(&mut self, world: &WorldState, host: Host, until: Time, except: &[u64]) {
+        let local = local_time(world, host);
         let mut renewed = Vec::new();
         for (&(_, number), held) in self.held.range_mut((host, 0)..=(host, u64::MAX)) {
             if except.contains(&number) {
@@ -94,58 +75,63 @@ impl ProcessLeases {
             }
             if held.has_expired || held.until <= local {
                 let (child, token) = (held.child.1, held.token);
-                let reason = format!("{host} renews the expired lease {token} of {child}");
-                return Err(("S21", reason));
+                world.violate("S21", format!("{host} renews the expired lease {token} of {child}"));
             }
             held.until = held.until.max(until);
             renewed.push(held.child);
         }
-        renewed.into_iter().try_for_each(|child| self.check_exclusive(host, child, &clock))
+        renewed.into_iter().for_each(|child| self.check_exclusive(world, host, child));
     }
 
     /// Checks that `child` may run only on `host`.
-    fn check_exclusive(
-        &self,
-        host: Host,
-        child: (Scope, ChildId),
-        clock: &impl Fn(Host) -> Time,
-    ) -> Result<(), Breach> {
+    fn check_exclusive(&self, world: &WorldState, host: Host, child: (Scope, ChildId)) {
         for (&(other, _), held) in self.held.iter().filter(|(_, held)| held.child == child) {
-            if other != host && !held.has_expired && clock(other) < held.until {
-                let (child, token, left) = (child.1, held.token, held.until.since(clock(other)));
-                let rest = format!("which has {left:?} left under token {token}");
-                return Err((
-                    "S19",
-                    format!("child {child} runs on {host} and on {other}, {rest}"),
-                ));
+            let local = local_time(world, other);
+            if other != host && !held.has_expired && local < held.until {
+                let (child, token, left) = (child.1, held.token, held.until.since(local));
+                let other = format!("{other}, which has {left:?} left under token {token}");
+                world.violate("S19", format!("child {child} runs on {host} and on {other}"));
             }
         }
-        Ok(())
     }
 
     /// Checks that `node` has released no child with a running process since the last check.
-    pub(crate) fn check_releases(&mut self, host: Host, node: &Node) -> Result<(), Breach> {
+    pub(crate) fn check_releases(&mut self, world: &WorldState, host: Host, node: &Node) {
         let journal = |me: &MemberId| Some((me.clone(), node.journal(me)?.head()));
-        let Some((me, head)) = node.member_id().and_then(journal) else { return Ok(()) };
+        let Some((me, head)) = node.member_id().and_then(journal) else { return };
         let before = self.checked_journals.insert(host, (me.clone(), head));
         // The journal does not contain the starts of earlier incarnations.
         let from = before.filter(|(incarnation, _)| *incarnation == me).map_or(0, |(_, head)| head);
         if from == head || self.on(host).next().is_none() {
-            return Ok(());
+            return;
         }
         for key in node.withdrawn_after(from) {
             if let Some((number, (_, child), _)) = self.on(host).find(|&(_, held, _)| held == key) {
                 let reason = format!("{host} releases {child}, but process {number} still runs");
-                return Err(("S23", reason));
+                world.violate("S23", reason);
             }
         }
-        Ok(())
     }
 
-    /// Returns whether the lease guard of a process is closed when the clock of `host` shows
-    /// `local`. A closed guard stays closed.
-    pub(crate) fn is_lease_expired(&mut self, host: Host, number: u64, local: Time) -> bool {
+    /// Checks that the node on `host` has told every process with an expired lease to stop.
+    pub(crate) fn check_stops(&self, world: &WorldState, host: Host) {
+        let local = local_time(world, host);
+        for (number, (_, child), until) in self.on(host) {
+            if until <= local && world.processes.should_run(host, number) {
+                let reason = format!(
+                    "{host} has not stopped process {number} of {child}; lease expired {:?} ago",
+                    local.since(until)
+                );
+                world.violate("S22", reason);
+            }
+        }
+    }
+
+    /// Returns whether the lease guard of a process is closed, so that it is no longer polled. A
+    /// closed guard stays closed.
+    pub(crate) fn is_lease_expired(&mut self, world: &WorldState, host: Host, number: u64) -> bool {
         let Some(held) = self.held.get_mut(&(host, number)) else { return false };
+        let local = local_time(world, host);
         held.has_expired |= held.until <= local;
         held.has_expired
     }
@@ -167,8 +153,12 @@ impl ProcessLeases {
 
     /// Returns the processes on `host` that run under a lease: their ids, their children and when
     /// their leases end.
-    pub(crate) fn on(&self, host: Host) -> impl Iterator<Item = (u64, (Scope, ChildId), Time)> {
+    fn on(&self, host: Host) -> impl Iterator<Item = (u64, (Scope, ChildId), Time)> {
         let held = self.held.range((host, 0)..=(host, u64::MAX));
         held.map(|(&(_, number), held)| (number, held.child, held.until))
     }
+}
+
+fn local_time(world: &WorldState, host: Host) -> Time {
+    world.host(host).clock().local(world.now())
 }

@@ -96,31 +96,23 @@ impl Marks {
     }
 }
 
+#[allow(clippy::wildcard_enum_match_arm, reason = "few outputs and messages have a mark")]
 pub(crate) fn of_output(output: &Output) -> Option<Mark> {
-    if let Output::Send { envelope, .. } = output {
-        return of_message(&envelope.message);
-    }
-    let marks = [
-        (Mark::Left, matches!(output, Output::Exit(ExitReason::Left))),
-        (Mark::Merged, matches!(output, Output::Event(Event::Merged { .. }))),
-        (Mark::Refused, matches!(output, Output::Event(Event::Refused { .. }))),
-        (Mark::ClockDiffers, matches!(output, Output::Event(Event::ClockDiffers { .. }))),
-    ];
-    marks.into_iter().find_map(|(mark, is_here)| is_here.then_some(mark))
-}
-
-fn of_message(message: &Message) -> Option<Mark> {
-    let marks = [
-        (Mark::DeltaCut, matches!(message, Message::Delta(delta) if delta.to < delta.until)),
-        (
-            Mark::JournalReplaced,
-            matches!(message, Message::Delta(delta) if delta.from == 0 && delta.floor > 0),
-        ),
-        (Mark::EntriesRequested, matches!(message, Message::Need(_))),
-        (Mark::LoserStateSent, matches!(message, Message::LoserState(_))),
-        (Mark::Forwarded, matches!(message, Message::Forward(_))),
-    ];
-    marks.into_iter().find_map(|(mark, is_here)| is_here.then_some(mark))
+    Some(match output {
+        Output::Exit(ExitReason::Left) => Mark::Left,
+        Output::Event(Event::Merged { .. }) => Mark::Merged,
+        Output::Event(Event::Refused { .. }) => Mark::Refused,
+        Output::Event(Event::ClockDiffers { .. }) => Mark::ClockDiffers,
+        Output::Send { envelope, .. } => match &envelope.message {
+            Message::Delta(delta) if delta.to < delta.until => Mark::DeltaCut,
+            Message::Delta(delta) if delta.from == 0 && delta.floor > 0 => Mark::JournalReplaced,
+            Message::Need(_) => Mark::EntriesRequested,
+            Message::LoserState(_) => Mark::LoserStateSent,
+            Message::Forward(_) => Mark::Forwarded,
+            _ => return None,
+        },
+        _ => return None,
+    })
 }
 
 fn of_runs(world: &WorldState) -> BTreeSet<Mark> {

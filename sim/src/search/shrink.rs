@@ -6,10 +6,10 @@
 
 use crate::base::host::Host;
 use crate::base::network::Network;
-use crate::base::verdict::{Class, Violation};
+use crate::base::verdict::Class;
 use crate::plan::{Ending, Fate, Plan, Profile, Tuning};
 use crate::run::{Report, run};
-use crate::search::failure::{Failure, hex};
+use crate::search::failure::Failure;
 
 /// The number of seeds for each candidate.
 const SEEDS: u64 = 3;
@@ -68,14 +68,13 @@ impl Shrinking<'_> {
             }
             self.runs_left -= 1;
             let plan = Plan { seed: candidate.seed.wrapping_add(more), ..candidate.clone() };
-            let report = (self.run)(&plan);
-            let same = |violation: &&Violation| self.best.violation.breaks_same_promise(violation);
-            let Some(violation) = report.verdict.violation().filter(same) else { continue };
-            self.best.violation = violation.clone();
-            self.best.trace_hash = hex(report.trace_hash);
-            self.best.tail = report.tail.lines().map(str::to_owned).collect();
-            self.best.plan = plan;
-            return true;
+            if let Some(found) = Failure::of(&plan, &(self.run)(&plan), &self.best.commit)
+                && found.violation.breaks_same_promise(&self.best.violation)
+            {
+                let (seed, steps_before) = (self.best.seed, self.best.steps_before);
+                self.best = Failure { seed, steps_before, ..found };
+                return true;
+            }
         }
         false
     }

@@ -1,4 +1,4 @@
-//! One machine: its clocks, its pace, the inputs that wait for it, and its node.
+//! One machine: its clocks, its pace, its disk, the inputs that wait for it, and its node.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -46,6 +46,9 @@ pub(crate) struct HostState {
     busy_until: Time,
     /// Events that arrived while the machine was paused or busy, with their times.
     waiting: VecDeque<(Time, ScheduledEvent)>,
+    disk_latency: Duration,
+    /// When the disk finishes its last record. It stores one at a time.
+    disk_idle_at: Time,
 }
 
 /// One incarnation of a node. It stays after an exit, until the next kill or start.
@@ -99,6 +102,8 @@ impl HostState {
             pace: Pace::full(),
             busy_until: Time::ZERO,
             waiting: VecDeque::new(),
+            disk_latency: Duration::from_millis(10),
+            disk_idle_at: Time::ZERO,
         }
     }
 
@@ -199,6 +204,16 @@ impl HostState {
     pub(crate) fn set_pace(&mut self, now: Time, pace: Pace) {
         self.pace = pace;
         self.busy_until = now;
+    }
+
+    pub(crate) fn set_disk_latency(&mut self, latency: Duration) {
+        self.disk_latency = latency;
+    }
+
+    /// Begins to store a decision of a voter. Returns when it is stored.
+    pub(crate) fn store_record(&mut self, now: Time) -> Time {
+        self.disk_idle_at = now.max(self.disk_idle_at) + self.disk_latency;
+        self.disk_idle_at
     }
 
     /// Makes all waiting events due now, unless the machine is paused or slow.

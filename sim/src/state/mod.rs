@@ -3,7 +3,6 @@
 //! Each part owns its state, and knows nothing of the world, which routes between them.
 
 mod agenda;
-mod disks;
 pub(crate) mod event;
 pub(crate) mod hosts;
 pub(crate) mod messages;
@@ -32,7 +31,6 @@ use crate::base::network::{Links, Network};
 use crate::base::promises::Breach;
 use crate::base::shorthands::{name, scope};
 use crate::state::agenda::Agenda;
-use crate::state::disks::Disks;
 use crate::state::hosts::{HostState, Hosts, RunningNode};
 use crate::state::messages::{FIRST_ID, MessageResult, Messages};
 use crate::state::oracle::Oracle;
@@ -49,7 +47,6 @@ pub struct WorldState {
     pub(crate) links: Links,
     pub(crate) sessions: Sessions,
     pub(crate) tampering: Tampering,
-    pub(crate) disks: Disks,
     pub(crate) processes: Processes,
     pub(crate) requests: Requests,
     pub(crate) messages: Messages,
@@ -73,12 +70,9 @@ impl WorldState {
 
     /// Returns a hash of all events and of the state of every node. Equal seeds have equal hashes.
     pub fn trace_hash(&self) -> u64 {
-        let states: Vec<(u16, u64)> = self
-            .hosts
-            .iter()
-            .filter_map(|(host, state)| Some((host.number(), state.node()?)))
-            .map(|(number, running)| (number, running.machine().node().map_or(0, Node::state_hash)))
-            .collect();
+        let states = Vec::from_iter(self.hosts.iter().filter_map(|(host, state)| {
+            Some((host.number(), state.node()?.machine().node().map_or(0, Node::state_hash)))
+        }));
         ordu_core::hash64_seeded(&wire::encode(&states), self.timeline.trace().hash())
     }
 
@@ -280,7 +274,6 @@ impl WorldState {
             links,
             sessions: Sessions::default(),
             tampering: Tampering::default(),
-            disks: Disks::new(),
             processes,
             requests: Requests::new(1),
             messages: Requests::new(FIRST_ID),

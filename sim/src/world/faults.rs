@@ -228,7 +228,7 @@ impl World {
 
     /// Sets the time that disks take to store a decision of a voter; 10 ms by default.
     pub fn set_disk_latency(&mut self, disk_latency: Duration) {
-        self.state.disks.set_latency(disk_latency);
+        self.state.hosts.values_mut().for_each(|state| state.set_disk_latency(disk_latency));
     }
 
     /// Changes the configuration that the node of `host` uses from its next start on.

@@ -81,14 +81,12 @@ impl World {
         mut condition: impl FnMut(&Self) -> bool,
     ) -> bool {
         let end = self.now() + within;
-        loop {
-            if condition(self) {
-                return true;
-            }
+        while !condition(self) {
             if !self.step(end) {
                 return condition(self);
             }
         }
+        true
     }
 
     /// Returns whether every running node sees all others alive, with their kinds, roles and
@@ -345,7 +343,7 @@ impl World {
 
     fn step_process(&mut self, host: Host, number: u64, round: u64, step: ProcessEvent) {
         let child = self.processes.child_of(host, number);
-        let is_lease_expired = self.checker.is_lease_expired(&self.state, host, number);
+        let is_lease_expired = self.checker.leases.is_lease_expired(&self.state, host, number);
         let WorldState { processes, timeline, oracle, .. } = &mut self.state;
         let done = if is_lease_expired {
             processes.drop_expired((host, number), &step, timeline)
@@ -407,8 +405,8 @@ impl World {
                 self.checker.handle_merge(self, host, number);
             }
             Output::Persist { number, record } => {
-                let WorldState { disks, timeline, .. } = &mut self.state;
-                let at = disks.store(host, timeline.now());
+                let (state, timeline) = self.state.host_and_timeline(host);
+                let at = state.store_record(timeline.now());
                 timeline.plan_at(at, host, Event::Stored { number, record: Box::new(record) });
             }
             Output::Reply { request_id, reply } => self.handle_node_reply(host, request_id, reply),

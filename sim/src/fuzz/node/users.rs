@@ -86,11 +86,9 @@ impl FuzzCluster {
     pub(super) fn process_event(&mut self, bytes: &mut Bytes<'_>) {
         let index = bytes.below(NODES);
         let processes = &mut self.members[index].processes;
-        if processes.is_empty() {
+        let Some((number, process)) = bytes.pick(&Vec::from_iter(processes.clone())) else {
             return;
-        }
-        let (&number, &process) =
-            processes.iter().nth(bytes.below(processes.len())).expect("index within bounds");
+        };
         let fails = bytes.byte().is_multiple_of(4);
         let event = match process {
             ProcessStatus::Starting if fails => {

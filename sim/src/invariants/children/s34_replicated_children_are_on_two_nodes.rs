@@ -7,7 +7,7 @@ use ordu_core::wire::message::Message;
 use ordu_core::{ChildId, Command, Input, MemberId, MemberStatus, Output, Reply, ViewChange};
 
 use crate::base::host::Host;
-use crate::invariants::{CheckResult, Invariant, NodeContext};
+use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// Records the machines that ever saw each child, and the highest journal versions that each
 /// machine ever held.
@@ -16,7 +16,7 @@ pub(crate) struct ReplicatedChildrenAreOnTwoNodes {
     seen: BTreeMap<ChildId, BTreeSet<Host>>,
     heads: BTreeMap<Host, BTreeMap<MemberId, Version>>,
     /// The head of a node's journal when a request to end a child arrived.
-    end_requests: BTreeMap<(Host, u64, u64), (ChildId, Version)>,
+    end_requests: PerIncarnation<BTreeMap<u64, (ChildId, Version)>>,
     /// The children that a caller asked to end.
     ended: BTreeSet<ChildId>,
 }
@@ -49,8 +49,7 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
         self.ended.insert(*child);
         // While the child is visible, the entry that ends it is not written yet.
         if context.view.children.contains_key(&(*scope, *child)) {
-            let request_id = (context.host, context.incarnation, *request_id);
-            self.end_requests.insert(request_id, (*child, own_head(context)));
+            self.end_requests.of(context).insert(*request_id, (*child, own_head(context)));
         }
         Ok(())
     }
@@ -60,8 +59,7 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
             self.seen.entry(*child).or_default().insert(context.host);
         }
         if let Output::Reply { request_id, reply: Reply::Terminate(result) } = output {
-            let end_requests =
-                self.end_requests.remove(&(context.host, context.incarnation, *request_id));
+            let end_requests = self.end_requests.of(context).remove(request_id);
             // If the journal did not grow, another node ended the child.
             let head = own_head(context);
             let end_requests = end_requests.filter(|(_, before)| result.is_ok() && *before < head);
@@ -91,10 +89,9 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
             *head = context.head(&delta.member_id).max(*head);
         }
         if let Input::Request { request_id, .. } = input {
-            let request_id = (context.host, context.incarnation, *request_id);
-            let head = own_head(context);
-            if self.end_requests.get(&request_id).is_some_and(|(_, before)| head == *before) {
-                self.end_requests.remove(&request_id);
+            let (requests, head) = (self.end_requests.of(context), own_head(context));
+            if requests.get(request_id).is_some_and(|(_, before)| head == *before) {
+                requests.remove(request_id);
             }
         }
         Ok(())

@@ -5,45 +5,38 @@ use std::collections::BTreeMap;
 use ordu_core::wire::message::{Message, Operation};
 use ordu_core::{ChildId, Command, Input, Output, ProcessEvent, StartReason, Time};
 
-use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
+use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 #[derive(Default)]
 pub(crate) struct RestartBudgetsAreKept {
     /// The children of the processes that were not told to stop.
-    children: BTreeMap<(HostIncarnation, u64), ChildId>,
+    children: PerIncarnation<BTreeMap<u64, ChildId>>,
     /// When the child failed on the node since its last start that was not a restart.
-    failures: BTreeMap<(HostIncarnation, ChildId), Vec<Time>>,
+    failures: PerIncarnation<BTreeMap<ChildId, Vec<Time>>>,
 }
 
 impl Invariant for RestartBudgetsAreKept {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
-        let incarnation = (context.host, context.incarnation);
         if let Some(child) = restarted_child(input) {
-            self.failures.remove(&(incarnation, child));
+            self.failures.of(context).remove(&child);
         }
-        let Input::Process { number, event } = input else { return Ok(()) };
-        match event {
-            ProcessEvent::Exited { .. } | ProcessEvent::StartFailed { .. } => {
-                if let Some(child) = self.children.remove(&(incarnation, *number)) {
-                    self.failures.entry((incarnation, child)).or_default().push(context.now);
-                }
-            }
-            ProcessEvent::Ignored | ProcessEvent::Stopped { .. } => {
-                self.children.remove(&(incarnation, *number));
-            }
-            ProcessEvent::Started => {}
+        if let Input::Process { number, event } = input
+            && *event != ProcessEvent::Started
+            && let Some(child) = self.children.of(context).remove(number)
+            && matches!(event, ProcessEvent::Exited { .. } | ProcessEvent::StartFailed { .. })
+        {
+            self.failures.of(context).entry(child).or_default().push(context.now);
         }
         Ok(())
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        let incarnation = (context.host, context.incarnation);
         if let Output::Stop { number, .. } = output {
-            self.children.remove(&(incarnation, *number));
+            self.children.of(context).remove(number);
         }
         let Output::Start(start) = output else { return Ok(()) };
-        self.children.insert((incarnation, start.number), start.child);
-        let failures = self.failures.entry((incarnation, start.child)).or_default();
+        self.children.of(context).insert(start.number, start.child);
+        let failures = self.failures.of(context).entry(start.child).or_default();
         if start.reason != StartReason::Restarted {
             failures.clear();
         }

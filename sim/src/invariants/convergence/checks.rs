@@ -217,12 +217,8 @@ fn is_placed_by_ring(node: &Node, child: ChildId) -> bool {
 ///
 /// Checks that no child runs without a majority of the voters. The other case is L6.
 fn leases_are_granted_by_a_majority(world: &WorldState, core: &Core) -> CheckResult {
-    if core.may_run(world) {
-        return Ok(());
-    }
-    let Some((host, child)) = core.runs(world).find_map(|run| Some((run.host, run.child?))) else {
-        return Ok(());
-    };
+    let running = core.runs(world).find_map(|run| Some((run.host, run.child?)));
+    let Some((host, child)) = running.filter(|_| !core.may_run(world)) else { return Ok(()) };
     Err(format!("{host} runs {child} without a majority of the voters"))
 }
 

@@ -34,13 +34,9 @@ impl Snapshot {
         if journal.head() < self.head {
             return None;
         }
-        let mut live = self.live.iter().peekable();
         let versions = journal.iter().map(|(_, version, _)| version);
         let mut old = versions.take_while(|version| *version <= self.head);
-        old.find(|version| {
-            while live.next_if(|before| *before < version).is_some() {}
-            live.next_if_eq(&version).is_none()
-        })
+        old.find(|version| self.live.binary_search(version).is_err())
     }
 }
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use ordu_core::{Command, Input, Output, Reply, Time, WaitError, WriteError};
 
-use crate::base::host::Host;
-use crate::invariants::{CheckResult, Invariant, NodeContext};
+use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 use crate::state::WorldState;
 
 /// Requests with a shorter timeout may expire without a fault.
@@ -14,7 +13,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct WritesFinishInTime {
-    pending: BTreeMap<(Host, u64, u64), (Time, Command)>,
+    pending: PerIncarnation<BTreeMap<u64, (Time, Command)>>,
     first_timeout: Option<String>,
 }
 
@@ -23,15 +22,14 @@ impl Invariant for WritesFinishInTime {
         if let Input::Request { request_id, timeout, command } = input
             && TIMEOUT_MIN <= *timeout
         {
-            let request_id = (context.host, context.incarnation, *request_id);
-            self.pending.insert(request_id, (context.now, command.clone()));
+            self.pending.of(context).insert(*request_id, (context.now, command.clone()));
         }
         Ok(())
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         let Output::Reply { request_id, reply } = output else { return Ok(()) };
-        let pending = self.pending.remove(&(context.host, context.incarnation, *request_id));
+        let pending = self.pending.of(context).remove(request_id);
         if let Some((at, command)) = pending.filter(|_| has_timed_out(reply)) {
             let host = context.host;
             self.first_timeout.get_or_insert(format!("{command:?} to {host} at {at} timed out"));
