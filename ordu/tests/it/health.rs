@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ordu::config::{Quorum, Rule, SeedFile};
-use ordu::inspect::{Problem, SeedFailure};
+use ordu::inspect::{Delay, Problem, SeedFailure};
 use ordu::{
     Budget, ExitReason, LeaveError, Node, NodeBuilder, Secret, SupervisorConfig, WaitError,
 };
@@ -287,8 +287,7 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
     let early = start.timeout(Duration::from_secs(1)).await;
     assert!(matches!(early, Err(ordu::StartChildError::TimedOut { .. })), "{early:?}");
     let found = problems(&a).await;
-    let [Problem::Delayed { count: 1, delay: ordu::inspect::Delay::TooFewMembers, .. }] = found[..]
-    else {
+    let [Problem::Delayed { count: 1, delay: Delay::TooFewMembers, .. }] = found[..] else {
         panic!("{found:?}")
     };
 

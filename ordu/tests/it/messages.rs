@@ -47,11 +47,8 @@ async fn callers_on_all_nodes_learn_why_a_call_fails() {
 
         let changed = caller.handle::<Changed>(&process);
         let error = changed.text("many".into()).await.unwrap_err();
-        let CallError::Failed { process: at, failure: CallFailure::Malformed { .. } } = error
-        else {
-            panic!("{error}")
-        };
-        assert_eq!(at, process);
+        let CallError::Failed { process: at, failure } = &error else { panic!("{error}") };
+        assert!(*at == process && matches!(failure, CallFailure::Malformed { .. }), "{error}");
         let error = changed.host().await.unwrap_err();
         assert!(matches!(error, CallError::MalformedReply { .. }), "{error}");
         let unknown = CallFailure::UnknownMethod { method: "wave".into() };

@@ -72,9 +72,7 @@ async fn blocked_threads_delay_only_calls_to_processes() {
 
     blocked.store(0, Ordering::SeqCst);
     assert_eq!(b.handle::<Counter>(on_a).add(0).await, Ok(0));
-    for node in [a, b] {
-        node.abort().await;
-    }
+    tokio::join!(a.abort(), b.abort());
 }
 
 #[tokio::test]

@@ -37,11 +37,11 @@ fn join_far_from_n2(world: &mut World) {
     wait(world, LONG, |world| has_joined(world, N3));
 }
 
-/// Returns the time from the join of `host` until it is ready.
+/// Waits until `host` has joined. It must then be ready `within` the given time.
 #[track_caller]
-fn wait_until_ready(world: &mut World, host: Host, within: Duration) -> Duration {
+fn wait_until_ready(world: &mut World, host: Host, within: Duration) {
     wait(world, LONG, |world| has_joined(world, host));
-    wait(world, within, |world| is_ready(world, host))
+    wait(world, within, |world| is_ready(world, host));
 }
 
 /// A node that is not ready rejects requests with `NotReady`, since it cannot know yet which names
@@ -99,8 +99,7 @@ fn joining_node_receives_no_children() {
     for mut world in seeds(10).map(world_with_large_journal) {
         world.set_link(N2, N3, &delayed(FAR));
         world.start(N3);
-        let sees = |world: &World| world.status(N1, N3) == Some(MemberStatus::Joining);
-        assert!(world.run_until(LONG, sees), "n1 never saw n3 joining");
+        wait(&mut world, LONG, |world| world.status(N1, N3) == Some(MemberStatus::Joining));
 
         for _ in 0..20 {
             let child = world.start_child(N1, spec("ok")).unwrap().child;
@@ -129,8 +128,7 @@ fn joining_node_skips_unreachable_members() {
             0 => world.crash_machine(N2),
             _ => world.cut_link(N2, N3),
         }
-        let took = wait_until_ready(&mut world, N3, LONG);
-        assert!(took < secs(7), "it took {took:?}");
+        wait_until_ready(&mut world, N3, secs(7));
 
         // n1 relayed the writes of n2 before n3 was ready.
         assert_read(&world, &[N3], "colour", Some("red"));
@@ -231,14 +229,13 @@ fn joining_node_can_leave() {
 /// their state before it acts.
 #[test]
 fn forgotten_node_bootstraps_again() {
-    for seed in seeds(5) {
-        let forget = |host, config: &mut Config| {
-            config.tuning.delta_entries_max = 10;
-            if host != N4 {
-                config.forget_after = secs(30);
-            }
-        };
-        let mut world = World::builder(seed, 4).configure(forget).joined();
+    let forget = |host, config: &mut Config| {
+        config.tuning.delta_entries_max = 10;
+        if host != N4 {
+            config.forget_after = secs(30);
+        }
+    };
+    for mut world in clusters_with(5, 4, |builder| builder.configure(forget)) {
         world.run_until_converged(CONVERGENCE);
         let before = world.node(N4).and_then(Node::member_id).cloned();
         world.partition(&[N1, N2, N3], &[N4]);

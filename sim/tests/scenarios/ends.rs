@@ -44,8 +44,7 @@ fn any_member_can_terminate_a_child() {
         world.run_for(secs(5));
         assert!(world.running_child(child).is_empty());
         for host in [N1, N2, N3] {
-            let again = world.terminate(host, child);
-            assert_eq!(again, Err(ChildError::Unknown { child }));
+            assert_eq!(world.terminate(host, child), Err(ChildError::Unknown { child }));
         }
         world.assert_converged();
     }

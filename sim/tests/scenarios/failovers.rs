@@ -28,10 +28,9 @@ fn survivors_run_children_of_killed_node() {
 /// soon as it is ready. They start as after any other failure of a node.
 #[test]
 fn quickly_restarted_node_runs_its_children_again() {
-    for seed in seeds(10) {
-        // Another node with the same id would get this time to stop its children.
-        let grace = |_, config: &mut Config| config.tuning.conflict_grace = secs(10);
-        let mut world = World::builder(seed, 3).configure(grace).joined();
+    // Another node with the same id would get this time to stop its children.
+    let grace = |_, config: &mut Config| config.tuning.conflict_grace = secs(10);
+    for mut world in clusters_with(10, 3, |builder| builder.configure(grace)) {
         let start = |_| world.start_child(N3, spec("ok")).unwrap().child;
         let mut lost: Vec<ChildId> = (0..30).map(start).collect();
         world.run_until_converged(CONVERGENCE);

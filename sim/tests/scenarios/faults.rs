@@ -264,8 +264,7 @@ fn suspended_machine_rejoins_cluster() {
         world.suspend(N2, MINUTE);
         world.run_for(LONG);
         assert_eq!(world.status(N1, N2), Some(MemberStatus::Down));
-        world.run_for(MINUTE);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, MINUTE);
         assert_eq!(count_processes(&world), CHILDREN);
     }
 }

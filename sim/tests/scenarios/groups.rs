@@ -40,8 +40,7 @@ fn all_nodes_see_group_members() {
 
         // An ended process leaves its groups and cannot join again.
         world.end_process(&b, None);
-        world.run_for(millis(100));
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, millis(100));
         assert_members(&world, &[(&a, "second")]);
         for host in [N1, N2, N3] {
             let refused = WriteError::NoProcess { process: b.clone() };

@@ -94,9 +94,7 @@ fn rolling_restart_keeps_all_states() {
         for mut world in [World::new(seed, 3), leased] {
             let children = start_counters(&mut world, "counter", 20);
             for host in [N1, N2, N3] {
-                let began = world.now();
-                assert_eq!(leave(&mut world, host), Ok(()));
-                assert!(world.now().since(began) < SHORT, "the leave was slow");
+                assert_eq!(in_less_than(&mut world, SHORT, |world| leave(world, host)), Ok(()));
                 assert_intact(&world, &children);
                 world.start(host);
                 // A restarted voter grants nothing until its earlier promises have expired.
@@ -111,11 +109,10 @@ fn rolling_restart_keeps_all_states() {
 /// A child can move on before its first source has seen the end of the first move.
 #[test]
 fn concurrent_leaves_apply_each_state_once() {
-    for seed in seeds(16) {
-        let mut world = World::new(seed, 3);
+    for mut world in clusters(16, 3) {
         let children = start_counters(&mut world, "counter", 12);
         begin_leave(&mut world, N1);
-        world.run_for(Duration::from_micros(seed % 16 * 300));
+        world.run_for(Duration::from_micros(world.seed() % 16 * 300));
         assert_eq!(leave(&mut world, N2), Ok(()));
         world.run_for(LONG);
         assert_intact(&world, &children);
@@ -124,9 +121,8 @@ fn concurrent_leaves_apply_each_state_once() {
 
 #[test]
 fn next_target_receives_the_state_after_a_target_fails() {
-    for seed in seeds(4) {
-        let slow = Behaviour::counter().starting_in(secs(1));
-        let mut world = World::builder(seed, 4).kind("slow", slow).joined();
+    let slow = Behaviour::counter().starting_in(secs(1));
+    for mut world in clusters_with(4, 4, |builder| builder.kind("slow", slow.clone())) {
         let children = start_counters(&mut world, "slow", 1);
         let (source, target) = begin_move(&mut world, children[0]);
         world.run_for(millis(200));
@@ -248,10 +244,10 @@ fn returned_child_moves_again_when_its_state_can_arrive() {
         let builder = with_rebalancing(with_unreliable_chunks(World::builder(seed, 2)));
         let mut world = before_n2_starts(builder);
         let children = start_counters(&mut world, "counter", 4);
-        DROPS_CHUNKS.set(true);
+        DROPS_STATES.set(true);
         world.start(N2);
         world.run_for(LONG);
-        DROPS_CHUNKS.set(false);
+        DROPS_STATES.set(false);
         settle(&mut world);
         assert_intact(&world, &children);
     }
@@ -290,9 +286,8 @@ fn state_waits_behind_slow_starts_of_other_children() {
 fn last_member_leaves_at_once() {
     for mut world in clusters(1, 1) {
         start_counters(&mut world, "counter", 1);
-        let began = world.now();
-        assert_eq!(leave(&mut world, N1), Err(LeaveError::StateLost { children: 1 }));
-        assert!(world.now().since(began) < SHORT);
+        let left = in_less_than(&mut world, SHORT, |world| leave(world, N1));
+        assert_eq!(left, Err(LeaveError::StateLost { children: 1 }));
         assert_eq!(losses(&world), [StateLoss::NoEligibleMember]);
     }
 }
@@ -316,23 +311,24 @@ fn child_avoids_a_target_that_cannot_reach_its_source() {
 }
 
 thread_local! {
-    static DROPS_CHUNKS: Cell<bool> = const { Cell::new(false) };
+/// Whether the nodes of this test drop the messages that carry states.
+static DROPS_STATES: Cell<bool> = const { Cell::new(false) };
 }
 
 fn with_unreliable_chunks(builder: WorldBuilder) -> WorldBuilder {
-    builder.machines(dropping_nodes(|message| DROPS_CHUNKS.get() && is_chunk(message)))
+    builder.machines(dropping_nodes(|message| DROPS_STATES.get() && is_chunk(message)))
 }
 
 #[test]
 fn child_waits_for_a_stalled_state_while_its_source_is_up() {
     for mut world in clusters_with(4, 3, with_unreliable_chunks) {
         let children = start_counters(&mut world, "counter", 1);
-        DROPS_CHUNKS.set(true);
+        DROPS_STATES.set(true);
         let source = home(&world, children[0]);
         let request = begin_leave(&mut world, source);
         world.run_for(secs(20));
         assert_eq!(world.running_child(children[0]), []);
-        DROPS_CHUNKS.set(false);
+        DROPS_STATES.set(false);
         assert_eq!(world.answer(request), Reply::Leave(Ok(())));
         assert_intact(&world, &children);
     }
@@ -372,9 +368,8 @@ fn leave_moves_few_children_at_once_for_as_long_as_it_makes_progress() {
 
 #[test]
 fn leave_reports_a_process_that_outlasts_its_grace_period() {
-    for seed in seeds(2) {
-        let stuck = Behaviour::counter().stopping_in(secs(6));
-        let mut world = World::builder(seed, 2).kind("stuck", stuck).joined();
+    let stuck = Behaviour::counter().stopping_in(secs(6));
+    for mut world in clusters_with(2, 2, |builder| builder.kind("stuck", stuck.clone())) {
         let child = start_counters(&mut world, "stuck", 1)[0];
         let source = home(&world, child);
         assert_eq!(leave(&mut world, source), Err(LeaveError::StateLost { children: 1 }));
@@ -385,23 +380,20 @@ fn leave_reports_a_process_that_outlasts_its_grace_period() {
 /// The node leaves between the stop of its loser and the merge.
 #[test]
 fn leave_waits_until_its_loser_is_merged() {
-    thread_local! {
-        static DROPS_LOSERS: Cell<bool> = const { Cell::new(false) };
-    }
-    let drops = |message: &Message| DROPS_LOSERS.get() && matches!(message, Message::LoserState(_));
+    let drops = |message: &Message| DROPS_STATES.get() && matches!(message, Message::LoserState(_));
     for mut world in clusters_with(4, 2, |builder| builder.machines(dropping_nodes(drops))) {
         split(&mut world, &[N1], &[N2]);
         for host in [N1, N2] {
             world.start_child(host, named("counter", "0")).unwrap();
             assert_eq!(world.count(host, "0", 1), Ok(1));
         }
-        DROPS_LOSERS.set(true);
+        DROPS_STATES.set(true);
         world.heal();
         world.run_for(LONG);
         let loser = world.runs().iter().find(|run| run.ended.is_some()).unwrap().host;
         let request = begin_leave(&mut world, loser);
         world.run_for(SHORT);
-        DROPS_LOSERS.set(false);
+        DROPS_STATES.set(false);
         assert_eq!(world.answer(request), Reply::Leave(Ok(())));
         assert_eq!(world.count(others(&world, loser)[0], "0", 0), Ok(2));
     }
@@ -428,13 +420,13 @@ fn state_outlives_a_lost_quorum() {
 fn move_with_late_state(world: &mut World) -> ChildId {
     let child = start_counters(world, "counter", 1)[0];
     let source = home(world, child);
-    DROPS_CHUNKS.set(true);
+    DROPS_STATES.set(true);
     world.request_within(source, Command::Leave, 4 * LEAVE_TIMEOUT);
     world.run_for(SHORT);
     isolate(world, source);
     wait(world, LONG, |world| world.runs_of(child).len() == 2);
     assert_eq!(world.count(home(world, child), "0", 10), Ok(10));
-    DROPS_CHUNKS.set(false);
+    DROPS_STATES.set(false);
     world.heal();
     world.run_for(LONG);
     child
@@ -482,7 +474,7 @@ fn state_of_a_loser_reaches_the_winner_up_to_the_limit() {
         assert_eq!(world.running_child(child).len(), 2, "{bytes} bytes");
         world.heal();
         for drops in [true, false] {
-            DROPS_CHUNKS.set(drops);
+            DROPS_STATES.set(drops);
             world.run_for(LONG);
         }
         world.run_until_converged(CONVERGENCE);

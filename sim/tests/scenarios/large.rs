@@ -145,9 +145,8 @@ fn broken_links_restart_nothing() {
 /// A peer gets a table only every 66 s, and each stop of a member voids the older ones.
 #[test]
 fn journals_of_stopped_members_go_although_members_keep_restarting() {
-    for seed in seeds(8) {
-        let few_tables = |_, config: &mut Config| config.tuning.heartbeat_rows = 1;
-        let mut world = World::builder(seed, 12).configure(few_tables).joined();
+    let few_tables = |_, config: &mut Config| config.tuning.heartbeat_rows = 1;
+    for mut world in clusters_with(8, 12, |builder| builder.configure(few_tables)) {
         start_children(&mut world, "ok", 24);
         for host in [N1, N2, N3, N4] {
             world.restart(host);
@@ -160,9 +159,8 @@ fn journals_of_stopped_members_go_although_members_keep_restarting() {
 /// The members acknowledge the name only to n2, which runs the process. So n1 must ask them.
 #[test]
 fn forwarded_write_learns_that_all_hold_it() {
-    for seed in seeds(8) {
-        let few_tables = |_, config: &mut Config| config.tuning.heartbeat_rows = 1;
-        let mut world = World::builder(seed, 12).configure(few_tables).joined();
+    let few_tables = |_, config: &mut Config| config.tuning.heartbeat_rows = 1;
+    for mut world in clusters_with(8, 12, |builder| builder.configure(few_tables)) {
         let (process, began) = (world.spawn(N2), world.now());
         assert_eq!(world.register_on(N1, "x", &process, Replicas::All), Ok(()));
         assert!(world.now().since(began) < SHORT);

@@ -64,8 +64,7 @@ fn children_fail_over_after_lease_expiry() {
 fn leaving_node_releases_its_leases() {
     for (mut world, children) in leased_clusters(10, 3, 3) {
         world.leave(home(&world, children[0])).unwrap();
-        let took = wait(&mut world, TAKEOVER, all_run(&children));
-        assert!(took < secs(2), "{took:?}");
+        wait(&mut world, secs(2), all_run(&children));
         assert_eq!(count_expired_leases(&world), 0);
     }
 }
@@ -139,8 +138,7 @@ fn partitioned_node_stops_before_failover() {
         assert!(world.runs().iter().filter(expired).all(|run| run.host == lonely));
 
         let started = world.runs().len();
-        world.heal();
-        world.run_until_converged(secs(20));
+        heal_within(&mut world, secs(20));
         assert_eq!(world.runs().len(), started);
     }
 }
@@ -192,10 +190,8 @@ fn next_node_starts_children_of_frozen_node() {
     for mut world in worlds(10, 3) {
         world.pause(N3);
         // Enough children for some to belong to n3.
-        let at = world.now();
-        let children = start_at_once(&mut world, vec![(N1, spec("counter")); 40]);
-        let took = world.now().since(at);
-        assert!(took < secs(1), "{took:?}");
+        let specs = vec![(N1, spec("counter")); 40];
+        let children = in_less_than(&mut world, secs(1), |world| start_at_once(world, specs));
         assert!(children.iter().any(|&child| owner(&world, N1, child) == Some(N3.id())));
         world.thaw(N3);
         world.run_until_converged(secs(20));
@@ -359,8 +355,7 @@ fn leases_of_evicted_node_must_expire() {
 #[test]
 fn leases_work_over_distant_links() {
     for seed in seeds(5) {
-        let far = delayed(millis(300));
-        let mut world = run_until_voters_grant(builder(seed, 3).network(far));
+        let mut world = run_until_voters_grant(builder(seed, 3).network(delayed(millis(300))));
         let children = start_leased(&mut world, 12);
         world.run_for(secs(60));
         assert_run_once(&world, &children);

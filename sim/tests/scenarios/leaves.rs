@@ -29,8 +29,7 @@ fn write_after_leave_message_does_not_delay_leave() {
 #[test]
 fn leave_survives_a_broken_session() {
     let far = delayed(secs(1));
-    for seed in seeds(40) {
-        let mut world = World::new(seed, 3);
+    for mut world in clusters(40, 3) {
         world.set_link(N1, N3, &far);
         world.run_until_converged(CONVERGENCE);
 
@@ -38,7 +37,7 @@ fn leave_survives_a_broken_session() {
         // with the session.
         let left = world.now();
         let leave = world.request(N1, Command::Leave);
-        world.run_for(Duration::from_micros(50 * (seed % 40)));
+        world.run_for(Duration::from_micros(50 * (world.seed() % 40)));
         world.break_session(N1, N2);
         assert_eq!(world.answer(leave), Reply::Leave(Ok(())));
         let took = world.now().since(left);
@@ -88,9 +87,7 @@ fn long_silent_member_does_not_delay_leave() {
         world.restart(N3);
         world.run_for(LONG);
 
-        let left = world.now();
-        assert_eq!(world.leave(N1), Ok(()));
-        assert!(world.now().since(left) < secs(1));
+        assert_eq!(in_less_than(&mut world, secs(1), |world| world.leave(N1)), Ok(()));
         world.run_until_converged(CONVERGENCE);
     }
 }
@@ -99,10 +96,8 @@ fn long_silent_member_does_not_delay_leave() {
 /// digests are rare, and no member declares the node down.
 #[test]
 fn members_relay_leave_to_unreachable_member() {
-    for seed in seeds(20) {
-        let mut world = World::builder(seed, 4)
-            .configure(|_, config| config.tuning.digest_interval = secs(5))
-            .joined();
+    let rare = |_, config: &mut Config| config.tuning.digest_interval = secs(5);
+    for mut world in clusters_with(20, 4, |builder| builder.configure(rare)) {
         populate(&mut world, "counter", 4);
         world.partition_closed(&[N1], &[N3]);
         world.leave(N1).unwrap();

@@ -157,6 +157,16 @@ fn wait(world: &mut World, within: Duration, condition: impl FnMut(&World) -> bo
     world.now().since(began)
 }
 
+/// Returns the result of `act`, which must take less than `limit`.
+#[track_caller]
+fn in_less_than<T>(world: &mut World, limit: Duration, act: impl FnOnce(&mut World) -> T) -> T {
+    let began = world.now();
+    let result = act(world);
+    let took = world.now().since(began);
+    assert!(took < limit, "it took {took:?}, and the limit is {limit:?}");
+    result
+}
+
 /// Spawns a counter on `host`, and registers it there as `text`.
 #[track_caller]
 fn spawn_named(world: &mut World, host: Host, text: &str) -> ProcessId {
@@ -219,7 +229,13 @@ fn lose(world: &mut World, host: Host) {
 /// Waits until the nodes have noticed all faults and repairs, and then until they have converged.
 #[track_caller]
 fn settle(world: &mut World) {
-    world.run_for(LONG);
+    settle_for(world, LONG);
+}
+
+/// Runs the world for `duration`, and then until the nodes have converged.
+#[track_caller]
+fn settle_for(world: &mut World, duration: Duration) {
+    world.run_for(duration);
     world.run_until_converged(CONVERGENCE);
 }
 
@@ -228,6 +244,13 @@ fn settle(world: &mut World) {
 fn heal(world: &mut World) {
     world.heal();
     settle(world);
+}
+
+/// Repairs all links. The cluster must converge `within` the given time.
+#[track_caller]
+fn heal_within(world: &mut World, within: Duration) {
+    world.heal();
+    world.run_until_converged(within);
 }
 
 /// Starts a child, and waits until all nodes know it. Until then, only two of them are certain to

@@ -7,17 +7,15 @@ use super::*;
 /// B7. The tasks are started through random members.
 #[test]
 fn thousand_short_tasks_run_once_each() {
-    for seed in seeds(2) {
-        let mut world = World::new(seed, 5);
-        let mut random = Random::new(seed);
+    for mut world in clusters(2, 5) {
+        let mut random = Random::new(world.seed());
         let hosts = world.up();
         let task = ChildSpec { restart: Restart::Transient, ..spec("ends-after-50ms") };
         let specs = (0..1_000).map(|_| (hosts[random.below(5) as usize], task.clone()));
 
         let children = start_at_once(&mut world, specs);
         // Convergence does not include the end of tasks.
-        world.run_for(secs(1));
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, secs(1));
         for child in children {
             let runs = world.runs_of(child);
             assert_eq!(runs.len(), 1, "{child}");
@@ -40,8 +38,7 @@ fn two_thousand_children_run_on_all_members() {
         }
 
         // The others cannot hide so many claims in one input.
-        let victim = world.up().into_iter().max_by_key(|&host| world.load(host));
-        let victim = victim.expect("three machines run");
+        let victim = world.up().into_iter().max_by_key(|&host| world.load(host)).unwrap();
         world.kill(victim);
         settle(&mut world);
         assert!(!homes(&world, &children).contains(&victim));

@@ -54,8 +54,7 @@ fn later_metadata_wins_after_partition() {
         assert_read(&world, &[N3, N4], "both", Some("right"));
         assert_read(&world, &[N3, N4], "refreshed", None);
 
-        world.heal();
-        world.run_until_converged(CONVERGENCE + LONG);
+        heal_within(&mut world, CONVERGENCE + LONG);
         assert_read(&world, &world.up(), "both", Some("right"));
         assert_read(&world, &world.up(), "deleted", None);
         assert_read(&world, &world.up(), "refreshed", Some("left"));
@@ -70,12 +69,11 @@ fn later_metadata_wins_after_partition() {
 /// its next incarnation brings old values back. B117. A late joiner reads the current values.
 #[test]
 fn metadata_survives_death_of_its_writer() {
-    for seed in seeds(20) {
-        let mut world = World::new(seed, 3);
+    for mut world in clusters(20, 3) {
         for key in ["kept", "replaced", "deleted"] {
             assert_eq!(world.write_meta(N1, key, Some("old"), Replicas::All), Ok(()));
         }
-        let stop = if seed % 2 == 0 { World::kill } else { World::crash_machine };
+        let stop = if world.seed() % 2 == 0 { World::kill } else { World::crash_machine };
         stop(&mut world, N1);
         assert_read(&world, &[N2, N3], "kept", Some("old"));
         settle(&mut world);
@@ -89,7 +87,7 @@ fn metadata_survives_death_of_its_writer() {
         world.start(N1);
         settle(&mut world);
         for other in [N2, N3] {
-            if seed % 3 == 0 {
+            if world.seed() % 3 == 0 {
                 world.leave(other).unwrap();
                 settle(&mut world);
             }
@@ -132,8 +130,7 @@ fn metadata_of_forgotten_node_remains() {
         delete(&mut world, N1, "gone");
         world.run_until_converged(CONVERGENCE);
         world.crash_machine(N1);
-        world.run_for(secs(300));
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, secs(300));
         for host in [N2, N3] {
             assert!(!world.members(host).contains_key(&N1.id()));
             let mut journals = world.node(host).expect("the node is running").journals();
@@ -163,11 +160,9 @@ fn metadata_written_before_a_leave_remains() {
 /// After the retention time one write remains for each value.
 #[test]
 fn deleted_and_replaced_metadata_is_collected() {
-    for seed in seeds(5) {
-        let mut world = World::new(seed, 3);
-
+    for mut world in clusters(5, 3) {
         for round in 0..30_usize {
-            let host = [N1, N2, N3][(round + seed as usize) % 3];
+            let host = [N1, N2, N3][(round + world.seed() as usize) % 3];
             put(&mut world, host, "busy", &round.to_string());
             put(&mut world, host, &format!("key {round}"), "short-lived");
             world.run_for(millis(200));
@@ -178,8 +173,7 @@ fn deleted_and_replaced_metadata_is_collected() {
         assert!(31 <= max_writes(&world, &world.up()), "deletes were collected too early");
         assert_eq!(world.view(N1).metadata.len(), 1);
 
-        world.run_for(DELETE_EXPIRY);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, DELETE_EXPIRY);
         assert_read(&world, &world.up(), "busy", Some("29"));
         assert_eq!(max_writes(&world, &world.up()), 1);
     }
@@ -199,12 +193,10 @@ fn deleted_metadata_stays_deleted_after_long_partition() {
         assert_read(&world, &[N1, N2], "own", None);
         assert_read(&world, &[N3], "own", Some("old"));
 
-        world.heal();
-        world.run_until_converged(CONVERGENCE + LONG);
+        heal_within(&mut world, CONVERGENCE + LONG);
         assert_read(&world, &world.up(), "theirs", None);
         assert_read(&world, &world.up(), "own", None);
-        world.run_for(DELETE_EXPIRY);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, DELETE_EXPIRY);
         assert_eq!(max_writes(&world, &world.up()), 0);
     }
 }
@@ -212,13 +204,12 @@ fn deleted_metadata_stays_deleted_after_long_partition() {
 /// The node was forgotten, and had written much in its previous incarnation.
 #[test]
 fn new_incarnation_keeps_deletes_as_long() {
-    for seed in seeds(3) {
-        let forget = |host, config: &mut Config| {
-            if host != N3 {
-                config.forget_after = secs(30);
-            }
-        };
-        let mut world = World::builder(seed, 3).configure(forget).joined();
+    let forget = |host, config: &mut Config| {
+        if host != N3 {
+            config.forget_after = secs(30);
+        }
+    };
+    for mut world in clusters_with(3, 3, |builder| builder.configure(forget)) {
         for round in 0..20 {
             put(&mut world, N3, "busy", &round.to_string());
         }
@@ -256,8 +247,7 @@ fn write_waits_for_requested_number_of_members() {
         assert_eq!(world.write_meta(N2, "key", None, Replicas::Majority), Ok(()));
         assert_read(&world, &[N2, N3], "key", None);
 
-        world.heal();
-        world.run_until_converged(CONVERGENCE + LONG);
+        heal_within(&mut world, CONVERGENCE + LONG);
         assert_read(&world, &[N1, N2, N3], "key", Some("2"));
     }
 }
@@ -290,8 +280,7 @@ fn configured_metadata_fills_only_missing_keys() {
         world.start(N3);
         world.run_for(LONG);
         assert_read(&world, &[N3], "colour", Some("n3"));
-        world.heal();
-        world.run_until_converged(CONVERGENCE + LONG);
+        heal_within(&mut world, CONVERGENCE + LONG);
         assert_read(&world, &world.up(), "colour", Some("red"));
 
         // A deleted key is missing, so the next node that starts with a value for it adds that.

@@ -202,8 +202,7 @@ fn short_faults_stop_no_children() {
             world.run_for(secs(2));
         }
         world.suspend(N1, secs(20));
-        world.run_for(secs(20) + LONG);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, secs(20) + LONG);
         assert!(world.runs().iter().all(|run| run.stop != Some(StopReason::NoQuorum)));
     }
 }

@@ -10,8 +10,8 @@ use crate::handovers::{assert_intact, start_counters};
 
 const STABLE_FOR: Duration = secs(5);
 
-fn with_redistribution(seed: u64, hosts: u16, at_once: usize) -> WorldBuilder {
-    World::builder(seed, hosts).configure(move |_, config| rebalance(config, at_once, STABLE_FOR))
+fn rebalancing(builder: WorldBuilder, at_once: usize) -> WorldBuilder {
+    builder.configure(move |_, config| rebalance(config, at_once, STABLE_FOR))
 }
 
 fn room_for_one_on(small: Host) -> impl Fn(Host, &mut Config) {
@@ -40,8 +40,7 @@ fn destinations(moves: &[Move]) -> BTreeMap<ChildId, Host> {
 /// receive the reason and their states.
 #[test]
 fn new_member_receives_only_its_own_children() {
-    for seed in seeds(5) {
-        let mut world = with_redistribution(seed, 4, 3).absent(N4).joined();
+    for mut world in clusters_with(5, 4, |builder| rebalancing(builder, 3).absent(N4)) {
         let children = start_counters(&mut world, "counter", 40);
         let before = places(&world, &children);
         assert_eq!(world.plan_moves(N1, None), [], "a child is not on its owner");
@@ -53,8 +52,7 @@ fn new_member_receives_only_its_own_children() {
         assert!(!planned.is_empty(), "n4 owns no child");
         assert!(planned.values().all(|to| *to == N4), "a child would move to another node");
 
-        world.run_for(2 * STABLE_FOR);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, 2 * STABLE_FOR);
         for (child, was) in before {
             let now = home(&world, child);
             assert_eq!(now, *planned.get(&child).unwrap_or(&was));
@@ -73,10 +71,10 @@ fn new_member_receives_only_its_own_children() {
 
 #[test]
 fn concurrent_moves_are_limited() {
-    for seed in seeds(3) {
-        // Longer than a heartbeat interval, after which the node looks for further moves.
-        let slow = Behaviour::ok().stopping_in(millis(1_300));
-        let mut world = with_redistribution(seed, 3, 2).kind("slow", slow).absent(N3).joined();
+    // Longer than a heartbeat interval, after which the node looks for further moves.
+    let slow = Behaviour::ok().stopping_in(millis(1_300));
+    let adapt = |builder| rebalancing(builder, 2).kind("slow", slow.clone()).absent(N3);
+    for mut world in clusters_with(3, 3, adapt) {
         start_children(&mut world, "slow", 40);
         world.start(N3);
         let mut most = 0;
@@ -100,8 +98,7 @@ fn concurrent_moves_are_limited() {
 /// The next move does not wait for a heartbeat.
 #[test]
 fn pace_follows_finished_moves() {
-    for seed in seeds(2) {
-        let mut world = with_redistribution(seed, 2, 4).absent(N2).joined();
+    for mut world in clusters_with(2, 2, |builder| rebalancing(builder, 4).absent(N2)) {
         world.run_for(LONG);
         start_children(&mut world, "ok", 200);
         world.start(N2);
@@ -114,23 +111,20 @@ fn pace_follows_finished_moves() {
 
 #[test]
 fn children_that_stay_move_only_on_leave() {
-    for seed in seeds(5) {
-        let mut world = with_redistribution(seed, 3, 10).absent(N3).joined();
+    for mut world in clusters_with(5, 3, |builder| rebalancing(builder, 10).absent(N3)) {
         let pinned = ChildSpec { stays: true, ..spec("ok") };
         let start = |_| world.start_child(N1, pinned.clone()).unwrap().child;
         let children: Vec<ChildId> = (0..20).map(start).collect();
         let before = places(&world, &children);
         world.start(N3);
-        world.run_for(3 * STABLE_FOR);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, 3 * STABLE_FOR);
         assert_eq!(places(&world, &children), before);
 
         let of_n2 = BTreeSet::from_iter(children_on(&world, N2, &children));
         let planned = destinations(&world.plan_moves(N1, Some(N2)));
         assert_eq!(planned.keys().copied().collect::<BTreeSet<_>>(), of_n2);
         world.leave(N2).unwrap();
-        world.run_for(2 * STABLE_FOR);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, 2 * STABLE_FOR);
         for (child, to) in planned {
             assert_eq!(home(&world, child), to, "the child did not move as planned");
         }
@@ -140,9 +134,8 @@ fn children_that_stay_move_only_on_leave() {
 /// While all nodes are full no child moves. When a node has room, its children move back to it.
 #[test]
 fn full_cluster_converges() {
-    for seed in seeds(5) {
-        let small = |_, config: &mut Config| config.max_children = Some(10);
-        let mut world = with_redistribution(seed, 3, 2).configure(small).joined();
+    let small = |_, config: &mut Config| config.max_children = Some(10);
+    for mut world in clusters_with(5, 3, |builder| rebalancing(builder, 2).configure(small)) {
         let children = start_children(&mut world, "ok", 30);
         world.run_for(LONG);
         world.run_until_converged(LONG);
@@ -164,12 +157,11 @@ fn full_cluster_converges() {
 /// then, because the announcement can cause more moves.
 #[test]
 fn unannounced_room_delays_convergence() {
-    for seed in seeds(5) {
-        let mut world = with_redistribution(seed, 3, 1).configure(room_for_one_on(N1)).joined();
+    let adapt = |builder| rebalancing(builder, 1).configure(room_for_one_on(N1));
+    for mut world in clusters_with(5, 3, adapt) {
         let children = start_children(&mut world, "ok", 40);
         world.run_until_converged(LONG);
-        let on_n1 = children.iter().find(|&&child| home(&world, child) == N1);
-        world.terminate(N1, *on_n1.expect("n1 owns a child")).unwrap();
+        world.terminate(N1, children_on(&world, N1, &children)[0]).unwrap();
         world.converged(N1).unwrap();
         assert_eq!(world.load(N1), 1, "no child has moved to n1");
     }
@@ -179,7 +171,7 @@ fn unannounced_room_delays_convergence() {
 #[test]
 fn unannounced_majority_delays_convergence() {
     for seed in seeds(5) {
-        let builder = with_redistribution(seed, 4, 100).exclusive(3).absent(N4);
+        let builder = rebalancing(World::builder(seed, 4), 100).exclusive(3).absent(N4);
         let mut world = run_until_voters_grant(builder);
         start_children(&mut world, "ok", 40);
         world.run_until_converged(LONG);
@@ -213,10 +205,10 @@ fn leases_on_a_full_node_do_not_delay_moves() {
 #[test]
 fn changes_of_capacity_do_not_delay_moves() {
     for seed in seeds(5) {
-        let builder = with_redistribution(seed, 4, 100).absent(N3).configure(|host, config| {
+        let builder = rebalancing(World::builder(seed, 4), 100).configure(|host, config| {
             config.kinds = vec![if host == N4 { "echo" } else { "ok" }.to_owned()];
         });
-        let mut world = builder.configure(room_for_one_on(N4)).joined();
+        let mut world = builder.absent(N3).configure(room_for_one_on(N4)).joined();
         start_children(&mut world, "ok", 40);
         world.start(N3);
         for _ in 0..5 {
@@ -231,9 +223,8 @@ fn changes_of_capacity_do_not_delay_moves() {
 /// and would restart for nothing.
 #[test]
 fn children_avoid_a_node_that_is_often_full() {
-    for seed in seeds(5) {
-        let builder = with_redistribution(seed, 3, 100).configure(room_for_one_on(N3));
-        let mut world = builder.absent(N3).joined();
+    let adapt = |builder| rebalancing(builder, 100).configure(room_for_one_on(N3)).absent(N3);
+    for mut world in clusters_with(5, 3, adapt) {
         let children = start_children(&mut world, "ok", 40);
         world.start(N3);
         world.run_for(SHORT);
@@ -251,9 +242,8 @@ fn children_avoid_a_node_that_is_often_full() {
 /// because the winner merges only the state of a process that stops for the conflict.
 #[test]
 fn losers_of_conflicts_do_not_move() {
-    for seed in seeds(5) {
-        let eager = |_, config: &mut Config| rebalance(config, 100, millis(100));
-        let mut world = World::builder(seed, 3).configure(eager).joined();
+    let eager = |_, config: &mut Config| rebalance(config, 100, millis(100));
+    for mut world in clusters_with(5, 3, |builder| builder.configure(eager)) {
         split(&mut world, &[N1], &[N2, N3]);
         for number in 0..10 {
             let text = format!("name/{number}");

@@ -137,8 +137,7 @@ fn concurrent_starts_of_different_kinds_converge() {
         for (host, kind) in [(N1, "ok"), (N2, "echo")] {
             world.request(host, start_command(named(kind, "order/17")));
         }
-        world.run_for(secs(2));
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, secs(2));
         let child = ChildId::of_name(&name("order/17"));
         let kinds = [N1, N2, N3].map(|host| world.children(host)[&child].kind.clone());
         assert!(kinds.iter().all(|kind| *kind == kinds[0]), "{kinds:?}");
@@ -179,10 +178,9 @@ fn late_specification_replaces_running_process() {
 /// B130. The node stops before it answers, and the caller repeats the start on another node.
 #[test]
 fn start_repeated_after_node_death_runs_once() {
-    for seed in seeds(10) {
-        let mut world = World::new(seed, 3);
+    for mut world in clusters(10, 3) {
         world.request(N1, start_command(named("ok", "order/17")));
-        world.run_for(Duration::from_micros(seed % 7 * 200));
+        world.run_for(Duration::from_micros(world.seed() % 7 * 200));
         world.kill(N1);
         let started = world.start_child(N2, named("ok", "order/17")).unwrap();
         settle(&mut world);

@@ -95,8 +95,7 @@ fn name_loss_reports_restart_and_failover() {
         };
         let process = register(&mut world);
         world.end_process(&process, Some("out of milk"));
-        world.run_for(secs(1));
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, secs(1));
         assert_eq!(losses(&world), [Some(DeletionReason::Ended); 3]);
 
         register(&mut world);

@@ -83,9 +83,8 @@ fn nested_children_end_only_with_their_parent() {
 fn parent_stops_after_its_nested_children() {
     for seed in seeds(10) {
         let mut world = World::new(seed, 3);
-        let here = || Requirement::Node(N2.id());
         let on_one = |spec: ChildSpec| match seed % 2 {
-            0 => ChildSpec { needs: [here()].into(), ..spec },
+            0 => ChildSpec { needs: [Requirement::Node(N2.id())].into(), ..spec },
             _ => spec,
         };
         let top = start_known(&mut world, N1, on_one(spec("ok"))).child;
@@ -120,21 +119,19 @@ fn isolated_nested_children_end_after_heal() {
         assert_eq!(homes(&world, &family), [N4].into());
         assert_eq!(running_count(&world, &[late]), 1);
 
-        world.heal();
-        world.run_until_converged(LONG);
+        heal_within(&mut world, LONG);
         assert_eq!(running_count(&world, &family) + running_count(&world, &[late]), 0);
     }
 }
 
 #[test]
 fn nested_children_end_despite_node_crashes() {
-    for seed in seeds(20) {
-        let mut world = World::new(seed, 4);
+    for mut world in clusters(20, 4) {
         let family = family(&mut world);
-        let ender = world.up()[usize::try_from(seed % 4).unwrap()];
+        let ender = world.up()[world.seed() as usize % 4];
         assert_eq!(world.terminate(ender, family[0]), Ok(()));
         world.kill(ender);
-        world.run_for(Duration::from_micros(100 * (seed % 16)));
+        world.run_for(Duration::from_micros(100 * (world.seed() % 16)));
         let next = others(&world, ender)[0];
         world.restart(next);
         world.run_until_converged(2 * LONG);

@@ -86,9 +86,8 @@ fn slow_nodes_stay_one_cluster_after_a_split() {
 /// The children of a member that has certainly stopped wait for no pace.
 #[test]
 fn mass_failover_is_paced_and_stops_when_the_member_returns() {
-    for seed in seeds(5) {
-        let few = |_, config: &mut Config| config.tuning.starts_at_once = 20;
-        let mut world = World::builder(seed, 2).configure(few).joined();
+    let few = |_, config: &mut Config| config.tuning.starts_at_once = 20;
+    for mut world in clusters_with(5, 2, |builder| builder.configure(few)) {
         let children = start_at_once(&mut world, (0..400).map(|_| (N1, spec("ok"))));
         world.run_until_converged(CONVERGENCE);
 

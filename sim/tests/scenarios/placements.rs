@@ -5,8 +5,8 @@ use ordu_core::{ChildError, Delay, NodeId};
 
 use super::*;
 
-pub(crate) fn zones(seed: u64, hosts: u16) -> WorldBuilder {
-    World::builder(seed, hosts).configure(|host, config| {
+pub(crate) fn with_zones(builder: WorldBuilder) -> WorldBuilder {
+    builder.configure(|host, config| {
         config.labels.insert("zone", zone(host)).expect("the label is valid");
     })
 }
@@ -41,8 +41,7 @@ fn start_unplaceable(
 /// The label also restricts a failover. Without a node that has it, the child does not run.
 #[test]
 fn child_runs_only_on_nodes_with_label() {
-    for seed in seeds(5) {
-        let mut world = zones(seed, 4).joined();
+    for mut world in clusters_with(5, 4, with_zones) {
         let start = |world: &mut World, need: Requirement| -> Vec<ChildId> {
             let started = (0..20).map(|_| world.start_child(N3, spec_with_needs([need.clone()])));
             started.map(|started| started.unwrap().child).collect()
@@ -71,8 +70,8 @@ fn child_runs_only_on_nodes_with_label() {
 /// member. The child is kept, and starts once a member can run it.
 #[test]
 fn unplaceable_child_is_kept_and_explained() {
-    for seed in seeds(5) {
-        let mut world = zones(seed, 3).absent(N3).unsupported(N2, "echo").joined();
+    let adapt = |builder| with_zones(builder).absent(N3).unsupported(N2, "echo");
+    for mut world in clusters_with(5, 3, adapt) {
         let spec = ChildSpec { needs: [in_zone("b")].into(), ..spec("echo") };
         let before = world.now();
         let (child, members) = start_unplaceable(&mut world, N1, spec);
@@ -97,10 +96,10 @@ fn unplaceable_child_is_kept_and_explained() {
 /// that child, or for another of its kind, then fail at once.
 #[test]
 fn child_of_unsupported_kind_is_reported() {
-    for seed in seeds(6) {
-        let mut world =
-            World::builder(seed, 3).unsupported(N1, "echo").unsupported(N2, "echo").joined();
-        let host = if seed % 2 == 0 { N1 } else { N3 };
+    let only_on_n3 =
+        |builder: WorldBuilder| builder.unsupported(N1, "echo").unsupported(N2, "echo");
+    for mut world in clusters_with(6, 3, only_on_n3) {
+        let host = if world.seed() % 2 == 0 { N1 } else { N3 };
         let child = world.start_child(host, named("echo", "it")).unwrap().child;
         assert_eq!(home(&world, child), N3);
         world.run_until_converged(CONVERGENCE);
@@ -122,9 +121,9 @@ fn child_of_unsupported_kind_is_reported() {
     }
 }
 
-/// Returns a cluster in which n1 has room for `first` children, and each other node for `other`.
-fn with_capacity(seed: u64, hosts: u16, first: usize, other: usize) -> WorldBuilder {
-    World::builder(seed, hosts).configure(move |host, config| {
+/// Gives n1 room for `first` children, and each other node room for `other`.
+fn with_capacity(builder: WorldBuilder, first: usize, other: usize) -> WorldBuilder {
+    builder.configure(move |host, config| {
         config.max_children = Some(if host == N1 { first } else { other });
     })
 }
@@ -133,8 +132,7 @@ fn with_capacity(seed: u64, hosts: u16, first: usize, other: usize) -> WorldBuil
 /// child waits for room. None is lost.
 #[test]
 fn full_node_leaves_children_to_next_one() {
-    for seed in seeds(5) {
-        let mut world = with_capacity(seed, 4, 20, 20).joined();
+    for mut world in clusters_with(5, 4, |builder| with_capacity(builder, 20, 20)) {
         let children = populate(&mut world, "ok", 60);
         let loads = |world: &World| [N1, N2, N3, N4].map(|host| world.load(host));
         assert!(loads(&world).iter().all(|&load| load <= 20), "{:?}", loads(&world));
@@ -170,13 +168,11 @@ fn children_with_one_placement_key_run_on_one_node() {
 
 #[test]
 fn burst_of_starts_respects_node_capacity() {
-    for seed in seeds(5) {
-        let mut world = with_capacity(seed, 3, 5, 100).joined();
+    for mut world in clusters_with(5, 3, |builder| with_capacity(builder, 5, 100)) {
         for host in [N1, N2, N3].into_iter().cycle().take(150) {
             world.request(host, start_command(spec("ok")));
         }
-        world.run_for(secs(1));
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, secs(1));
         assert_eq!(world.load(N1), 5);
         assert_eq!(world.load(N2) + world.load(N3), 145);
         assert_eq!(world.runs().len(), 150, "a child started twice");
@@ -228,8 +224,7 @@ fn children_wait_for_enough_members() {
 
 #[test]
 fn every_node_explains_where_a_child_runs() {
-    for seed in seeds(5) {
-        let mut world = zones(seed, 4).joined();
+    for mut world in clusters_with(5, 4, with_zones) {
         let spec = ChildSpec { needs: [in_zone("a")].into(), ..named("ok", "till") };
         let started = world.start_child(N4, spec).unwrap();
         world.run_until_converged(CONVERGENCE);
@@ -257,26 +252,21 @@ fn every_node_explains_where_a_child_runs() {
 /// since it would have to wait for a further acknowledgement.
 #[test]
 fn full_node_leaves_without_delay() {
-    for seed in seeds(10) {
-        let mut world = with_capacity(seed, 3, 1, 100).network(delayed(millis(50))).joined();
+    let adapt = |builder| with_capacity(builder, 1, 100).network(delayed(millis(50)));
+    for mut world in clusters_with(10, 3, adapt) {
         start_children(&mut world, "ok", 60);
         world.run_until_converged(LONG);
         assert!(world.members(N2)[&N1.id()].full);
         // A heartbeat is due before the last message is acknowledged.
         world.set_one_way(N2, N1, &delayed(millis(500)));
-        let before = world.now();
-        world.leave(N1).unwrap();
-        let took = world.now().since(before);
-        assert!(took < millis(600), "it took {took:?}");
-        world.heal();
-        world.run_until_converged(LONG);
+        in_less_than(&mut world, millis(600), |world| world.leave(N1)).unwrap();
+        heal_within(&mut world, LONG);
     }
 }
 
 #[test]
 fn conflict_loser_without_room_does_not_prevent_convergence() {
-    for seed in seeds(10) {
-        let mut world = with_capacity(seed, 3, 1, 1).joined();
+    for mut world in clusters_with(10, 3, |builder| with_capacity(builder, 1, 1)) {
         for host in [N1, N2, N3] {
             world.request(host, start_command(named("ok", "till")));
             world.request(host, start_command(spec("ok")));

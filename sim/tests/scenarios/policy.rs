@@ -42,8 +42,7 @@ fn evicted_node_hands_over_children_and_leaves() {
 
         // The eviction applies to one incarnation: the next one can join.
         world.start(N3);
-        world.run_for(CONVERGENCE);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, CONVERGENCE);
         assert_members(&world, &[N1, N2, N3]);
     }
 }
@@ -88,8 +87,7 @@ fn partitioned_node_exits_after_forced_eviction() {
         assert!(all_taken_from(N3, &children)(&world));
         assert_eq!(world.exited(N3), None, "n3 exited before the heal");
 
-        world.heal();
-        world.run_until_converged(CONVERGENCE);
+        heal_within(&mut world, CONVERGENCE);
         assert_eq!(world.exited(N3), Some(&ExitReason::Evicted));
         assert_members(&world, &[N1, N2]);
         assert_run_once(&world, &children);
@@ -119,8 +117,7 @@ fn unlisted_node_leaves_until_list_is_lifted() {
         assert_eq!(world.set_members(N4, None), Ok(()));
         world.run_until_converged(CONVERGENCE);
         world.start(N3);
-        world.run_for(CONVERGENCE);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, CONVERGENCE);
         assert_members(&world, &[N2, N3, N4]);
         assert_eq!(world.view(N3).member_list, None);
     }
@@ -130,9 +127,8 @@ fn unlisted_node_leaves_until_list_is_lifted() {
 /// brings that list along. With even seeds, the node receives the old list before the new one.
 #[test]
 fn outdated_list_does_not_keep_nodes_out() {
-    for seed in seeds(20) {
-        let mut world = World::builder(seed, 4).absent(N4).joined();
-        if seed % 2 == 0 {
+    for mut world in clusters_with(20, 4, |builder| builder.absent(N4)) {
+        if world.seed() % 2 == 0 {
             let distant = delayed(millis(20));
             world.set_link(N4, N1, &distant);
             world.set_link(N4, N2, &distant);
@@ -146,8 +142,7 @@ fn outdated_list_does_not_keep_nodes_out() {
         world.run_for(CONVERGENCE);
         assert_eq!(world.exited(N4), None);
         assert_members(&world, &[N1, N2, N3, N4]);
-        world.heal();
-        world.run_until_converged(CONVERGENCE);
+        heal_within(&mut world, CONVERGENCE);
         assert_members(&world, &[N1, N2, N3, N4]);
     }
 }
@@ -196,8 +191,7 @@ fn node_unlisted_during_partition_leaves_after_heal() {
         assert_members(&world, &[N1, N2]);
 
         world.heal();
-        world.run_for(CONVERGENCE);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, CONVERGENCE);
         assert_eq!(world.exited(N3), Some(&ExitReason::NotListed));
         assert_members(&world, &[N1, N2]);
         assert_run_once(&world, &children);
@@ -213,8 +207,7 @@ fn later_member_list_wins() {
         world.run_for(secs(2));
         assert_eq!(world.set_members(N3, Some(&[N1, N2, N3, N4])), Ok(()));
         world.heal();
-        world.run_for(CONVERGENCE);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, CONVERGENCE);
         let listed: Option<_> = Some([N1, N2, N3, N4].iter().map(|host| host.id()).collect());
         for host in world.up() {
             assert_eq!(world.view(host).member_list, listed, "on {host}");
@@ -233,8 +226,7 @@ fn evictions_are_eventually_forgotten() {
             world.start(N3);
             world.run_for(CONVERGENCE);
         }
-        world.run_for(secs(25 * 60));
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, secs(25 * 60));
         for host in [N1, N2, N3] {
             let writes = world.node(host).map(|node| node.metadata_writes());
             assert_eq!(writes, Some(0), "{host} still stores evictions");
@@ -246,13 +238,12 @@ fn evictions_are_eventually_forgotten() {
 /// precedence, whenever a node starts.
 #[test]
 fn configured_member_list_applies_until_replaced() {
-    for seed in seeds(10) {
-        let list = |host, config: &mut Config| {
-            if host != N4 {
-                config.members = Some([N1, N2, N3].map(|host| host.id()).into());
-            }
-        };
-        let mut world = World::builder(seed, 4).absent(N3).absent(N4).configure(list).joined();
+    let list = |host, config: &mut Config| {
+        if host != N4 {
+            config.members = Some([N1, N2, N3].map(|host| host.id()).into());
+        }
+    };
+    for mut world in clusters_with(10, 4, |builder| builder.absent(N3).absent(N4).configure(list)) {
         world.run_until_converged(CONVERGENCE);
         let listed = world.view(N2).member_list.as_ref().map(BTreeSet::len);
         assert_eq!(listed, Some(3));
@@ -281,10 +272,8 @@ fn configured_member_list_applies_until_replaced() {
 /// forgotten.
 #[test]
 fn wait_majority_succeeds_or_times_out() {
-    for seed in seeds(5) {
-        let list =
-            |_, config: &mut Config| config.members = Some([N1, N2, N3].map(Host::id).into());
-        let mut world = World::builder(seed, 3).configure(list).absent(N2).absent(N3).joined();
+    let list = |_, config: &mut Config| config.members = Some([N1, N2, N3].map(Host::id).into());
+    for mut world in clusters_with(5, 3, |builder| builder.configure(list).absent(N2).absent(N3)) {
         let before = world.now();
         assert_eq!(world.wait_majority(N1), Err(WaitError::NoMajority { up: 1, of: 3 }));
         assert!(secs(1) < world.now().since(before));

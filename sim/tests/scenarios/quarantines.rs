@@ -163,9 +163,8 @@ fn member_that_returns_has_still_given_the_child_up() {
 /// The time since the last run is no run, so it does not reset the delay.
 #[test]
 fn delay_between_failed_starts_keeps_growing() {
-    for seed in seeds(3) {
-        let fails = Behaviour::fails_on(&(2..2_000).collect::<Vec<u64>>());
-        let mut world = World::builder(seed, 1).kind("fails", fails).joined();
+    let fails = Behaviour::fails_on(&(2..2_000).collect::<Vec<u64>>());
+    for mut world in clusters_with(3, 1, |builder| builder.kind("fails", fails.clone())) {
         let started = world.start_child(N1, ChildSpec { budget: None, ..spec("fails") }).unwrap();
         world.run_for(secs(60));
         world.end_process(&started.process, Some("killed"));
@@ -212,9 +211,8 @@ fn each_child_has_its_own_budget() {
 /// Failures do not add up if they are further apart than the period of the budget.
 #[test]
 fn rare_failures_do_not_cause_quarantine() {
-    for seed in seeds(3) {
-        let slow = Behaviour::crashes_after(secs(7));
-        let mut world = World::builder(seed, 3).kind("fails-at-times", slow).joined();
+    let slow = Behaviour::crashes_after(secs(7));
+    for mut world in clusters_with(3, 3, |builder| builder.kind("fails-at-times", slow.clone())) {
         let child = world.start_child(N1, spec("fails-at-times")).unwrap().child;
         world.run_for(secs(600));
         assert!(12 < world.runs_of(child).len());
@@ -225,10 +223,8 @@ fn rare_failures_do_not_cause_quarantine() {
 /// Both sides of a partition give the child up. After the heal the failures of both sides count.
 #[test]
 fn failures_on_both_partition_sides_add_up() {
-    for seed in seeds(5) {
-        let mut world = World::builder(seed, 4)
-            .kind("works-once", Behaviour::fails_on(&Vec::from_iter(3..63)))
-            .joined();
+    let failing = Behaviour::fails_on(&Vec::from_iter(3..63));
+    for mut world in clusters_with(5, 4, |builder| builder.kind("works-once", failing.clone())) {
         let started = start_known(&mut world, N1, spec("works-once"));
         let home = home(&world, started.child);
         let near = others(&world, home)[0];
@@ -240,8 +236,7 @@ fn failures_on_both_partition_sides_add_up() {
             world.end_process(&process.expect("the child runs on both sides"), Some("killed"));
         }
         world.run_for(THREE_BUDGETS);
-        world.heal();
-        world.run_until_converged(CONVERGENCE);
+        heal_within(&mut world, CONVERGENCE);
         let by = given_up_by(&world, N1, started.child);
         assert_eq!(by.len(), 4, "two nodes on each side gave up");
         assert!(world.running_child(started.child).is_empty());

@@ -1,7 +1,5 @@
 //! Determinism: one seed always gives the same run.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use ordu_core::flight::Dump;
 use ordu_core::limits::VALUE_BYTES_MAX;
 

@@ -26,23 +26,19 @@ fn any_node_can_restart_a_child() {
 /// A restart does not wait for the backoff, and resets the budget.
 #[test]
 fn restart_skips_the_backoff() {
+    let slow = |_, config: &mut Config| config.backoff_min = secs(20);
     for seed in seeds(5) {
         let fails = Behaviour::fails_on(&[2, 3, 4, 5, 6]);
-        let mut world = World::builder(seed, 2)
-            .kind("fails", fails)
-            .configure(|_, config| config.backoff_min = secs(20))
-            .joined();
+        let mut world = World::builder(seed, 2).kind("fails", fails).configure(slow).joined();
         let started = world.start_child(N1, spec("fails")).unwrap();
         let at = home(&world, started.child);
         world.run_until_converged(CONVERGENCE);
         world.end_process(&started.process, Some("killed"));
         for _ in 2..=6 {
-            let before = world.now();
-            let host = others(&world, at)[0];
-            let answer = world.restart_child(host, started.child);
-            let child = started.child;
+            let (host, child) = (others(&world, at)[0], started.child);
+            let answer =
+                in_less_than(&mut world, secs(20), |world| world.restart_child(host, child));
             assert_eq!(answer, Err(ChildError::TimedOut { child }), "the start fails");
-            assert!(world.now().since(before) < secs(20));
         }
         world.restart_child(at, started.child).unwrap();
         assert_eq!(home(&world, started.child), at, "the child stays on its node");
@@ -97,8 +93,7 @@ fn restart_of_unreachable_or_unknown_child_fails() {
         world.run_for(millis(100));
         let unreachable = Err(ChildError::Unreachable { child });
         assert_eq!(world.restart_child(host, child), unreachable);
-        world.heal();
-        world.run_until_converged(CONVERGENCE);
+        heal_within(&mut world, CONVERGENCE);
 
         world.terminate(host, child).unwrap();
         assert_eq!(world.restart_child(host, child), Err(ChildError::Unknown { child }));

@@ -84,9 +84,8 @@ fn clients_do_not_count_in_majorities() {
         // Neither client can acknowledge the name, and no registration waits for them.
         world.partition(&[N1, N2], &[N3, N4]);
         for (name, replicas) in [("m", Replicas::Majority), ("a", Replicas::All)] {
-            let before = world.now();
-            assert_eq!(world.register_on(N1, name, &process, replicas), Ok(()));
-            assert!(world.now().since(before) < secs(1));
+            let register = |world: &mut World| world.register_on(N1, name, &process, replicas);
+            assert_eq!(in_less_than(&mut world, secs(1), register), Ok(()));
         }
 
         // The clients do not replace the stopped worker in any count.

@@ -44,9 +44,7 @@ fn node_dependent_rule_is_detected() {
 }
 
 fn game_host(world: &World) -> Host {
-    let hosts = world.running_name(NAME);
-    assert_eq!(hosts.len(), 1, "the game runs on {hosts:?}");
-    hosts[0]
+    home(world, ChildId::of_name(&name(NAME)))
 }
 
 /// Starts two games of one name on the sides of a split, the smaller one first. Returns the number

@@ -39,9 +39,8 @@ fn two_nodes_restarted_during_partition_rejoin() {
 /// start failed, it used to end the child on all nodes.
 #[test]
 fn failed_start_during_partition_keeps_remote_child() {
-    for seed in seeds(5) {
-        let mut world =
-            World::builder(seed, 3).kind("fails-second", Behaviour::fails_on(&[2])).joined();
+    let flaky = Behaviour::fails_on(&[2]);
+    for mut world in clusters_with(5, 3, |builder| builder.kind("fails-second", flaky.clone())) {
         world.cut_link(N2, N3);
         let start = |world: &mut World| world.start_child(N1, spec("fails-second")).unwrap().child;
         let mut children: Vec<_> = (0..12).map(|_| start(&mut world)).collect();

@@ -20,8 +20,7 @@ fn long_partition_heals_as_union_of_clusters() {
         assert_eq!(world.running_name("worker").len(), 2);
 
         world.heal();
-        world.run_for(LONG * 2);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, LONG * 2);
         for host in [N1, N2, N3, N4] {
             assert_eq!(world.members(host).len(), 4, "{host} lists all members");
             assert_read(&world, &[host], "left", Some("here"));
@@ -45,8 +44,7 @@ fn new_child_of_a_forgotten_node_is_not_terminated() {
             }
         }
         world.heal();
-        world.run_for(LONG * 2);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, LONG * 2);
         let mut stops = world.runs().iter().map(|run| &run.stop);
         assert!(stops.all(|stop| *stop != Some(StopReason::Terminated)));
     }
@@ -75,8 +73,7 @@ fn child_on_an_unknown_node_is_merged_despite_wrong_clocks() {
         world.heal_link(N1, N3);
         world.run_for(LONG);
         world.heal();
-        world.run_for(LONG * 2);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, LONG * 2);
         let mut stops = world.runs().iter().filter_map(|run| run.stop.as_ref());
         assert!(stops.all(|stop| matches!(stop, StopReason::Conflict(_))));
         for name in &names {
@@ -106,8 +103,7 @@ fn second_process_of_a_merged_child_is_merged_too() {
         assert_eq!(world.count(N1, "cart", 0), Ok(11));
 
         world.heal();
-        world.run_for(LONG * 2);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, LONG * 2);
         assert_eq!(world.count(N1, "cart", 0), Ok(111));
         assert_eq!(world.children(N1).len(), 1);
     }

@@ -46,10 +46,8 @@ fn failed_or_ignored_start_leaves_no_child() {
 /// child starts slowly.
 #[test]
 fn slow_starts_do_not_delay_queries() {
-    for seed in seeds(5) {
-        let slow = secs(3);
-        let crashing = Behaviour::crashes_after(millis(10)).starting_in(slow);
-        let mut world = World::builder(seed, 2).kind("slow-crash", crashing).joined();
+    let crashing = Behaviour::crashes_after(millis(10)).starting_in(secs(3));
+    for mut world in clusters_with(5, 2, |builder| builder.kind("slow-crash", crashing.clone())) {
         let child = world.start_child(N1, spec("slow-crash")).unwrap().child;
         let other = world.request(N2, start_command(spec("slow-start")));
         for _ in 0..200 {
@@ -67,9 +65,8 @@ fn slow_starts_do_not_delay_queries() {
 /// The start ends at its timeout, and the caller gets an error.
 #[test]
 fn hanging_start_times_out() {
-    for seed in seeds(3) {
-        let mut world =
-            World::builder(seed, 3).configure(|_, config| config.start_timeout = secs(2)).joined();
+    let hasty = |_, config: &mut Config| config.start_timeout = secs(2);
+    for mut world in clusters_with(3, 3, |builder| builder.configure(hasty)) {
         let answer = world.start_child(N1, spec("hangs"));
         assert!(matches!(answer, Err(StartChildError::Failed { .. })), "{answer:?}");
     }

@@ -7,7 +7,7 @@ use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy, Weig
 
 use super::*;
 use crate::drift::{run_until_voters_grant, with_separate_voters};
-use crate::placements::{zone, zones};
+use crate::placements::{with_zones, zone};
 
 /// Always chooses another member than the one that runs the strategy.
 struct AnotherMember;
@@ -37,8 +37,8 @@ impl PlacementStrategy for SecondMachine {
     }
 }
 
-fn builder_with_strategies(seed: u64, hosts: u16) -> WorldBuilder {
-    World::builder(seed, hosts).configure(|_, config| {
+fn with_strategies(builder: WorldBuilder) -> WorldBuilder {
+    builder.configure(|_, config| {
         config.strategies.insert(AnotherMember);
         config.strategies.insert(SecondMachine);
     })
@@ -64,17 +64,14 @@ fn counts(world: &World, children: &[ChildId]) -> BTreeMap<Host, usize> {
 /// The chosen member runs the child, even if the strategy would choose another one there.
 #[test]
 fn strategy_is_called_once_for_each_start() {
-    for seed in seeds(5) {
-        // A slow network makes the number of messages measurable.
-        let delay = millis(20);
-
-        let mut world = builder_with_strategies(seed, 3).network(delayed(delay)).joined();
-        let before = world.now();
-        let started = world.start_child(N1, placed_by("elsewhere/1")).unwrap();
-        let took = world.now().since(before);
+    // A slow network makes the number of messages measurable.
+    let delay = millis(20);
+    for mut world in clusters_with(5, 3, |builder| with_strategies(builder).network(delayed(delay)))
+    {
+        let start = |world: &mut World| world.start_child(N1, placed_by("elsewhere/1")).unwrap();
         // The specification, the choice, the claim and the answer take at most five delays, each
         // with some jitter.
-        assert!(took < 6 * delay, "{took:?}");
+        let started = in_less_than(&mut world, 6 * delay, start);
         world.run_until_converged(CONVERGENCE);
         home(&world, started.child);
         assert_eq!(world.runs_of(started.child).len(), 1);
@@ -90,12 +87,9 @@ fn strategy_is_called_once_for_each_start() {
 /// The child reports the reason for its delay, and the strategy runs again when a member joins.
 #[test]
 fn child_waits_while_strategy_chooses_no_member() {
-    for seed in seeds(5) {
-        let mut world = builder_with_strategies(seed, 3).absent(N2).joined();
+    for mut world in clusters_with(5, 3, |builder| with_strategies(builder).absent(N2)) {
         let refused = world.start_child(N1, placed_by("second/1"));
-        let Err(StartChildError::TimedOut { child }) = refused else {
-            panic!("{refused:?}");
-        };
+        let Err(StartChildError::TimedOut { child }) = refused else { panic!("{refused:?}") };
         let delays = [N1, N3].map(|host| world.explain(host, child).unwrap().delay);
         assert_eq!(delays.iter().flatten().collect::<Vec<_>>(), [&Delay::NoMemberChosen]);
         world.start(N2);
@@ -163,8 +157,7 @@ fn weight_sets_the_share_of_the_ring() {
 /// child moves to the zone and member with the fewest of them.
 #[test]
 fn children_of_one_key_spread_over_zones() {
-    for seed in seeds(5) {
-        let mut world = zones(seed, 4).joined();
+    for mut world in clusters_with(5, 4, with_zones) {
         let placement = Placement::spread_over("zone");
         let spec = ChildSpec { placement, placement_key: Some("copies".into()), ..spec("ok") };
         let mut children = Vec::new();
@@ -195,15 +188,13 @@ fn children_of_one_key_spread_over_zones() {
 /// The member that chooses, or the chosen one, crashes during the start. The child still runs once.
 #[test]
 fn child_starts_though_chosen_member_crashes() {
-    for seed in seeds(20) {
-        let mut world = World::new(seed, 4);
-
+    for mut world in clusters(20, 4) {
         let start = start_command(placed(Placement::Random));
         let requests = [N4; 12].map(|host| world.request_within(host, start.clone(), LONG));
         // Some choices are in flight, and some have arrived. Any member but the requested one may
         // crash.
-        world.run_for(Duration::from_micros(300 + 400 * (seed % 8)));
-        let victim = [N1, N2, N3][(seed % 3) as usize];
+        world.run_for(Duration::from_micros(300 + 400 * (world.seed() % 8)));
+        let victim = [N1, N2, N3][(world.seed() % 3) as usize];
         world.crash_machine(victim);
         let children = requests.map(|request| await_start(&mut world, request).child);
         world.run_until_converged(LONG);
@@ -257,8 +248,7 @@ fn new_member_relieves_overloaded_members() {
         world.run_until_converged(CONVERGENCE);
 
         world.pause_moves(N1, false);
-        world.run_for(2 * LONG);
-        world.run_until_converged(CONVERGENCE);
+        settle_for(&mut world, 2 * LONG);
         let counts = counts(&world, bounded);
         assert!((5..20).contains(&counts[&N3]), "{counts:?}");
         assert_eq!(world.plan_moves(N2, None), []);

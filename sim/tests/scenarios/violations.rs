@@ -69,8 +69,7 @@ fn run_scenario_in(mut world: World) {
     world.heal();
     world.run_for(LONG);
     let _ = world.unregister(N1, "alias", &process);
-    world.kill(N2);
-    world.run_for(LONG);
+    lose(&mut world, N2);
     world.start(N2);
     settle(&mut world);
 }

@@ -190,12 +190,8 @@ fn voter_decision_survives_crash_of_all_nodes() {
         world.run_for(millis(seed % 20 * 2));
         decided += u32::from(world.reply(request_id).is_some());
         let hosts = [N1, N2, N3, N4];
-        for host in hosts {
-            world.kill(host);
-        }
-        for host in hosts {
-            world.start(host);
-        }
+        hosts.into_iter().for_each(|host| world.kill(host));
+        hosts.into_iter().for_each(|host| world.start(host));
         world.run_for(ABSTENTION + ABSTENTION);
         let voter_set = change_voters(&mut world, N2, remove(N3)).unwrap();
         world.run_for(secs(11));

@@ -32,8 +32,7 @@ fn cut_link_delays_writes_by_one_heartbeat() {
                 world.up().iter().all(|&host| world.lookup(host, "cart").is_some())
             });
             assert!(world.now().since(began) <= REPAIR_MAX);
-            world.heal();
-            world.run_until_converged(CONVERGENCE);
+            heal_within(&mut world, CONVERGENCE);
         }
     }
 }
@@ -42,10 +41,7 @@ fn cut_link_delays_writes_by_one_heartbeat() {
 #[test]
 fn leave_completes_at_once() {
     for mut world in seeds(8).map(nine_nodes) {
-        let began = world.now();
-        assert_eq!(world.leave(N1), Ok(()));
-        let took = world.now().since(began);
-        assert!(took <= millis(20), "the leave took {took:?}");
+        assert_eq!(in_less_than(&mut world, millis(20), |world| world.leave(N1)), Ok(()));
         world.run_until_converged(CONVERGENCE);
     }
 }

@@ -1,10 +1,6 @@
 //! Random runs of clusters. The tests cover a few seeds; `ordu-sim soak` runs any number.
 
-#![allow(
-    clippy::print_stdout,
-    clippy::unwrap_used,
-    reason = "a test prints its sums and may panic"
-)]
+#![allow(clippy::print_stdout, reason = "the test prints its sums")]
 
 use ordu_sim::plan::ProfileChoice;
 use ordu_sim::soak::{SoakOptions, soak};

@@ -23,11 +23,9 @@ fn wall_clock_steps_do_not_affect_leases() {
 #[test]
 #[should_panic(expected = "S19")]
 fn excess_clock_drift_causes_lease_overlap() {
-    let mut builder = World::builder(1, 3).exclusive(3);
-    for host in [N1, N2, N3] {
-        builder = builder.clock_gain_ppm(host, 200_000);
-    }
-    let mut world = run_until_voters_grant(builder);
+    let fast = |builder: WorldBuilder, host| builder.clock_gain_ppm(host, 200_000);
+    let builder = [N1, N2, N3].into_iter().fold(World::builder(1, 3), fast);
+    let mut world = run_until_voters_grant(builder.exclusive(3));
     let children = start_leased(&mut world, 12);
     let slow = home(&world, children[0]);
     world.set_clock_gain_ppm(slow, -200_000);
