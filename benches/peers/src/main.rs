@@ -24,7 +24,7 @@ use std::{array, env};
 use ordu_launcher::{NodeProcess, this_program};
 
 use crate::comparison::{ROUNDS, Work, median};
-use crate::table::{Peer, Row};
+use crate::table::{Peers, Row};
 
 /// Each work with Ordu's target. The benchmark `cluster` measures Ordu's starts.
 const WORKS: [(Work, &str); 8] = [
@@ -64,7 +64,7 @@ fn ordu_bench() -> Command {
 }
 
 /// Measures the projects in turns, so that a change in the speed of the machine affects them all.
-async fn measure() -> (Vec<Row>, Vec<Peer>) {
+async fn measure() -> (Vec<Row>, Peers) {
     let server = NodeProcess::start(&mut this_program(), &()).expect("failed to start the server");
     let (tcp, ractor) = server.call(&());
 
@@ -72,7 +72,7 @@ async fn measure() -> (Vec<Row>, Vec<Peer>) {
     let ractor = with_ractor::Actors::connect(ractor).await;
     let kameo = with_kameo::Actors::start();
     let ordu = with_ordu::Children::connect(&server.address).await;
-    let (mut rows, mut peers) = (Vec::new(), Vec::new());
+    let (mut rows, mut peers) = (Vec::new(), Peers::new());
     for (work, target) in WORKS {
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
@@ -86,7 +86,7 @@ async fn measure() -> (Vec<Row>, Vec<Peer>) {
         let [ordu, bare_tokio, ractor, kameo] =
             array::from_fn(|project| median(rounds.iter().filter_map(|round| round[project])));
         rows.extend(ordu.map(|value| Row::new(work, value, target)));
-        peers.push(Peer { title: work.title(), bare_tokio, ractor, kameo });
+        peers.insert(work.title(), [bare_tokio, ractor, kameo]);
     }
     (rows, peers)
 }

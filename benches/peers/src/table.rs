@@ -1,5 +1,6 @@
 //! The results as a table in Markdown.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::thread::available_parallelism;
 
@@ -23,13 +24,8 @@ impl Row {
     }
 }
 
-/// The values of the other projects for the row with this title, in the unit of that row.
-pub(crate) struct Peer {
-    pub title: &'static str,
-    pub bare_tokio: Option<f64>,
-    pub ractor: Option<f64>,
-    pub kameo: Option<f64>,
-}
+/// The values of bare tokio, ractor and kameo, by the title of their row and in its unit.
+pub(crate) type Peers = BTreeMap<&'static str, [Option<f64>; 3]>;
 
 /// Returns the processor and the number of its cores.
 pub(crate) fn machine() -> String {
@@ -42,22 +38,14 @@ pub(crate) fn machine() -> String {
 
 /// Returns a table of `rows`. Adds the values of the other projects, each with a factor: Ordu's
 /// value divided by the value of the project.
-pub(crate) fn table(rows: Vec<Row>, peers: &[Peer]) -> String {
+pub(crate) fn table(rows: Vec<Row>, peers: &Peers) -> String {
     let mut table = String::from("| | Ordu | target | bare tokio | ractor | kameo |\n");
     table += "|---|---|---|---|---|---|\n";
     for Row { work, value, unit, target } in rows {
-        let peer = peers.iter().find(|peer| peer.title == work);
-        let cell = |of: fn(&Peer) -> Option<f64>| {
-            let other = peer.and_then(of);
-            other.map(|other| format!("{} ({:.2} ×)", number(other), value / other))
-        };
-        let [bare_tokio, ractor, kameo] =
-            [cell(|peer| peer.bare_tokio), cell(|peer| peer.ractor), cell(|peer| peer.kameo)]
-                .map(Option::unwrap_or_default);
-        let value = number(value);
-        table += &format!(
-            "| {work} | {value} {unit} | {target} | {bare_tokio} | {ractor} | {kameo} |\n"
-        );
+        let others = peers.get(work.as_str()).copied().unwrap_or_default();
+        let cell = |other: f64| format!("{} ({:.2} ×)", number(other), value / other);
+        let cells = others.map(|other| other.map(cell).unwrap_or_default()).join(" | ");
+        table += &format!("| {work} | {} {unit} | {target} | {cells} |\n", number(value));
     }
     table
 }

@@ -194,50 +194,38 @@ impl ApiError {
     }
 }
 
-/// The kind of an [`ApiError`].
+/// The kind of an [`ApiError`], with its HTTP status.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ErrorCode {
     /// A parameter, the body or the content type is invalid.
-    BadRequest,
+    BadRequest = 400,
     /// The token is missing or wrong.
-    Unauthorized,
+    Unauthorized = 401,
     /// The request names an unknown host, or comes from another site.
-    Forbidden,
+    Forbidden = 403,
     /// The route, child, entity, member, supervisor or registry does not exist.
-    NotFound,
+    NotFound = 404,
     /// The route does not accept the method.
-    MethodNotAllowed,
+    MethodNotAllowed = 405,
     /// The state of the cluster does not allow the action.
-    Refused,
+    Refused = 409,
     /// The body exceeds its limit.
-    TooLarge,
+    TooLarge = 413,
     /// The maximum number of streams is open.
-    TooManyStreams,
+    TooManyStreams = 429,
     /// The source never does this.
-    Unsupported,
+    Unsupported = 501,
     /// The node is not ready, or has stopped.
-    Unavailable,
+    Unavailable = 503,
     /// The time has passed. An action can still take effect.
-    TimedOut,
+    TimedOut = 504,
 }
 
 impl ErrorCode {
     /// Returns the HTTP status of a response with this code.
     pub const fn status(self) -> u16 {
-        match self {
-            Self::BadRequest => 400,
-            Self::Unauthorized => 401,
-            Self::Forbidden => 403,
-            Self::NotFound => 404,
-            Self::MethodNotAllowed => 405,
-            Self::Refused => 409,
-            Self::TooLarge => 413,
-            Self::TooManyStreams => 429,
-            Self::Unsupported => 501,
-            Self::Unavailable => 503,
-            Self::TimedOut => 504,
-        }
+        self as u16
     }
 }

@@ -1,5 +1,8 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "../../../transport-tcp/tests/it/authority.rs"]
+mod authority;
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +14,11 @@ use ordu_core::transport::{RejectionKind, Runtime, Transport, TransportEvent};
 use ordu_transport_mem::conformance::{self, Factory};
 use ordu_transport_tcp::{Credentials, TokioNet};
 use quinn::Endpoint;
+use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use quinn::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::time::timeout;
 
+use self::authority::Authority;
 use crate::session::read_frame;
 use crate::tls::{SERVER_NAME, endpoint};
 use crate::{Config, Quic};
@@ -22,26 +26,15 @@ use crate::{Config, Quic};
 /// The limit of every wait, sized for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
-
 impl Authority {
-    fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, "authority");
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
-    }
-
     fn certify(&self, node: &str) -> Credentials {
         self.certify_trusting(node, self)
     }
 
     /// Returns credentials that also trust `other`.
     fn certify_trusting(&self, node: &str, other: &Self) -> Credentials {
-        let key = KeyPair::generate().unwrap();
-        let own = CertificateParams::new([node.to_owned()]).unwrap().signed_by(&key, &self.0);
-        let trusted = self.0.pem() + &other.0.pem();
-        Credentials::tls(own.unwrap().pem(), key.serialize_pem(), trusted).unwrap()
+        let [chain, key] = self.issue(node);
+        Credentials::tls(chain, key, self.pem() + &other.pem()).unwrap()
     }
 }
 
@@ -68,7 +61,7 @@ impl Factory for Authority {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transport_conforms() {
-    conformance::all(&Authority::new()).await;
+    conformance::all(&Authority::new("shop")).await;
 }
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -84,7 +77,7 @@ impl Counter {
 
 #[tokio::test]
 async fn two_nodes_call_and_hand_over_a_child() {
-    let authority = Authority::new();
+    let authority = Authority::new("shop");
     let builder = |name: &str| {
         let quic = bind("shop", name, authority.certify(name));
         Node::builder(name).kind::<Counter>(()).failure_timeout(TIMEOUT).transport(Arc::new(quic))
@@ -103,7 +96,7 @@ async fn two_nodes_call_and_hand_over_a_child() {
 
 #[tokio::test]
 async fn wrong_certificates_are_rejected_on_both_sides() {
-    let (ours, other) = (Authority::new(), Authority::new());
+    let (ours, other) = (Authority::new("shop"), Authority::new("shop"));
     for is_dialer in [false, true] {
         for (name, credentials, expected) in [
             ("b", other.certify_trusting("b", &ours), "handshake failed"),
@@ -137,15 +130,16 @@ async fn connects(dialer: &Endpoint, acceptor: &Endpoint) -> bool {
 
 #[tokio::test]
 async fn long_chain_is_refused_on_both_sides() {
-    let authority = Authority::new();
+    let authority = Authority::new("shop");
     let open = |unused| {
-        let key = KeyPair::generate().unwrap();
-        let own = CertificateParams::default().signed_by(&key, &authority.0).unwrap();
-        let mut chain = vec![own.der().clone()];
-        chain.extend((0..unused).map(|_| Authority::new().0.der().clone()));
+        let [own, key] = authority.issue("a");
+        let parse = |pem: String| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let mut chain = vec![parse(own)];
+        chain.extend((0..unused).map(|_| parse(Authority::new("shop").pem())));
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         // `Credentials::tls` would refuse a long chain.
         let (mut client, mut server) = authority.certify("a").to_rustls().unwrap();
-        let pair = CertifiedKey::from_der(chain, key.into(), client.crypto_provider()).unwrap();
+        let pair = CertifiedKey::from_der(chain, key, client.crypto_provider()).unwrap();
         let resolver = Arc::new(SingleCertAndKey::from(pair));
         client.client_auth_cert_resolver = resolver.clone();
         server.cert_resolver = resolver;
@@ -160,7 +154,7 @@ async fn long_chain_is_refused_on_both_sides() {
 /// The first transport stays open, as the connection of a crashed machine does.
 #[tokio::test]
 async fn restarted_peer_replaces_its_session() {
-    let authority = Authority::new();
+    let authority = Authority::new("shop");
     let start = |name| bind("shop", name, authority.certify(name));
     for (restarting, staying) in [("a", "b"), ("b", "a")] {
         let (stays, first, second) = (start(staying), start(restarting), start(restarting));

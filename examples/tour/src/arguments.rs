@@ -49,12 +49,7 @@ impl Arguments {
         }
     }
 
-    /// Returns the port of each node after a check that it is free. With port 0, the system chooses
-    /// one.
-    ///
-    /// # Errors
-    ///
-    /// Names the first port that cannot be used.
+    /// Returns the port of each node if all are free. With port 0, the system chooses one.
     pub(crate) fn ports(&self) -> Result<[u16; NODES], String> {
         let Some(first) = self.port else { return Ok([0; NODES]) };
         let ports = std::array::from_fn(|index| first + index as u16);

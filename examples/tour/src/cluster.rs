@@ -98,7 +98,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the indices of all children.
     pub(crate) fn children(&self) -> Vec<usize> {
         (0..self.names.len()).collect()
     }
@@ -229,7 +228,6 @@ impl Cluster {
         Ok(census)
     }
 
-    /// Partitions the network between `left` and `right`.
     pub(crate) async fn cut(&self, left: &[usize], right: &[usize]) -> Result<(), Failure> {
         for (here, there) in [(left, right), (right, left)] {
             let peers = there.iter().copied().map(name).collect();
@@ -247,7 +245,6 @@ impl Cluster {
         try_join_all(nodes.iter().map(|&index| self.ask(index, &request))).await
     }
 
-    /// Sends `request` to the node at `index`, and returns its answer.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         index: usize,
@@ -266,7 +263,6 @@ impl Cluster {
     }
 }
 
-/// Returns the name of the node at `index`.
 fn name(index: usize) -> NodeId {
     NodeId::new(format!("n{}", index + 1)).expect("the name is valid")
 }

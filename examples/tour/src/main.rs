@@ -46,7 +46,6 @@ use crate::progress::Progress;
 use crate::protocol::Request;
 use crate::report::{Act, Report};
 
-/// The number of node processes.
 const NODES: usize = 5;
 /// The time before each act, in which a person can open the page and read it.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -63,46 +62,37 @@ fn main() -> ExitCode {
         return node::main(setup);
     }
     let arguments = Arguments::parse();
-    let names = match names::read(arguments.file.as_deref()) {
-        Ok(names) => names,
-        Err(error) => {
-            let file = arguments.file.as_deref().unwrap_or("the bundled names".as_ref());
-            return refuse(&format!("{}: {error}", file.display()));
-        }
+    let file = arguments.file.as_deref();
+    let source = file.unwrap_or("the bundled names".as_ref()).display();
+    let names = names::read(file).map_err(|error| format!("{source}: {error}"));
+    let (status, reason) = match (names, arguments.ports()) {
+        (Ok(names), Ok(ports)) => match run(&arguments, names, ports) {
+            Ok(report) if report.is_clean() => return ExitCode::SUCCESS,
+            Ok(_) => return ExitCode::from(FAILED),
+            Err(error) => (FAILED, format!("the tour failed: {error}")),
+        },
+        (Err(error), _) | (Ok(_), Err(error)) => (INVALID_INPUT, error),
     };
-    let ports = match arguments.ports() {
-        Ok(ports) => ports,
-        Err(error) => return refuse(&error),
-    };
-
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = runtime.map_err(Failure::from).and_then(|runtime| {
-        runtime.block_on(async {
-            let (report, _cluster) = tokio::select! {
-                biased;
-                _ = tokio::signal::ctrl_c() => Err(Failure::from("interrupted")),
-                result = tour(&arguments, names, ports) => result,
-            }?;
-            if arguments.stay {
-                eprintln!("the cluster keeps running; press Ctrl-C to stop it");
-                tokio::signal::ctrl_c().await?;
-            }
-            Ok(report)
-        })
-    });
-    match result {
-        Ok(report) if report.is_clean() => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::from(FAILED),
-        Err(error) => {
-            eprintln!("the tour failed: {error}");
-            ExitCode::from(FAILED)
-        }
-    }
+    eprintln!("{reason}");
+    ExitCode::from(status)
 }
 
-fn refuse(reason: &str) -> ExitCode {
-    eprintln!("{reason}");
-    ExitCode::from(INVALID_INPUT)
+#[tokio::main(flavor = "current_thread")]
+async fn run(
+    arguments: &Arguments,
+    names: Vec<String>,
+    ports: [u16; NODES],
+) -> Result<Report, Failure> {
+    let (report, _cluster) = tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Err(Failure::from("interrupted")),
+        result = tour(arguments, names, ports) => result,
+    }?;
+    if arguments.stay {
+        eprintln!("the cluster keeps running; press Ctrl-C to stop it");
+        tokio::signal::ctrl_c().await?;
+    }
+    Ok(report)
 }
 
 /// Starts the cluster, runs the acts and prints their results. Returns the running cluster.
@@ -123,7 +113,7 @@ async fn tour(
     cluster.wait_until_converged().await?;
 
     if !arguments.json {
-        progress.print(&Act::headings());
+        progress.print(Act::HEADINGS);
     }
     progress.begin("playing");
     let is_watched = io::stdout().is_terminal() && !arguments.json && !arguments.fast;

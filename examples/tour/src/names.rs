@@ -11,17 +11,10 @@ const NAME_BYTES_MAX: usize = 512;
 const BUNDLED: &str = include_str!("names.txt");
 
 /// Returns the names in `file`, one per line, or the bundled ones. Lines end with LF or CRLF.
-///
-/// # Errors
-///
-/// Returns the first problem with the file, and its line.
+/// An error names the first problem, and its line.
 pub(crate) fn read(file: Option<&Path>) -> Result<Vec<String>, String> {
-    match file {
-        None => parse(BUNDLED.as_bytes()),
-        Some(file) => {
-            parse(&fs::read(file).map_err(|error| format!("cannot read the file: {error}"))?)
-        }
-    }
+    let Some(file) = file else { return parse(BUNDLED.as_bytes()) };
+    parse(&fs::read(file).map_err(|error| format!("cannot read the file: {error}"))?)
 }
 
 fn parse(bytes: &[u8]) -> Result<Vec<String>, String> {

@@ -1,9 +1,9 @@
 //! A node process: a program that uses Ordu, and executes the tour's requests from a pipe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -24,9 +24,7 @@ use crate::Failure;
 use crate::protocol::{ACCOUNTS, Called, Replies, Request, Setup};
 
 const CLUSTER: &str = "tour";
-/// The name of the supervisor of the children.
 const SUPERVISOR: &str = "default";
-/// The maximum number of concurrent calls or starts.
 const MAX_CONCURRENT: usize = 32;
 /// The timeout of a call, and the delay before the next attempt.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,7 +49,7 @@ struct Child {
     /// A set counts a repeated call once, and its merge does not count the common part twice.
     calls: BTreeSet<CallId>,
     #[serde(skip)]
-    instance: Option<Instance>,
+    instance: Option<Arc<u32>>,
 }
 
 #[ordu::process(kind = "tour/child", env = Instances)]
@@ -62,7 +60,8 @@ impl Child {
 
     #[ordu(start)]
     fn start(&mut self, cx: &mut Context<Self>) {
-        self.instance = Some(cx.env().add(self.place));
+        let instance = Arc::downgrade(self.instance.insert(Arc::new(self.place)));
+        cx.env().lock().expect("the lock is not poisoned").push(instance);
     }
 
     /// Counts `call`. With `None`, the child only reports its count.
@@ -102,33 +101,9 @@ impl Account {
     }
 }
 
-/// The number of instances of each child in this process, as counted by start hooks and
-/// destructors. This detects duplicates independently of the cluster's own reports.
-#[derive(Clone, Default)]
-struct Instances(Arc<Mutex<BTreeMap<u32, usize>>>);
-
-impl Instances {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
-        self.0.lock().expect("the lock is not poisoned")
-    }
-
-    fn add(&self, place: u32) -> Instance {
-        *self.lock().entry(place).or_default() += 1;
-        Instance { place, instances: self.clone() }
-    }
-}
-
-/// Counts a child in [`Instances`] until it is dropped.
-struct Instance {
-    place: u32,
-    instances: Instances,
-}
-
-impl Drop for Instance {
-    fn drop(&mut self) {
-        *self.instances.lock().get_mut(&self.place).expect("the start hook counted the child") -= 1;
-    }
-}
+/// The places of the children in this process. An entry dies with the child that has added it. This
+/// detects duplicates independently of the cluster's own reports.
+type Instances = Arc<Mutex<Vec<Weak<u32>>>>;
 
 /// Runs a node process until the tour closes its input.
 pub(crate) fn main(setup: Setup) -> ExitCode {
@@ -180,7 +155,6 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
     Ok((builder.start().await?, cut))
 }
 
-/// The state that the tour's requests need.
 struct NodeService {
     node: Node,
     cut: FaultControl,
@@ -198,8 +172,8 @@ impl NodeService {
                 return Ok(balances.into_iter().sum::<u64>().into());
             }
             Request::Running => {
-                let each = |(&place, &count)| std::iter::repeat_n(place as usize, count);
-                return Ok(self.instances.lock().iter().flat_map(each).collect());
+                let instances = self.instances.lock().expect("the lock is not poisoned");
+                return Ok(instances.iter().filter_map(Weak::upgrade).map(|of| *of).collect());
             }
             Request::WaitUntilSeen { nodes, are_up } => {
                 while nodes.iter().any(|node| self.is_up(node) != are_up) {

@@ -12,15 +12,12 @@ pub(crate) const ACCOUNTS: u64 = 100;
 /// The first line that the tour sends to a node process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Setup {
-    /// The name of the node.
     pub node: NodeId,
     /// The port on loopback. With 0, the system chooses one.
     pub port: u16,
     /// The addresses of the other nodes.
     pub seeds: Vec<String>,
-    /// The secret of the cluster.
     pub secret: Vec<u8>,
-    /// The names of all children.
     pub names: Vec<String>,
     /// The directory in which each node has its part of the store.
     pub data: PathBuf,
@@ -61,7 +58,6 @@ pub(crate) enum Request {
 /// The replies that one node has received, by the index of the child.
 pub(crate) type Replies = BTreeMap<usize, Called>;
 
-/// The reply of a child.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Called {
     /// The id of the child's process.

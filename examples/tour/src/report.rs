@@ -5,7 +5,6 @@ use serde::Serialize;
 /// The effects of one act on children and entities.
 #[derive(Default, Serialize)]
 pub(crate) struct Act {
-    /// The name of the act.
     pub name: &'static str,
     /// Children that ran on the affected nodes.
     pub affected: usize,
@@ -29,21 +28,16 @@ pub(crate) struct Act {
     pub recover_ms: u128,
 }
 
-/// The results of all acts.
 #[derive(Serialize)]
 pub(crate) struct Report {
-    /// The acts, in order.
     pub acts: Vec<Act>,
-    /// The number of children.
     pub children: usize,
-    /// The sum over all acts.
+    /// The sums over all acts.
     pub lost: usize,
-    /// The sum over all acts.
     pub double: usize,
 }
 
 impl Report {
-    /// Creates the report with the totals of `acts`.
     pub(crate) fn new(children: usize, acts: Vec<Act>) -> Self {
         let lost = acts.iter().map(|act| act.lost).sum();
         let double = acts.iter().map(|act| act.double).sum();
@@ -59,7 +53,6 @@ impl Report {
         self.acts.iter().filter(|act| act.sum != act.calls || act.balance != act.deposits).count()
     }
 
-    /// Returns the report as one JSON object.
     pub(crate) fn json(&self) -> String {
         serde_json::to_string(self).expect("numbers and plain text are always JSON")
     }
@@ -75,16 +68,10 @@ impl Report {
 }
 
 impl Act {
-    /// Returns the column headings for [`Act::line`].
-    pub(crate) fn headings() -> String {
-        let [name, affected, lost] = ["act", "affected", "lost"];
-        let [double, resolved, detect, recover] = ["double", "resolved", "detect", "recover"];
-        let children = format!("{name:8}{affected:>9}{lost:>7}{double:>8}{resolved:>10}");
-        let sums = format!("{:>8}{:>8}{:>10}{:>9}", "calls", "sum", "deposits", "balance");
-        format!("{children}{sums}{detect:>10}{recover:>10}")
-    }
+    /// The columns of [`Act::line`].
+    pub(crate) const HEADINGS: &'static str = "act      affected   lost  double  resolved   \
+        calls     sum  deposits  balance    detect   recover";
 
-    /// Formats the act as one line.
     pub(crate) fn line(&self) -> String {
         let Self { name, affected, lost, double, resolved, calls, sum, deposits, balance, .. } =
             self;
@@ -123,6 +110,6 @@ mod tests {
 
     #[test]
     fn columns_match_their_headings() {
-        assert_eq!(Act::headings().len(), Act::default().line().len());
+        assert_eq!(Act::HEADINGS.len(), Act::default().line().len());
     }
 }

@@ -1,5 +1,5 @@
-//! A certificate authority. The unit tests of this crate, and the tests and the benchmark of
-//! `ordu`, include this file too.
+//! A certificate authority. The unit tests of this crate, the tests and the benchmark of `ordu`,
+//! and the tests of the example `quic` include this file too.
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 

@@ -11,44 +11,37 @@ use ordu_transport_tcp::{Config, TokioNet};
 use crate::authority::Authority;
 use crate::{certified, config, start};
 
-enum TcpFactory {
-    Plain,
-    Noise,
-    Tls(Box<Authority>),
-}
+/// Returns the configuration of a node for its name.
+struct TcpFactory<F>(F);
 
 #[async_trait]
-impl Factory for TcpFactory {
+impl<F: Fn(&str) -> Config + Send + Sync> Factory for TcpFactory<F> {
     fn runtime(&self) -> Arc<dyn Runtime> {
         Arc::new(TokioNet::current())
     }
 
     async fn start(&self, cluster: &str, node: NodeId) -> Box<dyn Transport> {
-        let config = match self {
-            Self::Plain => Config { secret: None, ..config(node.as_str()) },
-            Self::Noise => config(node.as_str()),
-            Self::Tls(authority) => certified(node.as_str(), authority),
-        };
-        Box::new(start(Config { cluster: cluster.to_owned(), ..config }).await)
+        Box::new(start(Config { cluster: cluster.to_owned(), ..self.0(node.as_str()) }).await)
     }
 }
 
 #[tokio::test]
 async fn encrypted_on_one_thread() {
-    conformance::all(&TcpFactory::Noise).await;
+    conformance::all(&TcpFactory(config)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn encrypted_on_many_threads() {
-    conformance::all(&TcpFactory::Noise).await;
+    conformance::all(&TcpFactory(config)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn in_plain_text_on_loopback() {
-    conformance::all(&TcpFactory::Plain).await;
+    conformance::all(&TcpFactory(|name: &str| Config { secret: None, ..config(name) })).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_certificates() {
-    conformance::all(&TcpFactory::Tls(Box::new(Authority::new("shop")))).await;
+    let authority = Authority::new("shop");
+    conformance::all(&TcpFactory(|name: &str| certified(name, &authority))).await;
 }

@@ -52,30 +52,28 @@ struct Attacker {
     sent: u64,
 }
 
-pub(super) fn run(attack: Attack, address: &str, secret: Vec<u8>, duration: Duration) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("failed to start the runtime").block_on(async {
-        let me = member(if attack == Attack::Hijack { "n2" } else { "attacker" });
-        let mut config = Config::new("bench", me.node().clone(), (Ipv4Addr::LOCALHOST, 0).into());
-        config.secret = Some(Secret::from_bytes(secret).expect("the secret is valid"));
-        let tcp = Tcp::bind(Arc::new(TokioNet::current()), config).await.expect("failed to listen");
-        let journal = Journal::new();
-        let mut attacker = Attacker { tcp, me, victim: None, round: 0, journal, sent: 0 };
+#[tokio::main(flavor = "current_thread")]
+pub(super) async fn run(attack: Attack, address: &str, secret: Vec<u8>, duration: Duration) {
+    let me = member(if attack == Attack::Hijack { "n2" } else { "attacker" });
+    let mut config = Config::new("bench", me.node().clone(), (Ipv4Addr::LOCALHOST, 0).into());
+    config.secret = Some(Secret::from_bytes(secret).expect("the secret is valid"));
+    let tcp = Tcp::bind(Arc::new(TokioNet::current()), config).await.expect("failed to listen");
+    let journal = Journal::new();
+    let mut attacker = Attacker { tcp, me, victim: None, round: 0, journal, sent: 0 };
 
-        let address = Address::new(address).expect("the address is valid");
-        attacker.tcp.dial(&address);
-        let (mut rounds, end) = (tokio::time::interval(ROUND), tokio::time::sleep(duration));
-        tokio::pin!(end);
-        loop {
-            tokio::select! {
-                () = &mut end => break,
-                () = tokio::task::yield_now(), if attack == Attack::Flood => attacker.flood(),
-                _ = rounds.tick() => attacker.act(attack),
-                Some(event) = attacker.tcp.next() => attacker.handle(event, &address),
-            }
+    let address = Address::new(address).expect("the address is valid");
+    attacker.tcp.dial(&address);
+    let (mut rounds, end) = (tokio::time::interval(ROUND), tokio::time::sleep(duration));
+    tokio::pin!(end);
+    loop {
+        tokio::select! {
+            () = &mut end => break,
+            () = tokio::task::yield_now(), if attack == Attack::Flood => attacker.flood(),
+            _ = rounds.tick() => attacker.act(attack),
+            Some(event) = attacker.tcp.next() => attacker.handle(event, &address),
         }
-        assert!(0 < attacker.round, "the attacker has not reached the victim");
-    });
+    }
+    assert!(0 < attacker.round, "the attacker has not reached the victim");
 }
 
 fn member(node: &str) -> MemberId {
