@@ -113,13 +113,9 @@ fn hoarded_frames_need_a_session_and_link() {
 fn stalling_link_keeps_frames_in_order() {
     let mut world = idle_world(3, 2);
     world.set_network(Network::stalling());
-    let mut longest = 0;
-    let mut all = Vec::new();
-    for _ in 0..600 {
-        let received_heartbeats = received_heartbeats(&mut world, 1);
-        longest = if received_heartbeats.is_empty() { longest + 1 } else { 0 }.max(longest);
-        all.extend(received_heartbeats);
-    }
+    let seconds = Vec::from_iter((0..600).map(|_| received_heartbeats(&mut world, 1)));
+    let longest = seconds.split(|second| !second.is_empty()).map(<[_]>::len).max().unwrap();
+    let all = seconds.concat();
     assert_consecutive(&all);
     assert!(all.len() > 5_800, "{}", all.len());
     assert!((1..=15).contains(&longest), "{longest} seconds of silence");
