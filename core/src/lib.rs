@@ -71,7 +71,7 @@ pub use crate::types::{
     Name, NameError, NodeId, ProcessId, Role, Scope, Stamp, Time, WallTime, limits,
 };
 #[doc(hidden)]
-pub use crate::types::{HybridClock, Random, hash64, hash64_seeded, hash128};
+pub use crate::types::{HybridClock, Map, Random, Set, hash64, hash64_seeded, hash128};
 pub use crate::wire::entry::DeletionReason;
 #[doc(inline)]
 pub use crate::wire::message::{CallFailure, ClaimKey, Envelope, Link};

@@ -1,12 +1,11 @@
 //! The state that the tasks of a transport share.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use ordu_core::transport::TransportEvent;
-use ordu_core::{Address, Blob, NodeId, Time};
+use ordu_core::{Address, Blob, Map, NodeId, Time};
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::config::Limits;
@@ -40,16 +39,16 @@ pub(crate) struct Shared<N: Net> {
     running: Arc<Semaphore>,
     state: Mutex<TransportState>,
     /// The sessions that were reported to the caller.
-    routes: Mutex<BTreeMap<NodeId, Arc<Session>>>,
+    routes: Mutex<Map<NodeId, Arc<Session>>>,
     rejection_limiter: Mutex<RejectionLimiter>,
 }
 
 pub(crate) struct TransportState {
     pub(crate) address: Address,
     pub(crate) table: Table<Arc<Session>>,
-    pub(crate) dials: BTreeMap<Address, Arc<Signal>>,
+    pub(crate) dials: Map<Address, Arc<Signal>>,
     /// A session holds the lock of its peer from its `Connected` event to its `Disconnected` event.
-    report_locks: BTreeMap<NodeId, Arc<AsyncMutex<()>>>,
+    report_locks: Map<NodeId, Arc<AsyncMutex<()>>>,
 }
 
 /// The arguments of [`Tcp::separate_messages`](crate::Tcp::separate_messages).
@@ -79,7 +78,7 @@ impl<N: Net> Shared<N> {
         events: mpsc::Sender<Delivery>,
     ) -> Self {
         let table = Table::new(identity.greeting.node.clone());
-        let (dials, report_locks) = (BTreeMap::new(), BTreeMap::new());
+        let (dials, report_locks) = (Map::new(), Map::new());
         Self {
             net,
             identity: Arc::new(identity),
@@ -115,7 +114,7 @@ impl<N: Net> Shared<N> {
         self.state.lock().expect("the lock is not poisoned")
     }
 
-    fn routes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Session>>> {
+    fn routes(&self) -> MutexGuard<'_, Map<NodeId, Arc<Session>>> {
         self.routes.lock().expect("no panic while the routes are locked")
     }
 
@@ -189,7 +188,7 @@ impl<N: Net> Shared<N> {
     pub(crate) fn report_lock(&self, peer: &NodeId) -> Arc<AsyncMutex<()>> {
         let mut state = self.state();
         state.report_locks.retain(|_, lock| 1 < Arc::strong_count(lock));
-        Arc::clone(state.report_locks.entry(peer.clone()).or_default())
+        Arc::clone(state.report_locks.get_or_default(peer.clone()))
     }
 
     /// Removes `session` from the table and ends it.

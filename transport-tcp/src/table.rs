@@ -21,9 +21,7 @@
 //! A refused dialer without a session tries again with a newer statement. The retries end, because
 //! a node awaits a verdict for a few seconds at most.
 
-use std::collections::BTreeMap;
-
-use ordu_core::NodeId;
+use ordu_core::{Map, NodeId};
 
 use crate::handshake::{Peer, SessionId, Statement, Verdict};
 
@@ -37,13 +35,13 @@ const KNOWN_SESSIONS_MAX: usize = 16;
 pub(crate) struct Table<S> {
     us: NodeId,
     sequence: u64,
-    peers: BTreeMap<NodeId, PeerSessions<S>>,
+    peers: Map<NodeId, PeerSessions<S>>,
 }
 
 struct PeerSessions<S> {
     held: Option<HeldSession<S>>,
     /// The dials that await a verdict, with the incarnation of the peer that each one reached.
-    awaited: BTreeMap<SessionId, u64>,
+    awaited: Map<SessionId, u64>,
 }
 
 struct HeldSession<S> {
@@ -63,7 +61,7 @@ pub(crate) enum Outcome<S> {
 
 impl<S: Clone> Table<S> {
     pub(crate) fn new(us: NodeId) -> Self {
-        Self { us, sequence: 0, peers: BTreeMap::new() }
+        Self { us, sequence: 0, peers: Map::new() }
     }
 
     /// Returns the statement for a connection to `peer` that this node has dialled. The table
@@ -161,8 +159,8 @@ impl<S: Clone> Table<S> {
 
     fn peer_sessions(&mut self, node: &NodeId) -> &mut PeerSessions<S> {
         assert!(*node != self.us, "a node accepted a session with itself");
-        let none = || PeerSessions { held: None, awaited: BTreeMap::new() };
-        self.peers.entry(node.clone()).or_insert_with(none)
+        let none = || PeerSessions { held: None, awaited: Map::new() };
+        self.peers.get_or_insert_with(node.clone(), none)
     }
 
     fn prune(&mut self, node: &NodeId) {

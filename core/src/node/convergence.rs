@@ -5,7 +5,6 @@
 //! progress. The cluster has converged when two successive rounds find the same hash on all members
 //! and no operations in progress.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -18,7 +17,7 @@ use crate::codec;
 use crate::node::cluster::Cluster;
 use crate::node::requests::Requests;
 use crate::node::waits::Wait;
-use crate::types::{MemberId, NodeId, Time, hash64};
+use crate::types::{MemberId, NodeId, Set, Time, hash64};
 use crate::wire::message::{Condition, Message, Probe};
 
 /// How long one round of the convergence check waits for the answers of the members.
@@ -40,7 +39,7 @@ pub(super) struct ConvergenceCheck {
     /// is `None` unless all members were idle and had the same hash.
     before: Option<u64>,
     /// The members that have not yet answered in the current round of probes.
-    missing: BTreeSet<NodeId>,
+    missing: Set<NodeId>,
     /// The time at which the next round of probes starts; `None` if no request waits for the
     /// cluster to converge.
     next: Option<Time>,
@@ -79,7 +78,7 @@ impl ConvergenceCheck {
             return Vec::new();
         }
         let others = not_down(cluster).map(|(of, _)| of).filter(|&of| cluster.me != Some(of));
-        let peers: BTreeSet<NodeId> = others.map(|of| of.node().clone()).collect();
+        let peers: Set<NodeId> = others.map(|of| of.node().clone()).collect();
         if let Some(silent) = self.missing.first() {
             let reason = format!("node {silent} did not answer");
             self.start_again(now, reason);
@@ -198,7 +197,7 @@ mod tests {
         // The hash of this node is 0. A busy peer, or another hash, restarts the count.
         for (id, (view, pending)) in (1..).zip([(0, 0), (0, 1), (0, 0), (9, 0), (0, 0), (0, 0)]) {
             assert!(requests.wait(1).is_some(), "answered before the round {id}");
-            (check.round, check.missing) = (id, [peer.clone()].into());
+            (check.round, check.missing) = (id, Set::from_iter([peer.clone()]));
             check.handle_condition(now, &peer, &Condition { id, view, pending }, &mut requests);
         }
         assert_eq!(requests.wait(1), None);

@@ -1,6 +1,5 @@
 //! The built-in placement strategies.
 
-use alloc::collections::BTreeMap;
 use core::iter::repeat_with;
 use core::mem;
 
@@ -58,7 +57,7 @@ fn choose_in_turns<'a>(choice: &Choice<'a>, number: u32, count: u32) -> Option<&
         (u64::from(number).checked_rem(count)?, hash64(choice.spec.kind.as_bytes()));
     let seed = |of: &Candidate<'_>| hash64_seeded(of.node.as_str().as_bytes(), kind);
     let pace = |of: &Candidate<'_>| (1_u64 << 40).checked_div(points(of)).unwrap_or(u64::MAX);
-    let mut turns: BTreeMap<_, _> =
+    let mut turns: Map<_, _> =
         choice.able().map(|of| ((pace(of), seed(of)), (of, Random::new(seed(of))))).collect();
     loop {
         let ((turn, seed), (member, mut random)) = turns.pop_first()?;

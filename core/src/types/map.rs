@@ -1,9 +1,9 @@
 //! An ordered map that is cheap to compile.
 //!
-//! The maps in this crate use about 70 combinations of key and value types. The compiler generates
-//! the code of a `BTreeMap` once for each combination. A release build of the crate would then take
-//! a third longer. This map instead stores its sorted entries in a list of short vectors (chunks),
-//! which needs far less code. The Python library Sorted Containers uses the same structure.
+//! Ordu's crates use over 100 combinations of key and value types. The compiler generates the code
+//! of a `BTreeMap` once for each combination, and a release build would take far longer. This map
+//! instead stores its sorted entries in a list of short vectors (chunks), which needs far less
+//! code. The Python library Sorted Containers uses the same structure.
 
 use alloc::vec::{self, Vec};
 use core::borrow::Borrow;
@@ -23,10 +23,11 @@ const SCAN_MAX: usize = 4;
 /// A map that iterates in the order of its keys. The methods work like those of a `BTreeMap`.
 ///
 /// The map stores its entries in a list of sorted chunks. A lookup takes O(log n) time for n
-/// entries. An insertion or a removal also moves up to [`CHUNK_MAX`] entries. Splitting or merging
+/// entries. An insertion or a removal also moves up to `CHUNK_MAX` entries. Splitting or merging
 /// a chunk shifts up to n / 16 other chunks.
 #[derive(Clone)]
-pub(crate) struct Map<K, V> {
+#[doc(hidden)]
+pub struct Map<K, V> {
     /// The entries in ascending order. A chunk can be empty only if it is the only chunk.
     chunks: Vec<Vec<(K, V)>>,
     len: usize,
@@ -36,23 +37,23 @@ pub(crate) struct Map<K, V> {
 type Position = (usize, usize);
 
 impl<K, V> Map<K, V> {
-    pub(crate) const fn new() -> Self {
+    pub const fn new() -> Self {
         Self { chunks: Vec::new(), len: 0 }
     }
 
-    pub(crate) const fn len(&self) -> usize {
+    pub const fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         *self = Self::new();
     }
 
-    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
+    pub fn iter(&self) -> Iter<'_, K, V> {
         Iter { entries: [].iter(), chunks: self.chunks.iter(), len: self.len }
     }
 
@@ -60,15 +61,15 @@ impl<K, V> Map<K, V> {
         self.chunks.iter_mut().flatten().map(|(key, value)| (&*key, value))
     }
 
-    pub(crate) fn keys(&self) -> Keys<'_, K, V> {
+    pub fn keys(&self) -> Keys<'_, K, V> {
         Keys(self.iter())
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &V> + Clone {
+    pub fn values(&self) -> impl Iterator<Item = &V> + Clone {
         self.iter().map(|(_, value)| value)
     }
 
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.chunks.iter_mut().flatten().map(|(_, value)| value)
     }
 
@@ -84,7 +85,7 @@ impl<K, V> Map<K, V> {
         (!self.is_empty()).then(|| self.remove_at((0, 0)))
     }
 
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+    pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         for chunk in &mut self.chunks {
             self.len -= chunk.len();
             chunk.retain_mut(|(key, value)| keep(key, value));
@@ -185,11 +186,11 @@ impl<K: Ord, V> Map<K, V> {
         self.chunks[1..].partition_point(|entries| entries[0].0.borrow() <= key)
     }
 
-    pub(crate) fn contains_key(&self, key: &K) -> bool {
+    pub fn contains_key(&self, key: &K) -> bool {
         self.find(key).is_ok()
     }
 
-    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -197,12 +198,12 @@ impl<K: Ord, V> Map<K, V> {
         Some(&self.chunks[chunk][index].1)
     }
 
-    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (chunk, index) = self.find(key).ok()?;
         Some(&mut self.chunks[chunk][index].1)
     }
 
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(&key) {
             Ok((chunk, index)) => Some(mem::replace(&mut self.chunks[chunk][index].1, value)),
             Err(position) => {
@@ -212,21 +213,21 @@ impl<K: Ord, V> Map<K, V> {
         }
     }
 
-    pub(crate) fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
+    pub fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         match self.find(&key) {
             Ok((chunk, index)) => &mut self.chunks[chunk][index].1,
             Err(position) => self.insert_at(position, (key, make())),
         }
     }
 
-    pub(crate) fn get_or_default(&mut self, key: K) -> &mut V
+    pub fn get_or_default(&mut self, key: K) -> &mut V
     where
         V: Default,
     {
         self.get_or_insert_with(key, V::default)
     }
 
-    pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
@@ -235,14 +236,14 @@ impl<K: Ord, V> Map<K, V> {
     }
 
     /// Inserts `value`, or removes `key` if there is none. Returns the previous value.
-    pub(crate) fn set(&mut self, key: K, value: Option<V>) -> Option<V> {
+    pub fn set(&mut self, key: K, value: Option<V>) -> Option<V> {
         match value {
             Some(value) => self.insert(key, value),
             None => self.remove(&key),
         }
     }
 
-    pub(crate) fn range<R: RangeBounds<K>>(&self, range: R) -> impl Iterator<Item = (&K, &V)> {
+    pub fn range<R: RangeBounds<K>>(&self, range: R) -> impl Iterator<Item = (&K, &V)> {
         let (chunk, index) = match range.start_bound() {
             Bound::Unbounded => (0, 0),
             Bound::Included(key) => self.find(key).unwrap_or_else(|next| next),
@@ -258,7 +259,8 @@ impl<K: Ord, V> Map<K, V> {
     }
 }
 
-pub(crate) struct Iter<'a, K, V> {
+/// The entries of a [`Map`].
+pub struct Iter<'a, K, V> {
     entries: slice::Iter<'a, (K, V)>,
     chunks: slice::Iter<'a, Vec<(K, V)>>,
     len: usize,
@@ -289,7 +291,8 @@ impl<K, V> Clone for Iter<'_, K, V> {
     }
 }
 
-pub(crate) struct Keys<'a, K, V>(Iter<'a, K, V>);
+/// The keys of a [`Map`].
+pub struct Keys<'a, K, V>(Iter<'a, K, V>);
 
 impl<'a, K, V> Iterator for Keys<'a, K, V> {
     type Item = &'a K;

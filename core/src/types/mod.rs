@@ -14,6 +14,5 @@ mod thin_list;
 pub(crate) mod time;
 
 pub use crate::types::{blob::*, clock::*, hash::*, id::*, name::*, random::*, role::*, time::*};
-pub(crate) use crate::types::{
-    map::Map, set::Set, short_list::ShortList, table::*, thin_list::ThinList,
-};
+pub use crate::types::{map::Map, set::Set};
+pub(crate) use crate::types::{short_list::ShortList, table::*, thin_list::ThinList};

@@ -11,30 +11,31 @@ use crate::types::map::{Keys, Map};
 
 /// A [`Map`] without values. The methods work like those of a `BTreeSet`.
 #[derive(Clone, Eq, PartialEq)]
-pub(crate) struct Set<T>(Map<T, ()>);
+#[doc(hidden)]
+pub struct Set<T>(Map<T, ()>);
 
 impl<T> Set<T> {
-    pub(crate) const fn new() -> Self {
+    pub const fn new() -> Self {
         Self(Map::new())
     }
 
-    pub(crate) const fn len(&self) -> usize {
+    pub const fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.0.clear();
     }
 
-    pub(crate) fn iter(&self) -> Keys<'_, T, ()> {
+    pub fn iter(&self) -> Keys<'_, T, ()> {
         self.0.keys()
     }
 
-    pub(crate) fn first(&self) -> Option<&T> {
+    pub fn first(&self) -> Option<&T> {
         self.iter().next()
     }
 
@@ -48,15 +49,15 @@ impl<T> Set<T> {
 }
 
 impl<T: Ord> Set<T> {
-    pub(crate) fn contains(&self, item: &T) -> bool {
+    pub fn contains(&self, item: &T) -> bool {
         self.0.contains_key(item)
     }
 
-    pub(crate) fn insert(&mut self, item: T) -> bool {
+    pub fn insert(&mut self, item: T) -> bool {
         self.0.insert(item, ()).is_none()
     }
 
-    pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, item: &Q) -> bool
+    pub fn remove<Q: Ord + ?Sized>(&mut self, item: &Q) -> bool
     where
         T: Borrow<Q>,
     {
@@ -78,7 +79,7 @@ impl<T: Ord> Set<T> {
         }
     }
 
-    pub(crate) fn range<R: RangeBounds<T>>(&self, range: R) -> impl Iterator<Item = &T> {
+    pub fn range<R: RangeBounds<T>>(&self, range: R) -> impl Iterator<Item = &T> {
         self.0.range(range).map(|(item, ())| item)
     }
 

@@ -6,7 +6,6 @@ pub(crate) mod sandbox;
 mod tcp;
 pub mod test;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -16,7 +15,7 @@ use std::time::Duration;
 use ordu_core::placement::{PlacementStrategy, Rebalance, Weight};
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
 use ordu_core::{
-    Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Rule, Scope, Time,
+    Address, Blob, Config, ConfigError, Map, Name, NameError, NodeId, Role, Rule, Scope, Set, Time,
 };
 
 use crate::api::credentials::CredentialFiles;
@@ -61,7 +60,7 @@ pub struct NodeBuilder {
     domains: Domains,
     voter_store: Option<Arc<dyn RecordStore>>,
     /// The supervisors with [`OnLeaseExpiry::Abort`](crate::config::OnLeaseExpiry::Abort).
-    watched: BTreeSet<Scope>,
+    watched: Set<Scope>,
     discoveries: Vec<Box<dyn Discovery>>,
     flight: Option<MakeFlight>,
     transport: Option<Arc<dyn Transport>>,
@@ -89,13 +88,13 @@ impl Node {
             config: Config::new(id.clone(), unbound),
             tcp: ordu_transport_tcp::Config::new("ordu", id, listen),
             error: None,
-            kinds: BTreeMap::new(),
+            kinds: Map::new(),
             entities: EntitySetup::new(),
             metadata: Vec::new(),
             messages_max: 1_024,
             domains: Domains::default(),
             voter_store: None,
-            watched: BTreeSet::new(),
+            watched: Set::new(),
             discoveries: Vec::new(),
             flight: None,
             transport: None,

@@ -1,6 +1,5 @@
 //! Forwards the events of a transport to the state machine and to the links.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 
@@ -8,7 +7,7 @@ use futures_util::future::{Either, select};
 use ordu_core::transport::{Lane, RejectionKind, Transport, TransportEvent};
 use ordu_core::wire::message::{Envelope, Message};
 use ordu_core::wire::{Plane, WireError, decode_frame, plane_of};
-use ordu_core::{Blob, Input, MemberId, NodeId};
+use ordu_core::{Blob, Input, Map, MemberId, NodeId, Set};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::engine::mail::Mail;
@@ -19,7 +18,7 @@ use crate::node::{Node, dispatch};
 ///
 /// If the [`Inbox`] is full, this task waits, which slows down the transport and the peers.
 pub(crate) async fn forward_events(transport: Arc<dyn Transport>, node: Node) {
-    let (mut distrusted, mut inbox) = (BTreeSet::new(), Inbox::new());
+    let (mut distrusted, mut inbox) = (Set::new(), Inbox::new());
     let mut stopped = pin!(node.lifecycle().stopped());
     while let Either::Right((event, _)) = select(&mut stopped, transport.next()).await {
         let Some(event) = event else { return tracing::debug!("the transport is closed") };
@@ -39,7 +38,7 @@ struct Inbox {
     room: Arc<Semaphore>,
     /// For each peer, the room of the last start or end of a session that did not overtake. The
     /// room is gone once the state machine has handled that input.
-    barriers: BTreeMap<NodeId, Weak<OwnedSemaphorePermit>>,
+    barriers: Map<NodeId, Weak<OwnedSemaphorePermit>>,
 }
 
 impl Inbox {
@@ -49,7 +48,7 @@ impl Inbox {
     const INPUT_BYTES: usize = 8 << 10;
 
     fn new() -> Self {
-        Self { room: Arc::new(Semaphore::new(Self::BYTES_MAX)), barriers: BTreeMap::new() }
+        Self { room: Arc::new(Semaphore::new(Self::BYTES_MAX)), barriers: Map::new() }
     }
 
     /// Queues `input`, which came in a frame of `bytes` bytes. Waits while there is no room.
@@ -98,7 +97,7 @@ pub(crate) fn receive_message(node: &Node, peer: &NodeId, frame: &Blob) -> bool 
 fn input_of(
     transport: &dyn Transport,
     node: &Node,
-    distrusted: &mut BTreeSet<NodeId>,
+    distrusted: &mut Set<NodeId>,
     event: TransportEvent,
 ) -> Option<Input> {
     let links = node.links();
@@ -169,7 +168,7 @@ mod tests {
     /// The invalid frames are of either plane.
     #[tokio::test]
     async fn invalid_frame_blocks_peer_until_next_session() {
-        let ((node, transport), mut distrusted) = (test_node(), BTreeSet::new());
+        let ((node, transport), mut distrusted) = (test_node(), Set::new());
         let mut input = |event| input_of(&*transport, &node, &mut distrusted, event);
         let peer = || NodeId::new("b").unwrap();
         let frame = |bytes: &[u8]| TransportEvent::Frame { peer: peer(), frame: bytes.into() };
@@ -216,7 +215,7 @@ mod tests {
         for (kind, is_refusal) in [(RejectionKind::TimedOut, false), (RejectionKind::Other, true)] {
             let (address, reason) = (ordu_core::Address::new("b:1").ok(), "why".into());
             let event = TransportEvent::Rejected { address, from: None, kind, reason };
-            let input = input_of(&*transport, &node, &mut BTreeSet::new(), event);
+            let input = input_of(&*transport, &node, &mut Set::new(), event);
             assert_eq!(input.is_some(), is_refusal, "{kind:?}");
         }
     }

@@ -4,7 +4,6 @@
 //! The lease guard checks leases only between polls. A process that blocks within a poll could
 //! continue to work after its lease has expired, and only the end of the whole program can stop it.
 
-use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::iter;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -13,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use ordu_core::transport::Runtime;
-use ordu_core::{ProcessId, Scope, Time};
+use ordu_core::{ProcessId, Scope, Set, Time};
 
 use crate::instance::Instance;
 
@@ -40,7 +39,7 @@ pub enum OnLeaseExpiry {
 /// When the watchdog is dropped, its thread continues until no watched process is being polled, and
 /// can still abort the program.
 pub(crate) struct Watchdog {
-    scopes: BTreeSet<Scope>,
+    scopes: Set<Scope>,
     started: mpsc::Sender<Weak<Instance>>,
 }
 
@@ -51,7 +50,7 @@ impl Watchdog {
     const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
     /// Starts no thread if there are no `scopes` to watch.
-    pub(crate) fn start(scopes: BTreeSet<Scope>, runtime: Arc<dyn Runtime>) -> io::Result<Self> {
+    pub(crate) fn start(scopes: Set<Scope>, runtime: Arc<dyn Runtime>) -> io::Result<Self> {
         let (started, new) = mpsc::channel();
         if !scopes.is_empty() {
             let thread = thread::Builder::new().name("ordu-watchdog".into());

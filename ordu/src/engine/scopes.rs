@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use ordu_core::{Mode, Scope, UnknownRegistry};
+use ordu_core::{Map, Mode, Scope, UnknownRegistry};
 
 use crate::util::locks::lock;
 
@@ -12,11 +12,11 @@ use crate::util::locks::lock;
 const DEFAULT: &str = "default";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Scopes(BTreeMap<String, Scope>);
+pub(crate) struct Scopes(Map<String, Scope>);
 
 impl Default for Scopes {
     fn default() -> Self {
-        Self(BTreeMap::from([(DEFAULT.to_owned(), Scope::named(DEFAULT))]))
+        Self(Map::from_iter([(DEFAULT.to_owned(), Scope::named(DEFAULT))]))
     }
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Domains {
     pub(crate) supervisors: Scopes,
     pub(crate) modes: BTreeMap<Scope, Mode>,
     /// The names of other supervisors that this node has used.
-    used: Mutex<BTreeMap<Scope, String>>,
+    used: Mutex<Map<Scope, String>>,
 }
 
 impl Domains {
@@ -73,7 +73,7 @@ impl Domains {
         let scope = Scope::named(name);
         let mut used = lock(&self.used);
         if used.len() < Self::USED_MAX {
-            used.entry(scope).or_insert_with(|| name.to_owned());
+            used.get_or_insert_with(scope, || name.to_owned());
         }
         scope
     }

@@ -3,9 +3,7 @@
 //! The agenda can be too early, because the entity itself knows what is due. It is never too late:
 //! a timer before `until` comes from a page or from its commit, and a later one from a later page.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use ordu_core::WallTime;
+use ordu_core::{Map, Set, WallTime};
 
 use crate::store::Key;
 
@@ -28,11 +26,11 @@ type Appointment = (WallTime, Key);
 
 #[derive(Default)]
 pub(super) struct Agenda {
-    by_time: BTreeSet<Appointment>,
-    by_key: BTreeMap<Key, WallTime>,
-    firing: BTreeMap<Key, WallTime>,
+    by_time: Set<Appointment>,
+    by_key: Map<Key, WallTime>,
+    firing: Map<Key, WallTime>,
     /// The failed timers of each entity, by due time and name.
-    retries: BTreeMap<Key, BTreeMap<Alarm, Retry>>,
+    retries: Map<Key, Map<Alarm, Retry>>,
     /// The end of the last page.
     cursor: Option<Appointment>,
     until: WallTime,
@@ -115,7 +113,7 @@ impl Agenda {
         let Some(reason) = failure else { return };
         let delay_ms = last.map_or(RETRY_MS_MIN, |last| RETRY_MS_MAX.min(2 * last.delay_ms));
         let retry = Retry { at: later(now, delay_ms), delay_ms, reason };
-        self.retries.entry(key.clone()).or_default().insert(timer.clone(), retry);
+        self.retries.get_or_default(key.clone()).insert(timer.clone(), retry);
     }
 
     /// `timers` are those that the entity has now.
@@ -136,7 +134,7 @@ impl Agenda {
         let is_late = |due| later(due, OVERDUE_MS) < now;
         let waiting = self.by_time.iter().take_while(|of| is_late(of.0)).map(|of| &of.1);
         let firing = self.firing.iter().filter(|of| is_late(*of.1)).map(|of| of.0);
-        let keys: BTreeSet<_> = waiting.chain(firing).chain(self.retries.keys()).collect();
+        let keys: Set<_> = waiting.chain(firing).chain(self.retries.keys()).collect();
         let late = format!("entity {} waits for its turn", keys.first()?.bytes());
         let failed = self.retries.values().flatten().next();
         Some((keys.len(), failed.map_or(late, |(_, retry)| retry.reason.clone())))
@@ -149,8 +147,8 @@ impl Agenda {
     }
 
     fn remove(&mut self, key: &Key) -> Option<WallTime> {
-        let (key, due) = self.by_key.remove_entry(key)?;
-        self.by_time.remove(&(due, key));
+        let due = self.by_key.remove(key)?;
+        self.by_time.remove(&(due, key.clone()));
         Some(due)
     }
 }

@@ -1,9 +1,8 @@
 //! The move of all records from one store to another.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu_core::{Blob, hash64, wire};
+use ordu_core::{Blob, Map, hash64, wire};
 
 use crate::entity::record::{decode_floor, encode_floor};
 use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
@@ -123,7 +122,7 @@ fn mark(shards: u32) -> (Shard, Key) {
 /// Returns the number of entities. Each new shard gets the highest floor of its kind, which covers
 /// the calls of all removed records.
 async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64, CopyError> {
-    let (mut after, mut floors, mut entities) = (None, BTreeMap::<String, u64>::new(), 0);
+    let (mut after, mut floors, mut entities) = (None, Map::<String, u64>::new(), 0);
     while let Some(page) = source.next_page(&mut after).await? {
         let mut writes = Vec::new();
         for (kind, key, record) in page {
@@ -133,7 +132,7 @@ async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64,
             if key.bytes().is_empty() {
                 let floor = decode_floor(&record.bytes)
                     .map_err(|reason| CopyError::SourceUnreadable { kind: kind.clone(), reason })?;
-                let highest = floors.entry(kind).or_default();
+                let highest = floors.get_or_default(kind);
                 *highest = floor.max(*highest);
             } else {
                 entities += u64::from(record.is_listed);
@@ -154,7 +153,7 @@ struct CopyEnd<'a> {
     store: &'a dyn Store,
     shards: u32,
     /// The epoch of each shard of each fenced kind.
-    epochs: BTreeMap<String, Vec<u64>>,
+    epochs: Map<String, Vec<u64>>,
     sequence: u64,
     failed: fn(StoreError) -> CopyError,
     in_use: CopyError,
@@ -167,7 +166,7 @@ impl<'a> CopyEnd<'a> {
         failed: fn(StoreError) -> CopyError,
         in_use: CopyError,
     ) -> Self {
-        Self { store, shards, epochs: BTreeMap::new(), sequence: 0, failed, in_use }
+        Self { store, shards, epochs: Map::new(), sequence: 0, failed, in_use }
     }
 
     fn shards_of(&self, kind: &str) -> impl Iterator<Item = Shard> {
@@ -185,7 +184,7 @@ impl<'a> CopyEnd<'a> {
     }
 
     async fn fence(&mut self, kind: &str) -> Result<(), CopyError> {
-        if !self.epochs.contains_key(kind) {
+        if self.epochs.get(kind).is_none() {
             let mut epochs = Vec::new();
             for shard in Vec::from_iter(self.shards_of(kind)) {
                 epochs.push(self.store.open(&shard).await.map_err(self.failed)?);
@@ -219,15 +218,15 @@ impl<'a> CopyEnd<'a> {
         writes: impl IntoIterator<Item = (String, Key, Option<Record>)>,
     ) -> Result<(), CopyError> {
         self.sequence += 1;
-        let mut commits = BTreeMap::new();
+        let mut commits = Map::new();
         for (kind, key, record) in writes {
             self.fence(&kind).await?;
             let shard = Shard::new(&kind, key.shard(self.shards), self.shards);
             let (epoch, sequence) = (self.epochs[&kind][shard.number() as usize], self.sequence);
             let commit = Commit { shard: shard.clone(), epoch, sequence, writes: Vec::new() };
-            commits.entry(shard).or_insert(commit).writes.push((key, record));
+            commits.get_or_insert_with(shard, || commit).writes.push((key, record));
         }
-        self.commit(&Vec::from_iter(commits.into_values())).await
+        self.commit(&Vec::from_iter(commits.into_iter().map(|(_, commit)| commit))).await
     }
 
     async fn check_epochs(&self) -> Result<(), CopyError> {

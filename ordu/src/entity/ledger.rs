@@ -3,8 +3,10 @@
 //! A shard has one commit in progress. Later turns collect in the next batches. Each output waits
 //! in the batch of its turn, and a batch without writes checks the epoch.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
+
+use ordu_core::Map;
 
 use crate::store::{Key, Record};
 
@@ -27,7 +29,7 @@ pub(super) struct Ledger<T> {
 }
 
 struct Batch<T> {
-    writes: BTreeMap<Key, Option<Record>>,
+    writes: Map<Key, Option<Record>>,
     outputs: Vec<T>,
     bytes: usize,
 }

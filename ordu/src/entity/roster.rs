@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ordu_core::Time;
+use ordu_core::{Map, Time};
 
 use crate::store::Key;
 
 pub(super) struct Roster<E, J> {
-    busy: BTreeMap<Key, VecDeque<(u64, J)>>,
+    busy: Map<Key, VecDeque<(u64, J)>>,
     /// Each entity with the end of its last job, and its size.
     idle: BTreeMap<Key, (E, Time, usize)>,
     by_age: BTreeSet<(Time, Key)>,

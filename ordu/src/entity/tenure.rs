@@ -1,14 +1,14 @@
 //! One epoch of a shard on one node. When it ends, its entities and outputs end with it, and the
 //! callers repeat their calls.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::select;
-use ordu_core::Time;
 use ordu_core::transport::BoxFuture;
+use ordu_core::{Map, Time};
 use tokio::sync::{Notify, SetOnce, oneshot};
 
 use crate::call::entity::Verdict;
@@ -50,7 +50,7 @@ pub(super) struct Tenure {
     agenda: Mutex<Agenda>,
     agenda_changed: Notify,
     /// The outputs of committed turns. A task sends those of each entity in their order.
-    outboxes: Mutex<BTreeMap<Key, VecDeque<BoxFuture<()>>>>,
+    outboxes: Mutex<Map<Key, VecDeque<BoxFuture<()>>>>,
 }
 
 impl Tenure {

@@ -3,11 +3,10 @@
 //! Each message takes one credit. After a batch of messages, the sender asks the mailbox for room,
 //! and the answer returns their credits. So a slow process delays only its own senders.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use ordu_core::ProcessId;
+use ordu_core::{Map, ProcessId};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use crate::util::locks::lock;
@@ -19,12 +18,12 @@ const BATCH: usize = CREDITS / 3;
 
 /// The credits that are in use.
 #[derive(Clone, Default)]
-pub(crate) struct Credits(Arc<Mutex<BTreeMap<ProcessId, Weak<Credit>>>>);
+pub(crate) struct Credits(Arc<Mutex<Map<ProcessId, Weak<Credit>>>>);
 
 impl Credits {
     pub(crate) fn of(&self, process: &ProcessId) -> Arc<Credit> {
         let mut all = lock(&self.0);
-        let known = all.entry(process.clone()).or_default();
+        let known = all.get_or_default(process.clone());
         known.upgrade().unwrap_or_else(|| {
             let (left, (batch, is_full)) = (Semaphore::new(CREDITS), Default::default());
             let (all, process) = (self.clone(), process.clone());

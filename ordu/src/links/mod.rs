@@ -18,7 +18,7 @@ use ordu_core::messages::{
 use ordu_core::transport::{Lane, Runtime, SendError, Transport};
 use ordu_core::wire::WireError;
 use ordu_core::{
-    Blob, CallError, CallFailure, MemberId, MemberKey, MemberStatus, MemberView, Name, NodeId,
+    Blob, CallError, CallFailure, Map, MemberId, MemberKey, MemberStatus, MemberView, Name, NodeId,
     ProcessId, Scope, Time,
 };
 use tokio::sync::{oneshot, watch};
@@ -43,7 +43,7 @@ pub(crate) struct Links {
     transport: Arc<dyn Transport>,
     /// Whether a message to a member that is up waits for a session. If not, it fails at once.
     awaits_sessions: bool,
-    links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+    links: RwLock<Map<NodeId, Arc<Link>>>,
     /// Changes whenever publications of a peer may have been lost.
     interruptions: watch::Sender<()>,
     dropped: AtomicU64,
@@ -96,7 +96,7 @@ impl Links {
             let (state, credits, sent, received) = Default::default();
             Arc::new(Link { node, transport, state, credits, sent, received })
         };
-        Arc::clone(write(&self.links).entry(node.clone()).or_insert_with(new))
+        Arc::clone(write(&self.links).get_or_insert_with(node.clone(), new))
     }
 
     /// Counts a frame of the state machine. A link counts the frames of processes itself.
@@ -164,7 +164,7 @@ impl Links {
     /// Drops all calls and monitors, because the node has stopped.
     pub(crate) fn close(&self) {
         let links = mem::take(&mut *write(&self.links));
-        for link in links.into_values() {
+        for (_, link) in links {
             // Without a member, no later monitor can wait for this link.
             let state = mem::take(&mut *lock(&link.state));
             self.record_dropped(&link.node, state.unsent);

@@ -1,9 +1,8 @@
 //! Numbers the publications of a node, so that subscribers detect a loss.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu_core::{Name, Scope, Start, Time};
+use ordu_core::{Map, Name, Scope, Start, Time};
 
 use crate::encoding::message::PUBLICATION_HEADER_BYTES;
 
@@ -56,7 +55,7 @@ impl PublicationStamp {
 pub(crate) struct Publications {
     count: u64,
     /// The number and the time of the last publication to each group.
-    last: BTreeMap<(Scope, Name), (u64, Time)>,
+    last: Map<(Scope, Name), (u64, Time)>,
     /// When the node has last forgotten the groups without members, and how many groups it kept.
     pruned: Option<(Time, usize)>,
 }

@@ -4,10 +4,9 @@
 //! and Low Latency", 2015). A floor replaces its leases: an entity refuses each call that it may
 //! have forgotten.
 
-use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use ordu_core::WallTime;
+use ordu_core::{Set, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::util::locks::lock;
@@ -25,7 +24,7 @@ pub(crate) struct CallId {
 #[derive(Default)]
 pub(crate) struct CallIds {
     /// The last number, and the open calls by the hash of their key.
-    open: Mutex<(u64, BTreeSet<(u32, u64)>)>,
+    open: Mutex<(u64, Set<(u32, u64)>)>,
 }
 
 /// Keeps a call open until it is dropped.

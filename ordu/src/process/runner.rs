@@ -1,12 +1,11 @@
 //! Runs the code of processes.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::Either;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, ProcessEvent, StopReason};
+use ordu_core::{Blob, CallFailure, Map, ProcessEvent, StopReason};
 use tokio::select;
 use tracing::Instrument as _;
 
@@ -28,7 +27,7 @@ use crate::util::panics::Contained;
 /// the future is polled.
 pub(crate) type ProcessFn = dyn Fn(LocalProcess) -> BoxFuture<ProcessEvent> + Send + Sync;
 
-pub(crate) type Kinds = BTreeMap<String, (Arc<Kind>, Arc<ProcessFn>)>;
+pub(crate) type Kinds = Map<String, (Arc<Kind>, Arc<ProcessFn>)>;
 
 pub(crate) fn process_code<P: Process>() -> Arc<ProcessFn> {
     Arc::new(|local| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ordu_core::transport::Runtime;
-use ordu_core::{Blob, WallTime};
+use ordu_core::{Blob, Map, WallTime};
 
 use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
 use crate::util::locks::lock;
@@ -38,10 +38,10 @@ pub enum Fault {
 struct MemoryTables {
     manifest: Option<Manifest>,
     /// The epoch of each shard, and the last sequence in it.
-    shards: BTreeMap<Shard, (u64, u64)>,
+    shards: Map<Shard, (u64, u64)>,
     /// The last sequence in each earlier epoch.
-    past: BTreeMap<(Shard, u64), u64>,
-    kinds: BTreeMap<String, BTreeMap<Key, Record>>,
+    past: Map<(Shard, u64), u64>,
+    kinds: Map<String, BTreeMap<Key, Record>>,
 }
 
 impl MemoryStore {
@@ -96,7 +96,7 @@ impl MemoryStore {
 
 impl MemoryTables {
     fn records(&mut self, kind: &str) -> &mut BTreeMap<Key, Record> {
-        self.kinds.entry(kind.to_owned()).or_default()
+        self.kinds.get_or_default(kind.to_owned())
     }
 
     fn load(&mut self, (shard, key): &(Shard, Key)) -> (u64, Option<Blob>) {
@@ -131,7 +131,7 @@ impl Store for MemoryStore {
     async fn open(&self, shard: &Shard) -> Result<u64, StoreError> {
         let shard = shard.clone();
         let open = |content: &mut MemoryTables| {
-            let row = content.shards.entry(shard.clone()).or_default();
+            let row = content.shards.get_or_default(shard.clone());
             content.past.insert((shard, row.0), row.1);
             *row = (row.0 + 1, 0);
             row.0

@@ -1,10 +1,9 @@
 //! What the shards of a node report about themselves and their store.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ordu_core::Time;
+use ordu_core::{Map, Time};
 
 use crate::telemetry::counters::Histogram;
 use crate::telemetry::problem::Problem;
@@ -53,9 +52,10 @@ struct Readings {
     /// Only a restart of all nodes mends that.
     has_met_other_store: bool,
     /// By the number of the process.
-    shards: BTreeMap<u64, ShardReport>,
+    shards: Map<u64, ShardReport>,
     /// The unfinished operations of the store, oldest first: the start, and the last error.
-    operations: BTreeMap<u64, (Time, Option<String>)>,
+    operations: Map<u64, (Time, Option<String>)>,
+    operations_begun: u64,
 }
 
 /// Counts an operation of the store as unfinished until it is dropped.
@@ -63,9 +63,10 @@ pub(crate) struct Unfinished<'a>(&'a EntityGauges, u64);
 
 impl EntityGauges {
     pub(crate) fn begin_operation(&self, now: Time) -> Unfinished<'_> {
-        let operations = &mut lock(&self.0).operations;
-        let number = operations.last_key_value().map_or(0, |(last, _)| last + 1);
-        operations.insert(number, (now, None));
+        let mut state = lock(&self.0);
+        let number = state.operations_begun;
+        state.operations_begun += 1;
+        state.operations.insert(number, (now, None));
         Unfinished(self, number)
     }
 
@@ -99,7 +100,9 @@ impl EntityGauges {
     /// Returns the number of shards on this node, and at least 1.
     pub(crate) fn update_shard(&self, process: u64, report: ShardReport) -> usize {
         let shards = &mut lock(&self.0).shards;
-        shards.entry(process).and_modify(|last| *last = report);
+        if let Some(last) = shards.get_mut(&process) {
+            *last = report;
+        }
         shards.len().max(1)
     }
 

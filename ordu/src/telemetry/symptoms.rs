@@ -1,6 +1,6 @@
 //! Observations for the health report that the state machine does not keep.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use ordu_core::limits::MEMBERS_MAX;
 use ordu_core::transport::{RejectionKind, Runtime, TransportEvent};
 use ordu_core::wire::message::Hello;
-use ordu_core::{Address, Config, Event, MemberId, MemberView, NodeId, Time, WallTime};
+use ordu_core::{Address, Config, Event, Map, MemberId, MemberView, NodeId, Set, Time, WallTime};
 
 use crate::telemetry::problem::{Problem, Seed, SeedFailure};
 use crate::util::locks::lock;
@@ -35,14 +35,14 @@ pub(crate) struct Symptoms {
 
 #[derive(Debug, Default)]
 struct Observed {
-    seeds: BTreeMap<Address, SeedFailure>,
+    seeds: Map<Address, SeedFailure>,
     /// The error of each failing discovery, by its index.
-    discoveries: BTreeMap<usize, String>,
+    discoveries: Map<usize, String>,
     credentials_error: Option<String>,
     /// When the certificate in use is valid.
     validity: Option<Range<WallTime>>,
     /// The peers with a session, each with the difference of its clock if that is too large.
-    sessions: BTreeMap<NodeId, Option<i64>>,
+    sessions: Map<NodeId, Option<i64>>,
     /// The latest refusals of dialled addresses and authenticated peers, oldest first.
     refusals: VecDeque<Refusal>,
     /// The latest refusals of programs that have dialled this node, oldest first. They have their
@@ -242,9 +242,9 @@ impl Symptoms {
     ) -> Vec<Problem> {
         let names = connected.iter().map(|member| member.node.as_str());
         let addresses = connected.iter().filter_map(|member| member.address.as_ref());
-        let accepted: BTreeSet<&str> = names.chain(addresses.map(Address::as_str)).collect();
+        let accepted: Set<&str> = names.chain(addresses.map(Address::as_str)).collect();
         lock(&self.observed).refusals.retain(|Refusal { at, peer, .. }| {
-            let is_accepted = peer.as_deref().is_some_and(|peer| accepted.contains(peer));
+            let is_accepted = peer.as_deref().is_some_and(|peer| accepted.contains(&peer));
             now.since(*at) < REFUSAL_TIMEOUT && !is_accepted
         });
         let mut problems = self.refusals();

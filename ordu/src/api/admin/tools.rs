@@ -1,10 +1,9 @@
 //! What tools read about a node: its supervisors and registries, and the inside of one process.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::{Blob, CallError, Conflict, Mode, Name, NameError, ProcessId};
+use ordu_core::{Blob, CallError, Conflict, Map, Mode, Name, NameError, ProcessId};
 use serde::Serialize;
 
 use crate::api::admin::Admin;
@@ -127,7 +126,7 @@ impl Admin {
         let declared = domains.supervisors.iter().map(|(_, scope)| scope);
         let all = declared.chain(self.node.view().supervisors());
         let described = |scope| (domains.supervisor_name(scope), domains.mode(scope));
-        all.map(described).collect::<BTreeMap<_, _>>().into_iter().collect()
+        all.map(described).collect::<Map<_, _>>().into_iter().collect()
     }
 
     /// Returns the names of the [declared](crate::NodeBuilder::registry) registries, including

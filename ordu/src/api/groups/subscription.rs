@@ -5,14 +5,13 @@
 //! subscribed by then. A delay on the way can only add a report. The last publications before a
 //! fault have no successor, so the links report each interruption too.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
-use ordu_core::Time;
 use ordu_core::limits::MEMBERS_MAX;
+use ordu_core::{Map, Time};
 use tokio::select;
 use tokio::sync::watch;
 
@@ -76,9 +75,9 @@ pub(super) struct GroupReader {
     interruptions: watch::Receiver<()>,
     since: Time,
     /// The number of the last publication of each incarnation.
-    seen: BTreeMap<u64, u64>,
+    seen: Map<u64, u64>,
     /// The claim under which each child has published its last value.
-    authors: BTreeMap<u64, u64>,
+    authors: Map<u64, u64>,
     /// The publication that has revealed the gap that was reported last.
     held: Option<Delivery>,
 }

@@ -1,6 +1,5 @@
 //! Discovery by DNS.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{LookupIpStrategy, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use ordu_core::Address;
+use ordu_core::{Address, Set};
 use tokio::runtime::Handle;
 
 use crate::driver::discovery::{DiscoverError, Discovery};
@@ -91,7 +90,7 @@ impl Discovery for DnsSeeds {
         let found = resolver.lookup_ip(name).await.map_err(failed)?;
         // Sort the addresses, because name servers return them in changing order. Equal results are
         // then recognised.
-        let ips: BTreeSet<IpAddr> = found.iter().collect();
+        let ips: Set<IpAddr> = found.iter().collect();
         let address = |ip| {
             let text = SocketAddr::new(ip, self.port).to_string();
             Address::new(text).expect("an IP address with a port is a valid address")

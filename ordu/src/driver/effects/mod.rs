@@ -1,6 +1,5 @@
 //! Carries out the outputs of a node's state machine, which makes all decisions.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +7,8 @@ use std::time::Duration;
 use ordu_core::transport::{SendError, Transport};
 use ordu_core::wire::encode_frame;
 use ordu_core::{
-    Blob, ChildId, Envelope, Event, ExitReason, Input, MemberId, NodeId, Output, ProcessEvent,
-    ProcessId, Reply, Start, StateLoss, StopReason, Time, ViewChange,
+    Blob, ChildId, Envelope, Event, ExitReason, Input, Map, MemberId, NodeId, Output, ProcessEvent,
+    ProcessId, Reply, Set, Start, StateLoss, StopReason, Time, ViewChange,
 };
 use tokio::sync::oneshot;
 use tracing::Span;
@@ -35,13 +34,13 @@ pub(crate) struct Effects {
     node: Node,
     transport: Arc<dyn Transport>,
     kinds: Kinds,
-    leased: BTreeSet<u64>,
+    leased: Set<u64>,
     /// The processes that stop for a move, each with its child and the span of the move.
-    moves: BTreeMap<u64, (ChildId, Span)>,
+    moves: Map<u64, (ChildId, Span)>,
     /// For each moving child, how many unread messages are on their way to its next process.
-    moving_messages: BTreeMap<ChildId, u64>,
+    moving_messages: Map<ChildId, u64>,
     watchdog: Watchdog,
-    pending: BTreeMap<u64, (Option<Launch>, oneshot::Sender<Reply>)>,
+    pending: Map<u64, (Option<Launch>, oneshot::Sender<Reply>)>,
     last_request_id: u64,
     member_id: Option<MemberId>,
     record_saver: Option<RecordSaver>,
@@ -69,11 +68,11 @@ impl Effects {
             node,
             transport,
             kinds,
-            leased: BTreeSet::new(),
-            moves: BTreeMap::new(),
-            moving_messages: BTreeMap::new(),
+            leased: Set::new(),
+            moves: Map::new(),
+            moving_messages: Map::new(),
             watchdog,
-            pending: BTreeMap::new(),
+            pending: Map::new(),
             last_request_id: 0,
             record_saver,
             member_id: None,
@@ -205,8 +204,8 @@ impl Effects {
     /// Extends the leases of all processes to `until`, except for the processes in `except`.
     /// Expired leases are not renewed.
     fn renew(&mut self, until: Time, except: Vec<u64>) {
-        let except: BTreeSet<u64> = except.into_iter().collect();
-        for number in self.leased.difference(&except) {
+        let except: Set<u64> = except.into_iter().collect();
+        for number in self.leased.iter().filter(|number| !except.contains(number)) {
             let Some(instance) = self.node.processes().get(*number) else { continue };
             if !instance.renew(until) {
                 tracing::debug!(number, "cannot renew a lease that has expired");
@@ -319,7 +318,7 @@ impl Effects {
 fn levels(mut left: Vec<Arc<Instance>>) -> Vec<Vec<Arc<Instance>>> {
     let mut levels = Vec::new();
     while !left.is_empty() {
-        let parents: BTreeSet<_> = left.iter().filter_map(|instance| instance.parent()).collect();
+        let parents: Set<_> = left.iter().filter_map(|instance| instance.parent()).collect();
         let is_parent =
             |one: &Arc<Instance>| one.child().is_some_and(|child| parents.contains(&child));
         let (above, level): (Vec<_>, Vec<_>) = left.into_iter().partition(is_parent);

@@ -1,13 +1,13 @@
 //! Takes the unknown fields from one encoding of a state to the next.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
+
+use ordu_core::{Map, Set};
 
 use crate::encoding::parts::{NIL, Parts, split};
 use crate::encoding::unknown::{Extras, name_of};
 
-static NONE: Extras =
-    Extras { fields: BTreeMap::new(), entries: BTreeMap::new(), elements: BTreeMap::new() };
+static NONE: Extras = Extras { fields: Map::new(), entries: Map::new(), elements: Map::new() };
 
 /// What a message has done to a state. The texts are names of unknown fields.
 #[derive(Default)]
@@ -20,9 +20,9 @@ struct StateChange<'a> {
     /// The changed structs that have unknown fields, before and after.
     overwritten: Vec<(&'a [u8], &'a [u8], &'a str)>,
     /// The earlier bytes of all removed and changed structs.
-    erased: BTreeSet<&'a [u8]>,
+    erased: Set<&'a [u8]>,
     /// The bytes of all new and changed structs.
-    written: BTreeSet<&'a [u8]>,
+    written: Set<&'a [u8]>,
 }
 
 /// Returns the unknown fields for `after`, and what the node must report.
@@ -59,7 +59,7 @@ impl<'a> StateChange<'a> {
                 self.overwritten.extend(old.name().map(|name| (before, after, name)));
                 self.erased.insert(before);
                 self.written.insert(after);
-                let mut earlier = BTreeMap::from_iter(earlier);
+                let mut earlier = Map::from_iter(earlier);
                 let mut new = Extras { fields: old.fields.clone(), ..Extras::default() };
                 for (key, value) in entries {
                     if let Some(before) = earlier.remove(key) {
@@ -94,10 +94,10 @@ impl<'a> StateChange<'a> {
         after: &[&'a [u8]],
     ) -> Extras {
         let of = |index| old.elements.get(&index).unwrap_or(&NONE);
-        let mut equal = BTreeMap::<&[u8], [Vec<usize>; 2]>::new();
+        let mut equal = Map::<&[u8], [Vec<usize>; 2]>::new();
         for (side, list) in [before, after].into_iter().enumerate() {
             for (index, bytes) in list.iter().enumerate().filter(|(_, bytes)| !is_scalar(bytes)) {
-                equal.entry(bytes).or_default()[side].push(index);
+                equal.get_or_default(bytes)[side].push(index);
             }
         }
         let mut by_value = vec![None; after.len()];
@@ -116,8 +116,8 @@ impl<'a> StateChange<'a> {
             self.ambiguous = self.ambiguous.or(old.name());
             by_key
         });
-        let kept = BTreeSet::from_iter(origins.iter().flatten());
-        for index in (0..before.len()).filter(|index| !kept.contains(index)) {
+        let kept = Set::from_iter(origins.iter().flatten());
+        for index in (0..before.len()).filter(|index| !kept.contains(&index)) {
             self.remove(before[index], of(index));
         }
         let mut new = Extras::default();
@@ -143,7 +143,7 @@ impl<'a> StateChange<'a> {
     }
 }
 
-fn collect_structs<'a>(value: &'a [u8], all: &mut BTreeSet<&'a [u8]>) {
+fn collect_structs<'a>(value: &'a [u8], all: &mut Set<&'a [u8]>) {
     match split(value) {
         Parts::Scalar => (),
         Parts::List(elements) => elements.into_iter().for_each(|one| collect_structs(one, all)),
@@ -177,10 +177,10 @@ fn one_edit(before: &[&[u8]], after: &[&[u8]]) -> Option<Vec<Option<usize>>> {
 fn by_key<'a>(before: &[&'a [u8]], after: &[&'a [u8]]) -> Option<Vec<Option<usize>>> {
     let fields = |value| if let Parts::Map(fields) = split(value) { fields } else { Vec::new() };
     let columns = |list: &[&'a [u8]]| {
-        let mut columns = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut columns = Map::<_, Map<_, _>>::new();
         for (index, element) in list.iter().enumerate() {
             for (name, value) in fields(element) {
-                columns.entry(name).or_default().insert(value, index);
+                columns.get_or_default(name).insert(value, index);
             }
         }
         columns.retain(|_, values| values.len() == list.len());

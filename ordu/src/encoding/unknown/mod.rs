@@ -7,8 +7,9 @@
 mod change;
 mod search;
 
-use std::collections::BTreeMap;
 use std::mem;
+
+use ordu_core::Map;
 
 use crate::encoding::parts::{Parts, split};
 
@@ -24,9 +25,9 @@ pub(crate) struct Unknown {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 struct Extras {
     /// The encoded names and values of a struct's own unknown fields.
-    fields: BTreeMap<Vec<u8>, Vec<u8>>,
-    entries: BTreeMap<Vec<u8>, Self>,
-    elements: BTreeMap<usize, Self>,
+    fields: Map<Vec<u8>, Vec<u8>>,
+    entries: Map<Vec<u8>, Self>,
+    elements: Map<usize, Self>,
 }
 
 impl Unknown {

@@ -1,6 +1,6 @@
 //! Finds the unknown fields of a stored state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use ordu_core::{Map, Set};
 
 use crate::encoding::parts::{Parts, digest, hash, split};
 use crate::encoding::unknown::{Extras, name_of};
@@ -17,9 +17,9 @@ type Field<'a> = (usize, &'a str);
 struct Search<'a> {
     stored: &'a [u8],
     decodes: &'a dyn Fn(&[u8]) -> bool,
-    unknown: BTreeSet<Field<'a>>,
+    unknown: Set<Field<'a>>,
     /// Each with the [`shape`] of its struct, because another type may not know the same name.
-    known: BTreeSet<(Field<'a>, u64)>,
+    known: Set<(Field<'a>, u64)>,
 }
 
 pub(super) fn find(
@@ -27,7 +27,7 @@ pub(super) fn find(
     known: &[u8],
     decodes: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Extras, String> {
-    let mut search = Search { stored, decodes, unknown: BTreeSet::new(), known: BTreeSet::new() };
+    let mut search = Search { stored, decodes, unknown: Set::new(), known: Set::new() };
     search.missing(0, stored, known, false)
 }
 
@@ -46,7 +46,7 @@ impl<'a> Search<'a> {
         }
         match (split(stored), split(known)) {
             (Parts::Map(old), Parts::Map(new)) => {
-                let (shape, mut new, mut rest) = (shape(&old), BTreeMap::from_iter(new), vec![]);
+                let (shape, mut new, mut rest) = (shape(&old), Map::from_iter(new), vec![]);
                 for (key, value) in old {
                     if let Some(known) = new.remove(key) {
                         let inner = self.missing(depth + 1, value, known, agrees)?;
@@ -98,11 +98,9 @@ impl<'a> Search<'a> {
         stored: &[&'a [u8]],
         known: &[&[u8]],
     ) -> Result<(), String> {
-        let (stored, mut lacking) = (fields(depth, stored), BTreeMap::<_, isize>::new());
-        stored.iter().for_each(|(field, ..)| *lacking.entry(*field).or_default() += 1);
-        fields(depth, known)
-            .iter()
-            .for_each(|(field, ..)| *lacking.entry(*field).or_default() -= 1);
+        let (stored, mut lacking) = (fields(depth, stored), Map::<_, isize>::new());
+        stored.iter().for_each(|(field, ..)| *lacking.get_or_default(*field) += 1);
+        fields(depth, known).iter().for_each(|(field, ..)| *lacking.get_or_default(*field) -= 1);
         for (field, shape, value) in stored {
             if 0 < lacking[&field] && self.is_unknown(field, shape, value)? {
                 return Err(format!("it has no place for the unknown field `{}`", field.1));
@@ -143,7 +141,7 @@ fn agree(stored: &[u8], known: &[u8]) -> bool {
     }
     match (split(stored), split(known)) {
         (Parts::Map(stored), Parts::Map(known)) => {
-            let known = BTreeMap::from_iter(known);
+            let known = Map::from_iter(known);
             stored.iter().all(|(key, value)| known.get(key).is_none_or(|of| agree(value, of)))
         }
         (Parts::List(old), Parts::List(new)) => {

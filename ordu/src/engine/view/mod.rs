@@ -3,14 +3,14 @@
 mod children;
 mod scope;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, RwLock, RwLockReadGuard};
 
 use ordu_core::messages::routing::group_on;
 use ordu_core::{
-    Blob, ChildId, ChildView, DeletionReason, Holder, MemberId, MemberStatus, MemberView, Name,
-    NodeId, ProcessId, Scope, ViewChange,
+    Blob, ChildId, ChildView, DeletionReason, Holder, Map, MemberId, MemberStatus, MemberView,
+    Name, NodeId, ProcessId, Scope, ViewChange,
 };
 use papaya::{Equivalent, HashMap};
 
@@ -44,8 +44,8 @@ pub(crate) struct View {
 pub(crate) struct Tables {
     /// The number of changes of names so far.
     pub(crate) version: u64,
-    scopes: BTreeMap<Scope, ScopeView>,
-    pub(crate) members: BTreeMap<NodeId, MemberView>,
+    scopes: Map<Scope, ScopeView>,
+    pub(crate) members: Map<NodeId, MemberView>,
     /// The nodes that may be members; `None` allows all.
     pub(crate) member_list: Option<BTreeSet<NodeId>>,
 }
@@ -63,7 +63,7 @@ impl Tables {
 
     /// Changes the view of a scope. Empty scopes are removed.
     fn change(&mut self, scope: Scope, change: impl FnOnce(&mut ScopeView)) {
-        let view = self.scopes.entry(scope).or_default();
+        let view = self.scopes.get_or_default(scope);
         change(view);
         if view.is_empty() {
             self.scopes.remove(&scope);
@@ -135,7 +135,7 @@ impl View {
     pub(crate) fn apply(&self, change: ViewChange) {
         let mut tables = write(&self.tables);
         match change {
-            ViewChange::Member { node, view } => set(&mut tables.members, node, view),
+            ViewChange::Member { node, view } => drop(tables.members.set(node, view)),
             ViewChange::Name { scope, name, holder: after, loss } => {
                 let names = self.names.pin();
                 let key = NameKey { scope, name: name.clone() };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use ordu_core::{Blob, Holder, MemberId, Name, ProcessId};
+use ordu_core::{Blob, Holder, Map, MemberId, Name, ProcessId};
 
 use crate::engine::view::children::Children;
 
@@ -24,7 +24,7 @@ pub(crate) struct ScopeView {
 ///
 /// A separate set for each member takes less memory, and comparisons only read numbers and names.
 #[derive(Debug, Default)]
-pub(crate) struct NamesByProcess(BTreeMap<MemberId, BTreeSet<(u64, Option<Name>)>>);
+pub(crate) struct NamesByProcess(Map<MemberId, BTreeSet<(u64, Option<Name>)>>);
 
 /// A part of a registry: the names that start with `prefix` and come after `after`.
 #[derive(Clone, Debug, Default)]
@@ -93,7 +93,7 @@ impl ScopeView {
 
 impl NamesByProcess {
     fn insert(&mut self, process: &ProcessId, name: &Name) {
-        let names = self.0.entry(process.member_id.clone()).or_default();
+        let names = self.0.get_or_default(process.member_id.clone());
         names.insert((process.number, Some(name.clone())));
     }
 

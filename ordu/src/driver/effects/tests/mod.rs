@@ -6,6 +6,7 @@ mod runs;
 mod states;
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Mutex;
 
@@ -149,8 +150,8 @@ impl Harness {
     fn new() -> Self {
         let ((node, transport), stops) = (test_node(), Stops::default());
         let code = (kind_of::<Puppet>(Arc::clone(&stops)), process_code::<Puppet>());
-        let kinds = Kinds::from([("puppet".into(), code)]);
-        let watchdog = Watchdog::start(BTreeSet::new(), Arc::clone(node.runtime())).unwrap();
+        let kinds = Kinds::from_iter([("puppet".into(), code)]);
+        let watchdog = Watchdog::start(Set::new(), Arc::clone(node.runtime())).unwrap();
         let mut effects = Effects::new(node.clone(), transport.clone(), kinds, None, watchdog);
         effects.publish_event(at(0), Event::Joined { member_id: process(1).member_id });
         Self { effects, node, transport, stops }
