@@ -101,10 +101,7 @@ impl Packer {
             let room = PLAIN_BYTES_MAX - plain.len() - PIECE_HEADER_BYTES;
             let length = room.min(frame.len() - sent);
             let last = sent + length == frame.len();
-            let bulk = match lane {
-                Lane::Control => 0,
-                Lane::Bulk => FLAG_BULK,
-            };
+            let bulk = if lane == Lane::Bulk { FLAG_BULK } else { 0 };
             plain.push(bulk | if last { FLAG_LAST } else { 0 });
             plain.extend_from_slice(&(length as u16).to_be_bytes());
             plain.extend_from_slice(&frame[sent..sent + length]);

@@ -70,11 +70,8 @@ impl<S: Clone> Table<S> {
         self.sequence += 1;
         let peer_sessions = self.peer_sessions(&peer.node);
         let held = peer_sessions.held.as_ref().map(|held| held.id);
-        let known_sessions: Vec<SessionId> = held
-            .into_iter()
-            .chain(peer_sessions.awaited.keys().copied())
-            .take(KNOWN_SESSIONS_MAX)
-            .collect();
+        let known = held.into_iter().chain(peer_sessions.awaited.keys().copied());
+        let known_sessions = known.take(KNOWN_SESSIONS_MAX).collect();
         let before = peer_sessions.awaited.insert(peer.session, peer.incarnation);
         assert!(before.is_none(), "session ids are unique");
         Statement { sequence: self.sequence, known_sessions, second_of: None }
@@ -135,10 +132,8 @@ impl<S: Clone> Table<S> {
 
     /// Removes the session `id` with `node`, if the table holds it.
     pub(crate) fn end(&mut self, node: &NodeId, id: SessionId) {
-        if let Some(peer_sessions) = self.peers.get_mut(node)
-            && peer_sessions.held.as_ref().is_some_and(|held| held.id == id)
-        {
-            peer_sessions.held = None;
+        if let Some(peer_sessions) = self.peers.get_mut(node) {
+            peer_sessions.held.take_if(|held| held.id == id);
         }
         self.prune(node);
     }

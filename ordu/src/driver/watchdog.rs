@@ -54,7 +54,7 @@ impl Watchdog {
         let (started, new) = mpsc::channel();
         if !scopes.is_empty() {
             let thread = thread::Builder::new().name("ordu-watchdog".into());
-            thread.spawn(move || watch(&new, &*runtime).map(|process| abort(&process)))?;
+            thread.spawn(move || watch(&new, &*runtime).map_err(|process| abort(&process)))?;
         }
         Ok(Self { scopes, started })
     }
@@ -69,15 +69,12 @@ impl Watchdog {
     }
 }
 
-/// Watches the processes from the channel `new`. Returns a process if its lease expires while it is
-/// being polled. Returns `None` once the watchdog was dropped and no process is being polled.
-fn watch(new: &mpsc::Receiver<Weak<Instance>>, runtime: &dyn Runtime) -> Option<ProcessId> {
+/// Watches the processes from the channel `new`. Fails with a process if its lease expires while
+/// it is being polled. Returns once the watchdog was dropped and no process is being polled.
+fn watch(new: &mpsc::Receiver<Weak<Instance>>, runtime: &dyn Runtime) -> Result<(), ProcessId> {
     let mut watched = Vec::new();
     loop {
-        let next = match check_leases(&mut watched) {
-            Ok(next) => next,
-            Err(process) => return Some(process),
-        };
+        let next = check_leases(&mut watched)?;
         let nap = |at: Time| at.since(runtime.now()).min(Watchdog::CHECK_INTERVAL);
         let nap = next.map_or(Duration::MAX, nap);
         match new.recv_timeout(nap) {
@@ -86,7 +83,7 @@ fn watch(new: &mpsc::Receiver<Weak<Instance>>, runtime: &dyn Runtime) -> Option<
             Err(RecvTimeoutError::Disconnected) if watched.iter().any(is_polled) => {
                 thread::park_timeout(nap);
             }
-            Err(RecvTimeoutError::Disconnected) => return None,
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
     }
 }
@@ -158,7 +155,7 @@ mod tests {
             started.send(Arc::downgrade(&own)).unwrap();
             watch(&new, &*clock)
         });
-        assert_eq!(instance.guarded(body).now_or_never(), Some(Some(Ok(Some(process(1))))));
+        assert_eq!(instance.guarded(body).now_or_never(), Some(Some(Ok(Err(process(1))))));
     }
 
     #[test]
@@ -184,6 +181,6 @@ mod tests {
         let poll = instance.begin_poll();
         let running = thread::spawn(move || watch(&new, &*clock));
         drop(poll);
-        assert_eq!(running.join().unwrap(), None);
+        assert_eq!(running.join().unwrap(), Ok(()));
     }
 }

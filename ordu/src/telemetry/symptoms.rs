@@ -82,10 +82,7 @@ impl Symptoms {
 
     /// Returns whether the previous call of the discovery `index` had failed.
     pub(crate) fn set_discovery(&self, index: usize, error: Option<String>) -> bool {
-        let discoveries = &mut lock(&self.observed).discoveries;
-        let was_failing = discoveries.remove(&index).is_some();
-        discoveries.extend(error.map(|error| (index, error)));
-        was_failing
+        lock(&self.observed).discoveries.set(index, error).is_some()
     }
 
     /// Records the result of reading the credential files. Returns whether the result has changed.

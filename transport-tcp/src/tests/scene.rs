@@ -116,12 +116,10 @@ impl Scene {
         let own = credentials(mode, &authorities, TARGET, &[0]);
         let target = Arc::new(bind(net.host(1), TARGET, own.clone()).await);
         let events = Arc::new(Mutex::new(Vec::new()));
-        net.spawn(Box::pin({
-            let (target, events) = (Arc::clone(&target), Arc::clone(&events));
-            async move {
-                while let Some(event) = target.next().await {
-                    events.lock().unwrap().push(event);
-                }
+        let (source, log) = (Arc::clone(&target), Arc::clone(&events));
+        net.spawn(Box::pin(async move {
+            while let Some(event) = source.next().await {
+                log.lock().unwrap().push(event);
             }
         }));
         let mut scene = Self { mode, net, authorities, target, events, kept: Vec::new() };

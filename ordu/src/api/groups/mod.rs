@@ -280,11 +280,8 @@ impl Groups {
     }
 
     fn deliver(&self, number: u64, delivery: Delivery) {
-        let failure = match self.node.processes().get(number) {
-            Some(instance) => instance.deliver(delivery).err().map(|rejected| rejected.0),
-            None => Some(CallFailure::NoProcess),
-        };
-        if let Some(failure) = failure {
+        let instance = self.node.processes().get(number).ok_or(CallFailure::NoProcess);
+        if let Err(failure) = instance.and_then(|to| to.deliver(delivery).map_err(|of| of.0)) {
             self.node.reporter().record_dropped_message(number, failure);
         }
     }
