@@ -163,7 +163,7 @@ fn frame_encoding_is_stable() {
 
 /// Returns one frame of each type of the data plane, in the order of their type bytes.
 fn data_frames() -> [Blob; 8] {
-    let (mut a, mut b) = (Peer::new(), Peer::<&str>::new());
+    let (mut a, mut b) = (Peer::default(), Peer::<&str>::default());
     assert!(a.handle_connected().is_empty() && b.handle_connected().is_empty());
     let (me, process) = (member_id().key(), ProcessId { member_id: member_id(), number: 300 });
     let trace = Some(TraceContext { trace_id: [1; 16], span_id: [2; 8], flags: 1 });
@@ -195,7 +195,7 @@ fn decode_any(frame: &[u8]) -> Result<(), WireError> {
     if plane_of(frame) == Plane::Control {
         return decode_frame(frame).map(drop);
     }
-    let mut peer = Peer::<()>::new();
+    let mut peer = Peer::<()>::default();
     assert!(peer.handle_connected().is_empty());
     peer.handle_frame(member_id().key(), &Blob::from(frame)).map(drop)
 }

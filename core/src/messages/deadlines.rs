@@ -17,7 +17,7 @@ use crate::types::Time;
 /// use ordu_core::Time;
 /// use ordu_core::messages::Deadlines;
 ///
-/// let mut deadlines = Deadlines::new();
+/// let mut deadlines = Deadlines::default();
 /// let first = deadlines.insert(Time::from_millis(5), "first");
 /// deadlines.insert(Time::from_millis(7), "second");
 /// deadlines.remove(first);
@@ -34,11 +34,6 @@ pub struct Deadlines<T> {
 }
 
 impl<T> Deadlines<T> {
-    /// Creates an empty set of deadlines.
-    pub const fn new() -> Self {
-        Self { entries: Slab::new(), next: None }
-    }
-
     /// Adds a deadline. Returns a key that is unique in this set.
     ///
     /// If [`Deadlines::next`] changes, the caller must set its timer again.
@@ -86,7 +81,7 @@ impl<T> Deadlines<T> {
 
 impl<T> Default for Deadlines<T> {
     fn default() -> Self {
-        Self::new()
+        Self { entries: Slab::new(), next: None }
     }
 }
 
@@ -102,7 +97,7 @@ mod tests {
     proptest! {
         #[test]
         fn deadlines_behave_like_an_ordered_map(steps in vec((0..4_u8, 0..50_u64), 0..300)) {
-            let (mut deadlines, mut map) = (Deadlines::new(), BTreeMap::new());
+            let (mut deadlines, mut map) = (Deadlines::default(), BTreeMap::new());
             let (mut keys, mut now) = (Vec::new(), 0);
             for (number, (step, size)) in steps.into_iter().enumerate() {
                 match step {

@@ -151,16 +151,15 @@ macro_rules! headers {
         }
 
         /// Decodes the part of a frame after the flags. Returns `None` if the type is unknown.
-        fn decode_body(kind: u8, _flags: u8, body: &[u8]) -> Option<Result<Body, WireError>> {
+        fn decode_body(frame: &Blob, kind: u8, body: &[u8]) -> Option<Result<Frame, WireError>> {
             Some(match kind {
-                $($kind => {
-                    decode_with_limit::<(u64, $($type,)*), HEADER_BYTES_MAX>(body).map(
-                        |((sequence, $($field,)*), used)| {
-                            let header = Header::$name { $($field,)* };
-                            Body { sequence, header, payload_bytes: body.len() - used }
-                        },
-                    )
-                })*
+                $($kind => decode_with_limit::<(u64, $($type,)*), HEADER_BYTES_MAX>(body).map(
+                    |((sequence, $($field,)*), used)| {
+                        let start = frame.len() - body.len() + used;
+                        let payload = Payload { bytes: frame.clone(), start };
+                        Frame { sequence, header: Header::$name { $($field,)* }, payload }
+                    },
+                ),)*
                 _ => return None,
             })
         }
@@ -195,13 +194,6 @@ headers! {
     71 Bundle { to: MemberKey, }
 }
 
-/// The part of a frame after the flags.
-struct Body {
-    sequence: u64,
-    header: Header,
-    payload_bytes: usize,
-}
-
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Frame {
     pub(super) sequence: u64,
@@ -211,9 +203,9 @@ pub(super) struct Frame {
 
 /// Decodes `frame`. Returns `None` if the type is unknown and the flags mark the frame as optional.
 pub(super) fn decode(frame: &Blob) -> Result<Option<Frame>, WireError> {
-    let Some(body) = decode_frame_with(frame, decode_body)? else { return Ok(None) };
-    let Body { sequence, header, payload_bytes } = body;
-    let has_payload = match &header {
+    let decoded = decode_frame_with(frame, |kind, _flags, body| decode_body(frame, kind, body))?;
+    let Some(frame) = decoded else { return Ok(None) };
+    let has_payload = match &frame.header {
         Header::Call { path, .. } if PATH_MAX < path.len() => return Err(WireError::Malformed),
         Header::Call { .. }
         | Header::Send { .. }
@@ -222,11 +214,10 @@ pub(super) fn decode(frame: &Blob) -> Result<Option<Frame>, WireError> {
         Header::Reply { result, .. } => result.is_ok(),
         Header::Monitor { .. } | Header::Ended { .. } | Header::Forget { .. } => false,
     };
-    if !has_payload && 0 < payload_bytes {
-        return Err(WireError::TrailingBytes { bytes: payload_bytes });
+    if !has_payload && !frame.payload.is_empty() {
+        return Err(WireError::TrailingBytes { bytes: frame.payload.len() });
     }
-    let payload = Payload { bytes: frame.clone(), start: frame.len() - payload_bytes };
-    Ok(Some(Frame { sequence, header, payload }))
+    Ok(Some(frame))
 }
 
 /// Cuts `text` to at most [`TEXT_BYTES_MAX`] bytes.
@@ -291,13 +282,11 @@ mod tests {
     #[test]
     fn texts_are_cut_between_characters() {
         let long = [1_024, 1_025].map(|length| ("x".repeat(length), 1_024));
-        for (text, length) in long.into_iter().chain([("ä".repeat(9), 18)]) {
+        let odd = alloc::format!("x{}", "ä".repeat(600));
+        for (text, length) in long.into_iter().chain([("ä".repeat(9), 18), (odd, 1_023)]) {
             let mut short = text.clone();
             shorten(&mut short);
             assert_eq!((short.len(), text.starts_with(&short)), (length, true));
         }
-        let mut odd = alloc::format!("x{}", "ä".repeat(600));
-        shorten(&mut odd);
-        assert_eq!(odd.len(), TEXT_BYTES_MAX - 1);
     }
 }

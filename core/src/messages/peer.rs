@@ -129,18 +129,6 @@ pub enum Arrival<T> {
 }
 
 impl<T> Peer<T> {
-    /// Creates the state for a peer that is not connected.
-    pub const fn new() -> Self {
-        Self {
-            is_connected: false,
-            session: 0,
-            sent: 0,
-            received: 0,
-            open: Slab::new(),
-            served: Map::new(),
-        }
-    }
-
     /// Returns whether a session is open. Calls and messages that are sent without a session do not
     /// reach the peer.
     pub const fn is_connected(&self) -> bool {
@@ -417,7 +405,8 @@ impl<T> Peer<T> {
 
 impl<T> Default for Peer<T> {
     fn default() -> Self {
-        Self::new()
+        let (open, served) = (Slab::new(), Map::new());
+        Self { is_connected: false, session: 0, sent: 0, received: 0, open, served }
     }
 }
 

@@ -102,7 +102,7 @@ impl<T: Clone + Ord> Router<T> {
             served: Map::new(),
             last_served: 0,
             waits: Map::new(),
-            deadlines: Deadlines::new(),
+            deadlines: Deadlines::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -300,10 +300,7 @@ impl<T: Clone + Ord> Router<T> {
     /// Applies a change to `self.view`. If a member is down or has a new incarnation, ends the
     /// calls and monitors that target the member's old processes.
     fn handle_view(&mut self, change: ViewChange) {
-        let ViewChange::Member { node, .. } = &change else {
-            self.view.handle(change);
-            return;
-        };
+        let ViewChange::Member { node, .. } = &change else { return self.view.handle(change) };
         let (node, before) = (node.clone(), self.view.up(node));
         self.view.handle(change);
         let up = self.view.up(&node);

@@ -97,14 +97,7 @@ impl Placement {
     /// Returns the implementation of the strategy. Returns `None` if the strategy is user-defined
     /// and `users` does not contain its implementation.
     pub fn strategy<'a>(&'a self, users: &'a UserStrategies) -> Option<&'a dyn PlacementStrategy> {
-        match self {
-            Self::Ring
-            | Self::Random
-            | Self::Bounded { .. }
-            | Self::Spread { .. }
-            | Self::Even { .. } => Some(self),
-            Self::User(name) => users.code(name),
-        }
+        if let Self::User(name) = self { users.code(name) } else { Some(self) }
     }
 }
 

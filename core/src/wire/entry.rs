@@ -131,6 +131,7 @@ impl Key {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = KeyReader(bytes);
         let [class] = rest.take()?;
+        let shared = |dot: Dot, key: SharedKey| Self::SharedEntry(key, dot);
         let key = match class {
             0 => Self::Member,
             1 => Self::Name(rest.scope()?, rest.name()?),
@@ -147,10 +148,7 @@ impl Key {
                 Self::SharedEntry(SharedKey::Meta(scope, rest.name()?), dot)
             }
             8 => Self::SharedEntry(SharedKey::Members, rest.dot()?),
-            9 => {
-                let dot = rest.dot()?;
-                Self::SharedEntry(SharedKey::Evicted(rest.node()?), dot)
-            }
+            9 => shared(rest.dot()?, SharedKey::Evicted(rest.node()?)),
             10 => {
                 let (scope, child, dot) = (rest.scope()?, rest.child()?, rest.dot()?);
                 Self::SharedEntry(SharedKey::GivenUp(scope, child, rest.node()?), dot)
@@ -158,14 +156,8 @@ impl Key {
             11 => Self::Assigned(rest.scope()?, rest.child()?),
             12 => Self::SharedEntry(SharedKey::MovesPaused(rest.scope()?), rest.dot()?),
             13 => Self::Handover(rest.scope()?, rest.child()?, rest.number()?),
-            14 => {
-                let dot = rest.dot()?;
-                Self::SharedEntry(SharedKey::Cordon(rest.node()?), dot)
-            }
-            15 => {
-                let dot = rest.dot()?;
-                Self::SharedEntry(SharedKey::Rollout(rest.name()?), dot)
-            }
+            14 => shared(rest.dot()?, SharedKey::Cordon(rest.node()?)),
+            15 => shared(rest.dot()?, SharedKey::Rollout(rest.name()?)),
             17 => Self::LostStates,
             _ => return None,
         };

@@ -28,13 +28,9 @@ pub(crate) fn discard<T>(value: T) {
 }
 
 fn panic_message(payload: Box<dyn Any + Send>) -> String {
-    let text = if let Some(text) = payload.downcast_ref::<&str>() {
-        (*text).to_owned()
-    } else if let Some(text) = payload.downcast_ref::<String>() {
-        text.clone()
-    } else {
-        "its payload is not text".to_owned()
-    };
+    let owned = payload.downcast_ref::<String>().map(String::as_str);
+    let text = payload.downcast_ref::<&str>().copied().or(owned);
+    let text = text.unwrap_or("its payload is not text").to_owned();
     if let Err(another) = catch_unwind(AssertUnwindSafe(|| drop(payload))) {
         // Leak the payload of the second panic, because its destructor could panic again.
         std::mem::forget(another);
