@@ -36,8 +36,6 @@
 //!   overhead is higher if the input has a payload of many KiB.
 //! * Messages to processes are not recorded, and cost nothing.
 //! * [`RecorderSettings::bytes_max`] limits the memory of the recorder.
-//!
-//! `cargo bench -p ordu --bench flight` measures the cost for a whole node.
 
 mod dump;
 mod payloads;
