@@ -9,7 +9,7 @@ use futures_util::future::{Either, select};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
@@ -18,7 +18,7 @@ use ordu::NodeId;
 use rand_core::Rng;
 
 use crate::machine::Image;
-use crate::protocol::{Answer, Progress, Request, Rpc, Types, Vote};
+use crate::protocol::{Answer, Appended, Progress, Request, Rpc, Types, Vote};
 use crate::runtime::Random;
 use crate::tables::cursor;
 use crate::wire::Wire;
@@ -101,9 +101,19 @@ impl RaftNetworkV2<Types> for Route {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Reply<AppendEntriesResponse<Types>> {
-        let answer = self.call(Rpc::Append(request), TIMEOUT).await;
-        if let Answer::Appended(reply) = answer { Ok(reply) } else { Err(silence().into()) }
+    ) -> Reply<AppendResult<Types>> {
+        let (previous, end) = (request.prev_log_id, request.last_log_id());
+        let Answer::Appended(answer) = self.call(Rpc::Append(request), TIMEOUT).await else {
+            return Err(silence().into());
+        };
+        Ok(match answer {
+            Appended::Success => Ok(end),
+            Appended::PartialSuccess(matching) => Ok(matching),
+            Appended::Conflict => {
+                Err(AppendError::Conflict { log_id: previous.ok_or_else(silence)?, hint: None })
+            }
+            Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
     }
 
     async fn vote(&mut self, of: VoteRequest<Types>, _: RPCOption) -> Reply<VoteResponse<Types>> {

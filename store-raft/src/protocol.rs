@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, EntryPayload};
@@ -132,10 +132,21 @@ pub(crate) enum Answer {
     Rows(Vec<Row>),
     Head(Box<Head>),
     Status(Status),
-    Appended(AppendEntriesResponse<Types>),
+    Appended(Appended),
     Voted(VoteResponse<Types>),
     Transferred(TransferLeaderResponse<Types>),
     Installed(SnapshotResponse<Types>),
+}
+
+/// The answer of a follower to [`Rpc::Append`]. Openraft has no encoding for it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Appended {
+    Success,
+    /// The log matches that of the leader only up to this entry.
+    PartialSuccess(Option<LogId>),
+    /// The log lacks the entry that precedes the request.
+    Conflict,
+    HigherVote(Vote),
 }
 
 /// What makes a file a replica.

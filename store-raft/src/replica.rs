@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendError;
 use openraft::{AsyncRuntime, BasicNode, Config, RaftMetrics, ReadPolicy, SnapshotPolicy};
 use ordu::config::Runtime;
 use ordu::store::StoreError;
@@ -14,7 +15,9 @@ use crate::lock;
 use crate::log::Log;
 use crate::machine::{Image, Machine};
 use crate::network::Network;
-use crate::protocol::{Answer, Command, Identity, Names, Operation, Progress, Rpc, Types};
+use crate::protocol::{
+    Answer, Appended, Command, Identity, Names, Operation, Progress, Rpc, Types,
+};
 use crate::roster::Roster;
 use crate::runtime::{NodeRuntime, Scope, sleep};
 use crate::wire::Wire;
@@ -48,7 +51,7 @@ fn config() -> Config {
         heartbeat_interval: 100,
         election_timeout_min: 400,
         election_timeout_max: 600,
-        backoff: "20ms 50ms 100ms 100ms 100ms".into(),
+        backoff: Some("20ms 50ms 100ms 100ms 100ms".into()),
         enable_pre_vote: Some(true),
         // The state machine of a restarted leader lacks what it had applied.
         enable_leader_restore: Some(false),
@@ -191,7 +194,15 @@ impl Replica {
     async fn follow_in_scope(self: Arc<Self>, rpc: Rpc) -> Option<Answer> {
         let engine = &self.engine;
         match rpc {
-            Rpc::Append(request) => engine.append_entries(request).await.ok().map(Answer::Appended),
+            Rpc::Append(request) => {
+                let end = request.last_log_id();
+                Some(Answer::Appended(match engine.append_entries(request).await.ok()? {
+                    Ok(matching) if matching == end => Appended::Success,
+                    Ok(matching) => Appended::PartialSuccess(matching),
+                    Err(AppendError::Conflict { .. }) => Appended::Conflict,
+                    Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
+                }))
+            }
             Rpc::Vote(request) => engine.vote(request).await.ok().map(Answer::Voted),
             Rpc::PreVote(request) => engine.pre_vote(request).await.ok().map(Answer::Voted),
             Rpc::Transfer(request) => {

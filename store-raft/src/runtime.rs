@@ -175,6 +175,14 @@ impl openraft::Instant for Instant {
         let micros = CURRENT.with_borrow(|of| of.as_ref().map(|of| of.runtime.now().as_micros()));
         Self(EPOCH + Duration::from_micros(micros.unwrap_or(0)))
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(Self)
+    }
 }
 
 impl Add<Duration> for Instant {
