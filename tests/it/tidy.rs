@@ -140,21 +140,21 @@ fn crates_reexport_only_their_own_items() {
 fn links_in_documents_lead_to_files() {
     for (document, text) in sources("", &["md"]) {
         let directory = root().join(&document).with_file_name("");
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        // The book replaces these marks with the files.
-        let includes = text.split("{{#include ").skip(1).filter_map(|rest| rest.split('}').next());
-        for link in links.chain(includes) {
+        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let target = link.split('#').next().unwrap();
-            let is_local = !target.is_empty() && !target.contains("://");
-            let exists = match target.split_once(".rs:") {
-                Some((file, anchor)) if is_local => {
-                    fs::read_to_string(directory.join(format!("{file}.rs")))
-                        .is_ok_and(|code| code.contains(&format!("END: {anchor}\n")))
-                }
-                Some(_) | None => !is_local || directory.join(target).exists(),
-            };
+            let exists = target.contains("://") || directory.join(target).exists();
             assert!(exists, "{document} has a broken link: {link}");
         }
+    }
+}
+
+#[test]
+fn page_of_six_bugs_quotes_the_tested_code() {
+    let words = |text: &str| String::from_iter(text.split_whitespace());
+    let code = words(include_str!("../shell/kit/bugs.rs"));
+    for rest in include_str!("../../docs/src/six-bugs.md").split("```rust,ignore").skip(1) {
+        let quote = rest.split("```").next().unwrap();
+        assert!(code.contains(&words(quote)), "bugs.rs lacks this code: {quote}");
     }
 }
 

@@ -25,7 +25,6 @@ fn assert_mended(buggy: Simulation, words: &str, mended: Simulation) {
 
 #[test]
 fn merge_that_counts_twice() {
-    // ANCHOR: merge
     #[derive(Default, Serialize, Deserialize)]
     struct Likes(u64);
 
@@ -40,9 +39,7 @@ fn merge_that_counts_twice() {
             self.0 += other.0;
         }
     }
-    // ANCHOR_END: merge
 
-    // ANCHOR: merge_mended
     #[derive(Default, Serialize, Deserialize)]
     struct Fans(BTreeSet<u64>);
 
@@ -57,22 +54,18 @@ fn merge_that_counts_twice() {
             self.0.extend(other.0);
         }
     }
-    // ANCHOR_END: merge_mended
 
     fn simulation<P: Process<Env = ()>>() -> Simulation {
-        // ANCHOR: child
         Simulation::new(3).kind::<P>(|_| ()).client(SECOND, async |client| {
             let post = client.node().supervisor("default").ensure::<Likes>("post/7", ()).await?;
             Ok(post.like(client.below(1_000)).await?)
         })
-        // ANCHOR_END: child
     }
     assert_mended(simulation::<Likes>(), "counts twice", simulation::<Fans>());
 }
 
 #[test]
 fn state_outside_the_struct() {
-    // ANCHOR: outside
     #[derive(Default, Serialize, Deserialize)]
     struct Invoices(Vec<u64>);
 
@@ -84,9 +77,7 @@ fn state_outside_the_struct() {
             number
         }
     }
-    // ANCHOR_END: outside
 
-    // ANCHOR: outside_mended
     #[derive(Default, Serialize, Deserialize)]
     struct Numbered(Vec<u64>);
 
@@ -98,7 +89,6 @@ fn state_outside_the_struct() {
             number
         }
     }
-    // ANCHOR_END: outside_mended
 
     let simulation = || {
         Simulation::new(3).client(SECOND, async |client| {
@@ -112,7 +102,6 @@ fn state_outside_the_struct() {
 
 #[test]
 fn timer_that_is_not_durable() {
-    // ANCHOR: timer
     #[derive(Default, Serialize, Deserialize)]
     struct Seat(Option<u64>);
 
@@ -129,21 +118,18 @@ fn timer_that_is_not_durable() {
             self.0 = None;
         }
     }
-    // ANCHOR_END: timer
 
     #[derive(Default, Serialize, Deserialize)]
     struct DurableSeat(Option<u64>);
 
     #[ordu::process(kind = "seat")]
     impl DurableSeat {
-        // ANCHOR: timer_mended
         fn hold(&mut self, user: u64, cx: &mut Context<Self>) -> bool {
             if self.0.is_none() {
                 cx.set_timer("release", 5 * SECOND, cx.handle().release());
             }
             *self.0.get_or_insert(user) == user
         }
-        // ANCHOR_END: timer_mended
 
         fn release(&mut self) {
             self.0 = None;
@@ -180,14 +166,11 @@ impl Account {
         self.balance
     }
 
-    // ANCHOR: transfer
     async fn transfer_by_send(&mut self, to: String, amount: i64, cx: &mut Context<Self>) {
         self.balance -= amount;
         _ = cx.node().entity::<Self>(to).deposit(amount).send().await;
     }
-    // ANCHOR_END: transfer
 
-    // ANCHOR: transfer_mended
     fn transfer(&mut self, to: String, amount: i64, cx: &mut Context<Self>) {
         self.balance -= amount;
         self.transfers += 1;
@@ -203,27 +186,22 @@ impl Account {
             Err(error) => cx.fail(error.to_string()),
         }
     }
-    // ANCHOR_END: transfer_mended
 }
 
 #[test]
 fn retry_without_an_id() {
     let buggy = Simulation::new(3).entity::<Account>(|_| ()).client(SECOND, async |client| {
-        // ANCHOR: retry
         let account = client.node().entity::<Account>("ann");
         while account.deposit(10).await.is_err() {
             client.sleep(SECOND).await;
         }
-        // ANCHOR_END: retry
         Ok(())
     });
     let mended = Simulation::new(3).entity::<Account>(|_| ()).client(SECOND, async |client| {
         let account = client.node().entity::<Account>("ann");
-        // ANCHOR: retry_mended
         while account.deposit(10).id(client.id()).await.is_err() {
             client.sleep(SECOND).await;
         }
-        // ANCHOR_END: retry_mended
         Ok(())
     });
     assert_mended(buggy, "has changed account ann twice", mended);
@@ -262,22 +240,18 @@ fn new_field_without_a_default() {
         }
     }
 
-    // ANCHOR: field
     #[derive(Default, Serialize, Deserialize)]
     struct Rewarding {
         items: Vec<u64>,
         points: u64,
     }
-    // ANCHOR_END: field
 
-    // ANCHOR: field_mended
     #[derive(Default, Serialize, Deserialize)]
     struct Compatible {
         items: Vec<u64>,
         #[serde(default)]
         points: u64,
     }
-    // ANCHOR_END: field_mended
 
     macro_rules! with_points {
         ($($cart:ident),*) => {$(
