@@ -277,6 +277,16 @@ fn with_corrupt_copy(seed: u64) -> World {
 }
 
 #[test]
+fn different_journals_have_different_fingerprints() {
+    let fingerprint = |number: u32| {
+        let mut journal = Journal::new();
+        journal.put(format!("{number}").into(), "1".into());
+        journal.fingerprint()
+    };
+    assert_eq!(BTreeSet::from_iter((0..1_000).map(fingerprint)).len(), 1_000);
+}
+
+#[test]
 fn corrupt_copy_is_fetched_again_from_owner() {
     let mut world = with_corrupt_copy(1);
     world.run(6 * SECOND);
