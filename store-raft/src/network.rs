@@ -18,7 +18,7 @@ use ordu::NodeId;
 use rand_core::Rng;
 
 use crate::machine::Image;
-use crate::protocol::{Answer, Appended, Progress, Request, Rpc, Types, Vote};
+use crate::protocol::{Answer, Appended, Candidacy, Progress, Request, Rpc, Types, Vote};
 use crate::runtime::Random;
 use crate::tables::cursor;
 use crate::wire::Wire;
@@ -117,7 +117,7 @@ impl RaftNetworkV2<Types> for Route {
     }
 
     async fn vote(&mut self, of: VoteRequest<Types>, _: RPCOption) -> Reply<VoteResponse<Types>> {
-        let answer = self.call(Rpc::Vote(of), TIMEOUT).await;
+        let answer = self.call(Rpc::Vote(Candidacy::new(&of)), TIMEOUT).await;
         if let Answer::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
     }
 
@@ -126,7 +126,7 @@ impl RaftNetworkV2<Types> for Route {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Reply<VoteResponse<Types>> {
-        let answer = self.call(Rpc::PreVote(request), TIMEOUT).await;
+        let answer = self.call(Rpc::PreVote(Candidacy::new(&request)), TIMEOUT).await;
         if let Answer::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
     }
 

@@ -100,12 +100,36 @@ pub(crate) enum Request {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Rpc {
     Append(AppendEntriesRequest<Types>),
-    Vote(VoteRequest<Types>),
-    PreVote(VoteRequest<Types>),
+    Vote(Candidacy),
+    PreVote(Candidacy),
     Transfer(TransferLeaderRequest<Types>),
     /// A page of a snapshot, after the number of shards.
     Stage(Progress, u32, Vec<Row>),
     Install(Progress, Vote, Box<Head>),
+}
+
+/// A [`VoteRequest`], with an encoding that does not change with openraft.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Candidacy {
+    vote: Vote,
+    last_log_id: Option<LogId>,
+    /// Whether the leader of the previous term has asked for this election.
+    is_transfer: bool,
+}
+
+impl Candidacy {
+    pub(crate) fn new(request: &VoteRequest<Types>) -> Self {
+        let is_transfer = request.leadership_transfer_from.is_some();
+        Self { vote: request.vote, last_log_id: request.last_log_id, is_transfer }
+    }
+
+    /// A late transfer must not depose a later leader, so it counts only against the previous term.
+    pub(crate) fn for_voter(self, own: Vote) -> VoteRequest<Types> {
+        let Self { vote, last_log_id, is_transfer } = self;
+        let is_next = vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
+        let leadership_transfer_from = (is_transfer && is_next).then_some(own);
+        VoteRequest { vote, last_log_id, leadership_transfer_from }
+    }
 }
 
 /// How many pages of a snapshot precede a message.

@@ -192,7 +192,7 @@ impl Replica {
     }
 
     async fn follow_in_scope(self: Arc<Self>, rpc: Rpc) -> Option<Answer> {
-        let engine = &self.engine;
+        let (engine, own) = (&self.engine, self.with_metrics(|metrics| metrics.vote));
         match rpc {
             Rpc::Append(request) => {
                 let end = request.last_log_id();
@@ -203,8 +203,8 @@ impl Replica {
                     Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
                 }))
             }
-            Rpc::Vote(request) => engine.vote(request).await.ok().map(Answer::Voted),
-            Rpc::PreVote(request) => engine.pre_vote(request).await.ok().map(Answer::Voted),
+            Rpc::Vote(of) => engine.vote(of.for_voter(own)).await.ok().map(Answer::Voted),
+            Rpc::PreVote(of) => engine.pre_vote(of.for_voter(own)).await.ok().map(Answer::Voted),
             Rpc::Transfer(request) => {
                 engine.handle_transfer_leader(request).await.ok().map(Answer::Transferred)
             }
