@@ -128,10 +128,31 @@ impl Session {
 /// incarnation it was sent to. Requests and their answers do, and the end of a session cancels
 /// them. All other messages describe state.
 fn needs_session(message: &Message) -> bool {
-    matches!(
-        message,
-        Message::Forward(_) | Message::Forwarded(_) | Message::Probe(_) | Message::Condition(_)
-    )
+    match message {
+        Message::Forward(_) | Message::Forwarded(_) | Message::Probe(_) | Message::Condition(_) => {
+            true
+        }
+        Message::Hello(_)
+        | Message::Join
+        | Message::Welcome(_)
+        | Message::Heartbeat(_)
+        | Message::RowRequest(_)
+        | Message::Rows(_)
+        | Message::Digest(_)
+        | Message::Need(_)
+        | Message::Delta(_)
+        | Message::Ack(_)
+        | Message::ConflictNotice(_)
+        | Message::LoserState(_)
+        | Message::Excluded(_)
+        | Message::LeaseRequest(_)
+        | Message::LeaseReply(_)
+        | Message::VoterSet(_)
+        | Message::Proposal(_)
+        | Message::Vote(_)
+        | Message::ChunkRequest(_)
+        | Message::StateChunk(_) => false,
+    }
 }
 
 impl Transport<'_> {

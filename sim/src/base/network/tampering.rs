@@ -111,14 +111,30 @@ impl Tampering {
 
 /// Returns whether nodes send the message periodically, without any request.
 fn is_periodic(message: &Message) -> bool {
-    matches!(
-        message,
+    match message {
         Message::Hello(_)
-            | Message::Heartbeat(_)
-            | Message::RowRequest(_)
-            | Message::Rows(_)
-            | Message::Digest(_)
-            | Message::Probe(_)
-            | Message::Condition(_)
-    )
+        | Message::Heartbeat(_)
+        | Message::RowRequest(_)
+        | Message::Rows(_)
+        | Message::Digest(_)
+        | Message::Probe(_)
+        | Message::Condition(_) => true,
+        Message::Join
+        | Message::Welcome(_)
+        | Message::Need(_)
+        | Message::Delta(_)
+        | Message::Ack(_)
+        | Message::ConflictNotice(_)
+        | Message::LoserState(_)
+        | Message::Forward(_)
+        | Message::Forwarded(_)
+        | Message::Excluded(_)
+        | Message::LeaseRequest(_)
+        | Message::LeaseReply(_)
+        | Message::VoterSet(_)
+        | Message::Proposal(_)
+        | Message::Vote(_)
+        | Message::ChunkRequest(_)
+        | Message::StateChunk(_) => false,
+    }
 }
