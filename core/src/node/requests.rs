@@ -24,8 +24,8 @@ pub(super) struct Requests {
     /// Replies to users. The node outputs them only after it has fully handled the current input. A
     /// request's changes are therefore readable when its reply arrives.
     replies: VecDeque<Output>,
-    /// The requests in `replies` that report a running process, with that process and its life. It
-    /// is empty between two inputs.
+    /// The requests in `replies` that report a running process. Each names the process and the
+    /// [`Life`] of its child. The list is empty between two inputs.
     #[serde(skip)]
     revisable: Vec<(u64, Pending, (ProcessId, Life))>,
 }

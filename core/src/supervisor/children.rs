@@ -120,7 +120,7 @@ impl Children {
         nested.map(|(_, key)| *key)
     }
 
-    /// Iterates over the children that belong to a life of `parent` for which `is_wanted` holds.
+    /// Iterates over the nested children of `parent`. `is_wanted` selects by the parent's [`Life`].
     pub(crate) fn nested_in(
         &self,
         parent: &ChildKey,

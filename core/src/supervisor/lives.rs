@@ -1,7 +1,7 @@
 //! The lives of one child: which starts have created it, and which of them have ended.
 //!
 //! A named child keeps its id when it is created again. Each creation is a [`Life`], and each
-//! specification, claim, state and record of failures names its life. Only the entries of *active*
+//! specification, claim, state and record of failures names one. Only the entries of *active*
 //! lives count. A life is active if a journal has its specification, and no end covers it.
 //!
 //! Nodes that have not heard from each other can create one child at the same time. The child then

@@ -363,7 +363,7 @@ impl SpecEntry {
     }
 }
 
-/// The record that a life of a child has ended.
+/// Records the end of one [`Life`].
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,

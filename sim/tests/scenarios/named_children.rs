@@ -17,8 +17,7 @@ fn ensure_on_all_members(world: &mut World, placement: &Placement) -> ChildId {
     children[0]
 }
 
-/// Each member has created a life of the child. One request ends them all, whatever the clocks
-/// show.
+/// Each member has created the child. One request ends all of these, whatever the clocks show.
 #[test]
 fn concurrent_start_does_not_revive_a_terminated_child() {
     for (seed, fast) in seeds(5).flat_map(|seed| [N1, N2, N3].map(|host| (seed, host))) {
