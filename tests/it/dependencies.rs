@@ -11,14 +11,15 @@ const CORE_TREE: &[&str] = &[
     "bincode",
     "blake2",
     "block-buffer",
+    "cmov",
     "crypto-common",
+    "ctutils",
     "digest",
-    "generic-array",
     "hashbrown",
+    "hybrid-array",
     "serde",
     "serde_core",
     "siphasher",
-    "subtle",
     "thiserror",
     "typenum",
     "unty",
@@ -26,15 +27,8 @@ const CORE_TREE: &[&str] = &[
 ];
 
 /// Procedural macros and their dependencies. They run in the compiler, not in a node.
-const COMPILE_TIME: &[&str] = &[
-    "proc-macro2",
-    "quote",
-    "serde_derive",
-    "syn",
-    "thiserror-impl",
-    "unicode-ident",
-    "version_check",
-];
+const COMPILE_TIME: &[&str] =
+    &["proc-macro2", "quote", "serde_derive", "syn", "thiserror-impl", "unicode-ident"];
 
 /// Returns the names of the packages that `cargo tree` lists.
 fn tree(arguments: &str) -> BTreeSet<String> {

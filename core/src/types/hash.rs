@@ -10,8 +10,7 @@
 //! on another machine or compiler. The tests in `core/tests` compare the results of BLAKE2s and
 //! XXH3 with fixed values.
 
-use blake2::digest::consts::U16;
-use blake2::{Blake2s, Digest as _};
+use blake2::{Blake2s128, Digest as _};
 use xxhash_rust::xxh3;
 
 /// Returns the 128-bit BLAKE2s hash (RFC 7693) of `kind` and `parts`, which serves as an id.
@@ -19,7 +18,7 @@ use xxhash_rust::xxh3;
 /// The hash input has no separators. All parts except the last must therefore have a fixed length,
 /// and no `kind` may be a prefix of another `kind`.
 pub(crate) fn identity(kind: &str, parts: &[&[u8]]) -> [u8; 16] {
-    let hash = Blake2s::<U16>::new_with_prefix(kind);
+    let hash = Blake2s128::new_with_prefix(kind);
     parts.iter().fold(hash, |hash, part| hash.chain_update(part)).finalize().into()
 }
 
