@@ -13,11 +13,11 @@ use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::call::terms::Terms;
 use crate::encoding::message::Message;
-use crate::encoding::{Data, EncodingError};
+use crate::encoding::{Data, EncodingError, decode_own};
 use crate::instance::current::is_entity_waiting;
 use crate::node::Node;
 use crate::node::call_ids::CallId;
-use crate::node::decoder::{decode_on, take_on};
+use crate::node::decoder::{decode_on, take_with};
 use crate::node::operation::{Operation, TIMEOUT};
 use crate::store::{Key, Shard};
 use crate::telemetry::observer::Fact;
@@ -146,7 +146,7 @@ pub(super) async fn request(
         node.note(|| Fact::Request(Some((request.id.origin, request.id.number))));
         let mut message = Some(Message::Moved(&("", SHARD_METHOD), Box::new(request)));
         let verdict = match shard_route(node, kind, &key).transmit(&mut message, &attempt).await {
-            Ok(verdict) => take_on(node, verdict).map_err(malformed)?,
+            Ok(verdict) => take_with(node, verdict, decode_own).map_err(malformed)?,
             Err(error) => Verdict::Failed(error),
         };
         let error = match verdict {

@@ -11,7 +11,7 @@ use ordu_core::{CallError, CallFailure, Name, ProcessEvent, Time, WallTime};
 use tokio::select;
 
 use crate::call::entity::{Action, ShardRequest, Verdict};
-use crate::encoding::decode;
+use crate::encoding::decode_own;
 use crate::entity::EntitySettings;
 use crate::entity::agenda::{Alarm, PAGE};
 use crate::entity::lanes::Lanes;
@@ -21,7 +21,7 @@ use crate::entity::tenure::Tenure;
 use crate::entity::turn::{Entity, Turns, plain};
 use crate::instance::Incoming;
 use crate::instance::delivery::{Delivery, ReplyCell};
-use crate::node::decoder::take_on;
+use crate::node::decoder::take_with;
 use crate::node::local::LocalProcess;
 use crate::process::Process;
 use crate::process::runner::ProcessFn;
@@ -102,7 +102,7 @@ async fn run(site: Arc<Site>, load: Load, local: LocalProcess) -> ProcessEvent {
     let is_ours = |(number, id): &(u32, u64)| {
         *number < settings.shards && node.entity_store().id().is_none_or(|own| own == *id)
     };
-    let Some((number, store_id)) = decode(&instance.args()).ok().filter(is_ours) else {
+    let Some((number, store_id)) = decode_own(&instance.args()).ok().filter(is_ours) else {
         return refuse(&node.entity_store().gauges().meet_other_store());
     };
     local.report_started().await;
@@ -195,7 +195,8 @@ impl Owner {
 
     fn receive(self: &Arc<Self>, Delivery { message, method, reply, .. }: Delivery) {
         let (node, Some(cell)) = (self.tenure.node(), reply) else { return };
-        let request: ShardRequest = match take_on(node, message.into_arguments(method.1)) {
+        let arguments = message.into_arguments(method.1);
+        let request: ShardRequest = match take_with(node, arguments, decode_own) {
             Ok(request) => request,
             Err(error) => return cell.fail(CallFailure::Malformed { reason: error.to_string() }),
         };

@@ -31,15 +31,24 @@ pub(crate) fn decode_on<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, Encodin
     decode(bytes)
 }
 
+#[inline]
+pub(crate) fn take_on<T: Data>(node: &Node, value: Value) -> Result<T, EncodingError> {
+    take_with(node, value, |bytes| decode_on(node, bytes))
+}
+
 /// A moved value passes through its encoding if it has another type, or if the node checks that
 /// all values can travel.
 #[inline]
-pub(crate) fn take_on<T: Data>(node: &Node, value: Value) -> Result<T, EncodingError> {
+pub(crate) fn take_with<T: Data>(
+    node: &Node,
+    value: Value,
+    decode: impl Fn(&[u8]) -> Result<T, EncodingError>,
+) -> Result<T, EncodingError> {
     match value {
         Value::Moved(value) if !node.always_encodes() && (&*value as &dyn Any).is::<T>() => {
             Ok(*(value as Box<dyn Any>).downcast().expect("the value has this type"))
         }
-        Value::Moved(value) => decode_on(node, &value.encode_after(Vec::new())?),
-        Value::Encoded(bytes, offset) => decode_on(node, &bytes[offset..]),
+        Value::Moved(value) => decode(&value.encode_after(Vec::new())?),
+        Value::Encoded(bytes, offset) => decode(&bytes[offset..]),
     }
 }

@@ -11,11 +11,11 @@ use crate::call::entity::{self, Action};
 use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::call::terms::Terms;
-use crate::encoding::Data;
 use crate::encoding::message::Message;
+use crate::encoding::{Data, decode_own};
 use crate::entity::EntityView;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
-use crate::node::decoder::take_on;
+use crate::node::decoder::take_with;
 use crate::node::operation::{Operation, TIMEOUT};
 use crate::telemetry::entity_gauges::EntityStats;
 #[cfg(feature = "flight")]
@@ -154,5 +154,6 @@ async fn ask<T: Data>(
     let (terms, route) = (Terms::new(node.runtime().now(), timeout), Arc::clone(route));
     let ask = async move { route.transmit(&mut Some(message), &terms).await.map_err(|of| *of) };
     let answer = node.scheduler().on_machine(ask).await?;
-    take_on(node, answer).map_err(|error| CallError::MalformedReply { reason: error.to_string() })
+    take_with(node, answer, decode_own)
+        .map_err(|error| CallError::MalformedReply { reason: error.to_string() })
 }
