@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use openraft::StorageError;
+use openraft::raft::VoteRequest;
 use openraft::testing::log::{StoreBuilder, Suite};
 use ordu_transport_tcp::TokioNet;
 use serde::Serialize;
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 use crate::disk::{Disk, Place};
 use crate::log::Log;
 use crate::machine::Machine;
-use crate::protocol::{Answer, Request, Types, decode, encode};
+use crate::protocol::{Answer, Candidacy, Request, Types, Vote, decode, encode};
 use crate::runtime::Scope;
 use crate::wire::{FETCH, PARKED, WHOLE};
 
@@ -34,6 +35,17 @@ impl StoreBuilder<Types, Log, Machine, TempDir> for Files {
 async fn storage_passes_the_suite_of_openraft() {
     let scope = Scope::new(Arc::new(TokioNet::current()));
     scope.enter(Suite::test_all(Files)).await.unwrap();
+}
+
+#[test]
+fn late_transfer_spares_a_later_leader() {
+    let leadership_transfer_from = Some(Vote::new_committed(4, 1));
+    let request =
+        VoteRequest { vote: Vote::new(5, 2), last_log_id: None, leadership_transfer_from };
+    for (own, yields) in [(Vote::new_committed(4, 1), true), (Vote::new_committed(5, 1), false)] {
+        let seen = Candidacy::new(&request).for_voter(own);
+        assert_eq!(seen.leadership_transfer_from, yields.then_some(own));
+    }
 }
 
 /// The types of openraft derive their encoding, which has no names of fields. So each line also
