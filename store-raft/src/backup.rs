@@ -140,7 +140,7 @@ impl Backup {
 
     /// Streams the records from the leader. Returns their number.
     pub(crate) async fn download(client: &Client, path: &Path) -> Result<u64, StoreError> {
-        let (backup, number) = (Self::draft(None, path).await?, random(&*client.runtime));
+        let (backup, number) = (Self::draft(None, path).await?, random(client.runtime()));
         let Answer::Head(head) = client.call(Operation::BeginBackup(number)).await? else {
             return Err(confusion());
         };
@@ -227,7 +227,7 @@ impl Backup {
     /// Removes all that belongs to a replica, and gives the file its name. The new id of the
     /// manifest keeps nodes of the old store from running the shards of the new one.
     async fn seal(self, path: &Path) -> Result<(), StoreError> {
-        let Head { mut manifest, shards, .. } = self.machine.image().await?.head.clone();
+        let Head { mut manifest, shards, .. } = self.machine.image().await?.head().clone();
         let id = getrandom::u64().map_err(failure)?;
         manifest.iter_mut().for_each(|manifest| manifest.id = id);
         let strip = move |to: &WriteTransaction| {

@@ -33,8 +33,8 @@ const STATUS_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) struct Client {
     host: Arc<Host>,
-    pub(crate) wire: Arc<Wire>,
-    pub(crate) runtime: Arc<dyn Runtime>,
+    wire: Arc<Wire>,
+    runtime: Arc<dyn Runtime>,
     view: Mutex<View>,
 }
 
@@ -53,9 +53,17 @@ struct View {
 
 impl Client {
     pub(crate) fn new(host: Arc<Host>, peers: Arc<dyn Peers>) -> Self {
-        let runtime = Arc::clone(&host.runtime);
+        let runtime = Arc::clone(host.runtime());
         let wire = Arc::new(Wire::new(peers, Arc::clone(&runtime)));
         Self { host, wire, runtime, view: Mutex::default() }
+    }
+
+    pub(crate) fn wire(&self) -> &Arc<Wire> {
+        &self.wire
+    }
+
+    pub(crate) fn runtime(&self) -> &dyn Runtime {
+        &*self.runtime
     }
 
     pub(crate) async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
@@ -138,7 +146,7 @@ impl Client {
             voters.flat_map(|node| NodeId::new(&*node.addr)).collect()
         });
         let known = [lock(&self.view).replicas.clone(), voters.unwrap_or_default()];
-        known.into_iter().find(|of| !of.is_empty()).unwrap_or_else(|| self.host.named.clone())
+        known.into_iter().find(|of| !of.is_empty()).unwrap_or_else(|| self.host.named().clone())
     }
 
     fn explain_silence(&self) -> String {
@@ -146,7 +154,7 @@ impl Client {
         let missing = &replicas - &view.present;
         // A restarted replica can have its data in the log alone.
         let is_blank = self.host.replica().is_some_and(|replica| {
-            let Identity { lineage, replica: id } = replica.identity;
+            let Identity { lineage, replica: id } = replica.identity();
             id != lineage
                 && replica
                     .with_metrics(|of| of.last_log_index.or(of.purged.map(|of| of.index)).is_none())
@@ -157,7 +165,7 @@ impl Client {
             degradation(status).unwrap_or_else(|| "it is still forming".into())
         } else if replicas.is_empty() && view.present.is_empty() {
             "no member has a replica; start them, and check the seeds".into()
-        } else if missing.is_empty() && view.present.iter().eq([&self.host.node]) && is_blank {
+        } else if missing.is_empty() && view.present.iter().eq([self.host.node()]) && is_blank {
             "other nodes have its data; start them, or empty this directory to begin a new store"
                 .into()
         } else if missing.is_empty() {
@@ -186,12 +194,12 @@ impl Client {
                 let mut view = lock(&self.view);
                 if let Ok(status @ Status { is_formed: true, .. }) = &status {
                     let goal = *goal.get_or_insert(status.committed);
-                    let own = status.replicas.iter().find(|of| of.node == self.host.node);
+                    let own = status.replicas.iter().find(|of| of.node == *self.host.node());
                     view.is_ready |= own.is_none_or(|own| {
                         let Some(replica) = &replica else { return false };
-                        let applied = replica.machine.with_head(|head| head.applied);
+                        let applied = replica.machine().with_head(|head| head.applied);
                         matches!(own.state, ReplicaState::Voting | ReplicaState::Retiring)
-                            && own.id == Some(replica.identity.replica)
+                            && own.id == Some(replica.identity().replica)
                             && applied.is_some_and(|applied| goal <= applied.index)
                     });
                     view.replicas = status.replicas.iter().map(|of| of.node.clone()).collect();
@@ -211,10 +219,10 @@ impl Client {
     pub(crate) fn problem(&self) -> Option<String> {
         match lock(&self.view).status.as_ref()? {
             Ok(status) => degradation(status).or_else(|| {
-                let own = &self.host.node;
+                let own = self.host.node();
                 let replicas = Names::from_iter(status.replicas.iter().map(|of| of.node.clone()));
-                let unnamed = &replicas - &self.host.named;
-                if !self.host.named.contains(own) {
+                let unnamed = &replicas - self.host.named();
+                if !self.host.named().contains(own) {
                     None
                 } else if !replicas.contains(own) {
                     let advice = "add its replica, or take its name from the settings";

@@ -30,11 +30,11 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct Host {
-    pub(crate) node: NodeId,
+    node: NodeId,
     proposed: Manifest,
     place: Option<Place>,
-    pub(crate) named: Names,
-    pub(crate) runtime: Arc<dyn Runtime>,
+    named: Names,
+    runtime: Arc<dyn Runtime>,
     state: Mutex<HostState>,
 }
 
@@ -81,6 +81,18 @@ impl Host {
         host.open().await.map(|()| host)
     }
 
+    pub(crate) fn node(&self) -> &NodeId {
+        &self.node
+    }
+
+    pub(crate) fn named(&self) -> &Names {
+        &self.named
+    }
+
+    pub(crate) fn runtime(&self) -> &Arc<dyn Runtime> {
+        &self.runtime
+    }
+
     async fn tick(&self) {
         sleep(&*self.runtime, TICK).await;
     }
@@ -114,7 +126,7 @@ impl Host {
     pub(crate) fn lineage(&self) -> Option<u64> {
         let state = lock(&self.state);
         let stored = state.file.as_ref().and_then(|file| file.identity);
-        stored.or(state.replica.as_ref().map(|of| of.identity)).map(|of| of.lineage)
+        stored.or(state.replica.as_ref().map(|of| of.identity())).map(|of| of.lineage)
     }
 
     /// Returns whether this node may begin to use a store. A named node first binds its file to it.
@@ -180,7 +192,7 @@ impl Host {
                 return error.clone();
             }
             if let Some(replica) = self.replica() {
-                replica.network.set_muted(hangs);
+                replica.network().set_muted(hangs);
                 replica.expire_backups();
                 if let Err(error) = replica.with_metrics(|of| of.running_state.clone()) {
                     return StoreError::new(error.to_string());
@@ -269,10 +281,10 @@ impl Host {
                 self.invite(lineage);
                 Some(Answer::Presence(presence))
             }
-            (Request::Lead(lineage, operation), Some(of)) if of.identity.lineage == lineage => {
+            (Request::Lead(lineage, operation), Some(of)) if of.identity().lineage == lineage => {
                 of.lead(operation).await
             }
-            (Request::Replica(id, rpc), Some(of)) if of.identity.replica == id => {
+            (Request::Replica(id, rpc), Some(of)) if of.identity().replica == id => {
                 of.follow(rpc).await
             }
             (Request::Lead(..) | Request::Replica(..), _) => None,
@@ -287,7 +299,7 @@ impl Host {
     }
 
     fn holding(&self) -> Holding {
-        let identity = self.replica().map(|of| of.identity);
+        let identity = self.replica().map(|of| of.identity());
         let file = lock(&self.state).file.clone();
         match (identity.or(file.as_ref().and_then(|file| file.identity)), file) {
             _ if self.trouble().is_some() => Holding::Nothing,

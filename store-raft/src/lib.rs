@@ -113,7 +113,7 @@ impl Raft {
     /// Fails if the node is no member, or is missing for 10 s. In that case it stays on the list.
     pub async fn add_replica(&self, node: &str) -> Result<(), StoreError> {
         let (client, node) = (self.client()?, name(node)?);
-        if !client.wire.members().unwrap_or_default().contains(&node) {
+        if !client.wire().members().unwrap_or_default().contains(&node) {
             return Err(StoreError::new(format!("{node} is no member; start it first")));
         }
         client.call(Operation::Write(Command::Add(node.clone()))).await?;
@@ -163,9 +163,9 @@ async fn wait_for_state(
     node: &NodeId,
     goal: Option<ReplicaState>,
 ) -> Result<(), StoreError> {
-    let mut active = client.runtime.now();
+    let mut active = client.runtime().now();
     loop {
-        let (replicas, now) = (client.status().await?.replicas, client.runtime.now());
+        let (replicas, now) = (client.status().await?.replicas, client.runtime().now());
         let state = replicas.iter().find(|of| of.node == *node).map(|of| of.state);
         if state == goal {
             return Ok(());
@@ -175,7 +175,7 @@ async fn wait_for_state(
             let advice = "the change waits for a missing replica; start it with a directory";
             return Err(StoreError::new(format!("{advice}, or remove it")));
         }
-        sleep(&*client.runtime, Duration::from_millis(100)).await;
+        sleep(client.runtime(), Duration::from_millis(100)).await;
     }
 }
 
@@ -217,13 +217,13 @@ impl Embedded for Raft {
         let running = Running(self);
         Box::pin(async move {
             let _running = running;
-            join(host.run(&client.wire), client.watch()).await;
+            join(host.run(client.wire()), client.watch()).await;
         })
     }
 
     async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8> {
         let (Some(host), Ok(client)) = (self.host(), self.client()) else { return Vec::new() };
-        client.wire.answer(from, request, |request| host.answer(request)).await
+        client.wire().answer(from, request, |request| host.answer(request)).await
     }
 
     fn delay(&self) -> Option<String> {

@@ -44,7 +44,7 @@ struct State {
 
 /// The store at one moment.
 pub(crate) struct Image {
-    pub(crate) head: Head,
+    head: Head,
     /// `None` if the records are in the staged tables.
     records: Option<(Disk, Arc<ReadTransaction>)>,
 }
@@ -254,6 +254,10 @@ impl State {
 impl Image {
     pub(crate) fn staged(head: Head) -> Self {
         Self { head, records: None }
+    }
+
+    pub(crate) fn head(&self) -> &Head {
+        &self.head
     }
 
     pub(crate) async fn page(&self, after: Option<(String, Key)>) -> Result<Vec<Row>, StoreError> {

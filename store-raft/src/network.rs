@@ -75,12 +75,12 @@ impl Route {
         // The first page is empty, so that an absent replica costs no read.
         let mut rows = Vec::new();
         while progress.pages == 0 || !rows.is_empty() {
-            let stage = Rpc::Stage(progress, image.head.shard_count(), rows);
+            let stage = Rpc::Stage(progress, image.head().shard_count(), rows);
             let Answer::Done = self.call(stage, SNAPSHOT_TIMEOUT).await else { return None };
             rows = image.page(after).await.ok()?;
             (after, progress.pages) = (cursor(&rows), progress.pages + 1);
         }
-        let install = Rpc::Install(progress, vote, Box::new(image.head.clone()));
+        let install = Rpc::Install(progress, vote, Box::new(image.head().clone()));
         let Answer::Installed(done) = self.call(install, SNAPSHOT_TIMEOUT).await else {
             return None;
         };

@@ -31,14 +31,14 @@ const CONFIRMATION: Duration = Duration::from_secs(1);
 pub(crate) type Engine = openraft::Raft<Types, Machine>;
 
 pub(crate) struct Replica {
-    pub(crate) identity: Identity,
+    identity: Identity,
     /// The replicas of a new store.
     named: Names,
     runtime: Arc<dyn Runtime>,
     scope: Arc<Scope>,
-    pub(crate) engine: Engine,
-    pub(crate) machine: Machine,
-    pub(crate) network: Network,
+    engine: Engine,
+    machine: Machine,
+    network: Network,
     /// What the staged tables contain. They do not change while the lock is held.
     staged: tokio::sync::Mutex<Option<Progress>>,
     backups: Mutex<BTreeMap<u64, (Time, Arc<Image>)>>,
@@ -97,6 +97,22 @@ impl Replica {
             staged,
             backups,
         }))
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    pub(crate) fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        &self.network
     }
 
     pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> T {
@@ -168,7 +184,7 @@ impl Replica {
             Operation::BeginBackup(number) => {
                 self.catch_up().await?;
                 let image = Arc::new(self.machine.image().await.ok()?);
-                let head = Box::new(image.head.clone());
+                let head = Box::new(image.head().clone());
                 lock(&self.backups).insert(number, (self.runtime.now() + BACKUP_IDLE, image));
                 Some(Answer::Head(head))
             }

@@ -13,7 +13,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 
 pub(crate) struct Roster {
     leader: u64,
-    pub(crate) committed: u64,
+    committed: u64,
     is_formed: bool,
     wanted: Names,
     /// Whether the voters are committed, and no change of them is half done.
@@ -64,6 +64,10 @@ impl Roster {
             replicas: metrics.membership_config.nodes().filter_map(seat).collect(),
         })
         .filter(|roster| roster.replicas.contains_key(&roster.leader))
+    }
+
+    pub(crate) fn committed(&self) -> u64 {
+        self.committed
     }
 
     pub(crate) fn knows(&self, replica: u64) -> bool {

@@ -27,7 +27,7 @@ const SEGMENTS_MAX: usize = 1_024;
 
 /// Runs in the scope of the replica.
 pub(crate) async fn shorten_log(replica: &Replica, runtime: &dyn Runtime) {
-    let (trigger, mut ends, mut bytes) = (replica.engine.trigger(), VecDeque::new(), 0);
+    let (trigger, mut ends, mut bytes) = (replica.engine().trigger(), VecDeque::new(), 0);
     // Earlier runs count as one segment, or frequent restarts would keep the whole log.
     let mut earlier = replica.with_metrics(|of| of.snapshot).map(|last| last.index);
     loop {
@@ -40,8 +40,8 @@ pub(crate) async fn shorten_log(replica: &Replica, runtime: &dyn Runtime) {
             drop(trigger.snapshot().await);
             drop(trigger.purge_log(snapshot.map_or(0, |last| last.index)).await);
         }
-        if bytes + SEGMENT_BYTES <= replica.machine.applied_bytes() {
-            bytes = replica.machine.applied_bytes();
+        if bytes + SEGMENT_BYTES <= replica.machine().applied_bytes() {
+            bytes = replica.machine().applied_bytes();
             ends.push_back(applied.index);
             drop(trigger.snapshot().await);
         }
@@ -68,7 +68,7 @@ pub(crate) async fn tend_voters(replica: &Replica, wire: &Wire, runtime: &dyn Ru
             recent = u64::MAX;
             continue;
         };
-        let change = roster.next_change(std::mem::replace(&mut recent, roster.committed));
+        let change = roster.next_change(std::mem::replace(&mut recent, roster.committed()));
         let tend = async {
             if let Some(change) = change {
                 make(replica, change).await;
@@ -80,7 +80,7 @@ pub(crate) async fn tend_voters(replica: &Replica, wire: &Wire, runtime: &dyn Ru
 }
 
 async fn make(replica: &Replica, change: Change) {
-    let (engine, text) = (&replica.engine, format!("{change:?}"));
+    let (engine, text) = (replica.engine(), format!("{change:?}"));
     let result = match change {
         Change::Voters(ids) => engine.change_membership(ids, false).await,
         Change::Forget(ids) => {
@@ -96,12 +96,12 @@ async fn make(replica: &Replica, change: Change) {
 
 /// Lets the disk of `node` catch up, if it is a new one.
 async fn enroll(replica: &Replica, wire: &Wire, roster: &Roster, node: &NodeId) {
-    let lineage = replica.identity.lineage;
+    let lineage = replica.identity().lineage;
     let answer = wire.call(node, &Request::Enroll(lineage), ENROLL_TIMEOUT).await;
     if let Answer::Presence(Presence { holding: Holding::Replica(found), .. }) = answer
         && found.lineage == lineage
         && !roster.knows(found.replica)
     {
-        drop(replica.engine.add_learner(found.replica, BasicNode::new(node), false).await);
+        drop(replica.engine().add_learner(found.replica, BasicNode::new(node), false).await);
     }
 }
