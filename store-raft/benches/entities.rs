@@ -388,12 +388,12 @@ async fn timers(server: &TestServer) {
 }
 
 async fn scale(server: &TestServer) {
-    let cluster = Cluster::start(server.url(), true).await;
-    cluster.fill(0..KEYS, STATE_BYTES).await;
-    let cluster = churn("10,000 asleep", cluster).await;
-    cluster.fill(KEYS..KEYS + 1_000_000, STATE_BYTES).await;
-    cluster.fill(KEYS + 1_000_000..5_000_000, 0).await;
-    let cluster = churn("5 million asleep", cluster).await;
+    let mut cluster = Cluster::start(server.url(), true).await;
+    for counts in [0, KEYS, 100_000, KEYS + 1_000_000, 5_000_000].windows(2) {
+        let keys = counts[0]..counts[1];
+        cluster.fill(keys, if counts[0] < 1_000_000 { STATE_BYTES } else { 0 }).await;
+        cluster = churn(counts[1], cluster).await;
+    }
     let before = cluster.memory();
     cluster.expect_writes(KEYS..KEYS + 1_000_000, 1).await;
     let each = (cluster.memory() - before) / 1_000_000 - STATE_BYTES;
@@ -402,11 +402,11 @@ async fn scale(server: &TestServer) {
 }
 
 /// Starts the cluster anew. Then kills each node, and restarts each node in order.
-async fn churn(row: &str, old: Cluster) -> Cluster {
+async fn churn(entities: u32, old: Cluster) -> Cluster {
     let url = old.url.clone();
     old.stop().await;
     let mut cluster = Cluster::start(url, true).await;
-    println!("{row}: {} kB for each node", cluster.memory() / 3_000);
+    println!("{entities} asleep: {} kB for each node", cluster.memory() / 3_000);
     let (mut kills, mut joins) = (Vec::new(), Vec::new());
     for number in 0..3 {
         kills.extend(cluster.kill(number, SECOND).await);
