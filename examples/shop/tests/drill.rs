@@ -59,6 +59,14 @@ fn carts_survive_upgrade_from_previous_release() {
             shop.program = program.into();
             shop.roll(name);
         }
+        // A roll hands the lead over. These faults need an election by both releases.
+        shop.program = PROGRAM.into();
+        shop.restart(Terminate, &[0]);
+        shop.act("mixed releases", ALL.len(), |node| {
+            shop.signal(Freeze, node);
+            until(|| shop.get((node + 1) % ALL.len(), "carts/0"));
+            shop.signal(Thaw, node);
+        });
     }
 }
 
