@@ -16,7 +16,7 @@
 //! The tour prints the address of a web page, on which the first node shows the cluster.
 //!
 //! ```sh
-//! cargo run --release -p tour
+//! cargo run -p tour
 //! cargo run --release -p tour -- --json my-names.txt
 //! cargo run --release -p tour -- --stay --dumps target/tour
 //! ```
@@ -103,6 +103,9 @@ async fn tour(
 ) -> Result<(Report, Cluster), Failure> {
     let children = names.len();
     let progress = Progress::new();
+    if cfg!(debug_assertions) {
+        progress.note("this build is not optimized; with --release, the times are shorter");
+    }
     progress.begin(&format!("starting {NODES} processes"));
     let mut cluster = Cluster::start(names, ports, arguments.dumps.clone()).await?;
     progress.note(&format!("watch the cluster at {}", console(&cluster).await?));

@@ -30,7 +30,7 @@ const MAX_CONCURRENT: usize = 32;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// How long a child may take to answer before it counts as lost.
-const CALL_PATIENCE: Duration = Duration::from_secs(20);
+const CALL_PATIENCE: Duration = Duration::from_secs(60);
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the process checks its members for changes.
