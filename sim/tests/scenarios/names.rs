@@ -5,10 +5,6 @@ use ordu_sim::register;
 
 use super::*;
 
-fn name_taken(text: &str, by: &ProcessId) -> WriteError {
-    WriteError::NameTaken { name: name(text), holder: by.clone() }
-}
-
 fn not_holder(text: &str, process: &ProcessId) -> WriteError {
     WriteError::NotHolder { name: name(text), process: process.clone() }
 }
@@ -77,8 +73,8 @@ fn late_registration_is_refused_with_the_holder() {
         // N1 receives the request before it can know of the registration on N2.
         world.request(N2, register("cart", &first, Replicas::One));
         let request_id = world.request(N1, register("cart", &second, Replicas::One));
-        let refused = Reply::Write(Err(name_taken("cart", &first)));
-        assert_eq!(world.answer(request_id), refused);
+        let refused = WriteError::NameTaken { name: name("cart"), holder: first };
+        assert_eq!(world.answer(request_id), Reply::Write(Err(refused)));
     }
 }
 

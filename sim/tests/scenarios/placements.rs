@@ -19,10 +19,6 @@ fn in_zone(value: &str) -> Requirement {
     Requirement::Label { key: "zone".into(), value: value.into() }
 }
 
-fn spec_with_needs(needs: impl Into<Vec<Requirement>>) -> ChildSpec {
-    ChildSpec { needs: needs.into(), ..spec("ok") }
-}
-
 /// Starts a child that no member can run. Returns it with the reason of each member, in order.
 #[track_caller]
 fn start_unplaceable(
@@ -43,7 +39,8 @@ fn start_unplaceable(
 fn child_runs_only_on_nodes_with_label() {
     for mut world in clusters_with(5, 4, with_zones) {
         let start = |world: &mut World, need: Requirement| -> Vec<ChildId> {
-            let started = (0..20).map(|_| world.start_child(N3, spec_with_needs([need.clone()])));
+            let spec = ChildSpec { needs: vec![need], ..spec("ok") };
+            let started = (0..20).map(|_| world.start_child(N3, spec.clone()));
             started.map(|started| started.unwrap().child).collect()
         };
         let inside = start(&mut world, in_zone("a"));

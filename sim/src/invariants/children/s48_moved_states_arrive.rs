@@ -99,7 +99,8 @@ impl NodeRecord {
     ) -> CheckResult {
         let Some(run) = self.processes.get_mut(&number) else { return Ok(()) };
         run.is_reported = true;
-        self.has_lost_on_leave |= self.leave_ends.is_some() && run.is_moving && !is_end(reason);
+        self.has_lost_on_leave |=
+            self.leave_ends.is_some() && run.is_moving && reason != StateLoss::ChildEnded;
         // The tolerance covers the last tenth of the timeout, and clocks that run fast.
         let has_waited =
             self.leave_ends.is_none_or(|(at, timeout)| at <= context.now + timeout / 2);
@@ -115,10 +116,6 @@ impl NodeRecord {
         let (host, child) = (context.host, run.child.1);
         has_cause.then_some(()).ok_or_else(|| format!("{host} discards {child} early: {reason}"))
     }
-}
-
-fn is_end(reason: StateLoss) -> bool {
-    reason == StateLoss::ChildEnded
 }
 
 impl Invariant for MovedStatesArrive {
