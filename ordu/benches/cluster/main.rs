@@ -11,8 +11,7 @@
 //! ```
 //!
 //! Times depend on the machine, so compare them only with other times of the same run.
-//! `benches/peers` runs this benchmark beside ractor, kameo and bare tokio. The values of Horde,
-//! Syn and others in the output were measured earlier, on a machine with two cores.
+//! `benches/peers` runs this benchmark beside ractor, kameo and bare tokio.
 
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![allow(clippy::disallowed_methods, reason = "real processes need the real clock")]
@@ -69,19 +68,16 @@ fn main() -> ExitCode {
 
 fn print_rows(is_chosen: impl Fn(&str) -> bool, json: bool) {
     let mut rows = Vec::new();
-    let mut report = |row| if json { rows.push(row) } else { print_row(&row) };
+    let mut report = |row: Row<'_>| match json {
+        true => rows.push(serde_json::json!(row)),
+        false => {
+            println!("{}\n  {:.1} {}   (target: {})", row.work, row.value, row.unit, row.target)
+        }
+    };
     for (_, measurements) in rows::GROUPS.iter().filter(|(name, _)| is_chosen(name)) {
         measurements.iter().for_each(|measure| measure(&mut report));
     }
     if json {
-        println!("{}", serde_json::to_string(&rows).expect("rows are serializable"));
-    }
-}
-
-fn print_row(row: &Row) {
-    let Row { work, value, unit, target, peers } = row;
-    println!("{work}\n  {value:.1} {unit}   (target: {target})");
-    if !peers.is_empty() {
-        println!("  other projects: {peers}");
+        println!("{}", serde_json::json!(rows));
     }
 }

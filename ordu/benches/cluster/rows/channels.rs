@@ -9,28 +9,21 @@ use crate::protocol::{Options, Request};
 use crate::rotation::{Generations, rotate};
 use crate::rows::{ReportRow, Row, row};
 
-/// The titles of the rows with each channel.
-macro_rules! titles {
-    ($work:literal) => {
-        [concat!($work, ", Noise"), concat!($work, ", TLS"), concat!($work, ", plain text")]
-    };
-}
-
 pub(super) fn side_by_side(report: ReportRow<'_>) {
     const COUNT: usize = 4_000;
     const BYTES: usize = 32 << 10;
 
     let channels = [Channel::noise(), Channel::Tls(Authority::new("bench").into()), Channel::Plain];
     let clusters = channels.map(|channel| Cluster::start_with(2, channel, Options::default()));
-    let mut measure = |titles: [&'static str; 3], unit, of: &dyn Fn(&Cluster) -> f64| {
-        for (work, cluster) in titles.into_iter().zip(&clusters) {
-            report(row(work, of(cluster), unit));
+    let mut measure = |work, unit, of: &dyn Fn(&Cluster) -> f64| {
+        for (channel, cluster) in ["Noise", "TLS", "plain text"].into_iter().zip(&clusters) {
+            report(row(&format!("{work}, {channel}"), of(cluster), unit));
         }
     };
     let calls = |work| move |cluster: &Cluster| cluster.nodes[0].call(&Request::Measure(work));
-    measure(titles!("remote call, one caller"), "µs", &calls(Work::RemoteCall));
-    measure(titles!("remote calls, 64 callers"), "calls/s", &calls(Work::RemoteCalls));
-    measure(titles!("remote calls of 32 KiB, 16 callers"), "MB/s", &|cluster| {
+    measure("remote call, one caller", "µs", &calls(Work::RemoteCall));
+    measure("remote calls, 64 callers", "calls/s", &calls(Work::RemoteCalls));
+    measure("remote calls of 32 KiB, 16 callers", "MB/s", &|cluster| {
         let request = Request::Transfer { count: COUNT, bytes: BYTES };
         (COUNT * BYTES) as f64 * 1e3 / cluster.run(0, &request).nanos()
     });
@@ -45,8 +38,8 @@ pub(super) fn rotations(report: ReportRow<'_>) {
     ] {
         let load = runtime.block_on(rotate(&all, &folder, 500, Duration::from_secs(1)));
         let value = f64::from(load.calls) / load.duration.as_secs_f64();
-        report(Row { work, value, unit: "calls/s", target: "500", peers: "" });
+        report(Row { work, value, unit: "calls/s", target: "500" });
         let (work, value) = ("… of these, failed", load.failed as f64);
-        report(Row { work, value, unit: "calls", target: "0", peers: "" });
+        report(Row { work, value, unit: "calls", target: "0" });
     }
 }

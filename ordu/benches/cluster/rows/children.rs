@@ -11,29 +11,24 @@ use crate::rows::{ReportRow, Row, row};
 pub(super) fn on_one_node(report: ReportRow<'_>) {
     let work = Work::Starts.title();
     let value = Cluster::start(1).nodes[0].call(&Request::Measure(Work::Starts));
-    let target = "≥ 1/8 of bare tokio";
-    report(Row { work, value, unit: "children/s", target, peers: "Horde 5,000–16,000" });
+    report(Row { work, value, unit: "children/s", target: "≥ 1/8 of bare tokio" });
 }
 
 pub(super) fn on_three_nodes(report: ReportRow<'_>) {
     let work = Work::StartsOnThreeNodes.title();
     let value = Cluster::start(3).nodes[0].call(&Request::Measure(Work::StartsOnThreeNodes));
-    let target = "≥ 1/25 of bare tokio";
-    report(Row { work, value, unit: "children/s", target, peers: "Horde 330–1,590" });
+    report(Row { work, value, unit: "children/s", target: "≥ 1/25 of bare tokio" });
 
     let (_, value) = memory_and_failover(3_000);
     let work = "SIGKILL one of three nodes, 3,000 children, until all run again";
-    let peers = "Horde 240–1,170, with 17–37 duplicates in 2 of 9 kills";
-    report(Row { work, value, unit: "ms", target: "≤ 150 after the connection closes", peers });
+    report(Row { work, value, unit: "ms", target: "≤ 150 after the connection closes" });
 }
 
 /// Measures what `docs/src/capacity.md` reports of children.
 pub(super) fn capacity(report: ReportRow<'_>) {
-    for (work, children) in
-        [("10,000 children", 10_000), ("100,000 children", 100_000), ("1M children", 1_000_000)]
-    {
+    for children in [10_000, 100_000, 1_000_000] {
         let (megabytes, failover) = memory_and_failover(children);
-        report(row(work, megabytes, "MB on each of three nodes"));
+        report(row(&format!("{children} children"), megabytes, "MB on each of three nodes"));
         report(row("… SIGKILL one, until all run again", failover, "ms"));
     }
 }
@@ -67,7 +62,7 @@ pub(super) fn memory(report: ReportRow<'_>) {
         let census: Census = node.call(&Request::Census);
         assert_eq!((census.running, census.processes), (count, 0));
         let value = growth as f64 / count as f64;
-        report(Row { work, value, unit: "bytes each", target: "≤ 1,000", peers: "" });
+        report(Row { work, value, unit: "bytes each", target: "≤ 1,000" });
     };
     measure_last(&cluster, "resident memory of a member that runs none of 100k named children");
     cluster.join();

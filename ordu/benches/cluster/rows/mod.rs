@@ -7,26 +7,23 @@ mod states;
 
 use serde::Serialize;
 
-/// A measured value, with its target and the values of other projects.
+/// A measured value, with its target.
 #[derive(Debug, Serialize)]
-pub(crate) struct Row {
+pub(crate) struct Row<'a> {
     /// The measured operation.
-    pub work: &'static str,
+    pub work: &'a str,
     pub value: f64,
     pub unit: &'static str,
     pub target: &'static str,
-    /// The values of other projects on a machine with two cores. Compare only ratios within one
-    /// run.
-    pub peers: &'static str,
 }
 
-/// Returns a row without a target, and without values of other projects.
-fn row(work: &'static str, value: f64, unit: &'static str) -> Row {
-    Row { work, value, unit, target: "none", peers: "" }
+/// Returns a row without a target.
+fn row<'a>(work: &'a str, value: f64, unit: &'static str) -> Row<'a> {
+    Row { work, value, unit, target: "none" }
 }
 
 /// Receives each row as soon as it is measured.
-type ReportRow<'a> = &'a mut dyn FnMut(Row);
+type ReportRow<'a> = &'a mut dyn FnMut(Row<'_>);
 
 /// The default number of names in a measurement.
 const COUNT: usize = 10_000;

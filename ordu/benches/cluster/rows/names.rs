@@ -31,16 +31,15 @@ fn on_one_node(report: ReportRow<'_>) {
     let cluster = Cluster::start(1);
     let value = register(&cluster, "one/", COUNT, 1);
     let work = "register 10k names, one node, one at a time";
-    let peers = "Horde 32–91, Syn 17–30, ractor 43, kameo 200";
-    report(Row { work, value, unit: "µs each", target: "≤ 1/10 of Syn", peers });
+    report(Row { work, value, unit: "µs each", target: "≤ 1/10 of Syn" });
     let value = register(&cluster, "many/", COUNT, 64);
     let work = "register 10k names, one node, 64 in parallel";
-    report(Row { work, value, unit: "µs each", target: "≤ 3", peers: "" });
+    report(Row { work, value, unit: "µs each", target: "≤ 3" });
     // The prefixes from 10 to 99 match 111 names each.
     let select = Request::Select { prefix: "one/".to_owned(), count: 100, rounds: 100 };
     let work = "lookup by prefix, 20k names, about 100 matches";
     let value = cluster.nodes[0].call(&select);
-    report(Row { work, value, unit: "ns per name", target: "≤ 3 × a lookup", peers: "" });
+    report(Row { work, value, unit: "ns per name", target: "≤ 3 × a lookup" });
 }
 
 fn lookups(report: ReportRow<'_>) {
@@ -50,12 +49,11 @@ fn lookups(report: ReportRow<'_>) {
     let bare = Request::LookupInMap { prefix: prefix(), count: LARGE_COUNT, rounds: 10 };
     let work = "lookup in a plain concurrent map (papaya), 100k names";
     let value = cluster.nodes[0].call(&bare);
-    report(Row { work, value, unit: "ns", target: "baseline", peers: "" });
+    report(Row { work, value, unit: "ns", target: "baseline" });
     let mut look_up = |work, writes| {
         let lookup = Request::Lookup { prefix: prefix(), count: LARGE_COUNT, rounds: 10, writes };
         let value = cluster.nodes[0].call(&lookup);
-        let peers = "Horde 2,400–7,800, Syn 1,300–2,500, ractor 50";
-        report(Row { work, value, unit: "ns", target: "≤ 1.5 × the plain map", peers });
+        report(Row { work, value, unit: "ns", target: "≤ 1.5 × the plain map" });
     };
     look_up("lookup of a local name, 100k names", false);
     look_up("… during 10,000 writes per second", true);
@@ -67,14 +65,11 @@ fn large_registry(report: ReportRow<'_>) {
     let value = register(&cluster, "at-once/", LARGE_COUNT, LARGE_COUNT) * LARGE_COUNT as f64 / 1e3;
     let work = "100k registrations, one node, all in parallel";
     let target = "all within their deadline of 5 s";
-    let peers = "Horde 22,000–43,000 of them failed, Syn 2,300 ms";
-    report(Row { work, value, unit: "ms until the last answer", target, peers });
+    report(Row { work, value, unit: "ms until the last answer", target });
     register(&cluster, "million/", MILLION - LARGE_COUNT, 64);
     let value = register(&cluster, "beside/", COUNT, 64);
     let work = "register 10k names after a million others, one node, 64 in parallel";
-    let target = "≤ 3, as in an empty registry";
-    let peers = "Horde 90–151 after 100k, Syn 22–32";
-    report(Row { work, value, unit: "µs each", target, peers });
+    report(Row { work, value, unit: "µs each", target: "≤ 3, as in an empty registry" });
 }
 
 fn joining_node(report: ReportRow<'_>) {
@@ -83,8 +78,7 @@ fn joining_node(report: ReportRow<'_>) {
     cluster.join();
     let alone = wall_nanos() - began;
     let work = "start a process and its node, join another node, until ready";
-    let target = "baseline of the next row";
-    report(Row { work, value: alone as f64 / 1e6, unit: "ms", target, peers: "" });
+    report(Row { work, value: alone as f64 / 1e6, unit: "ms", target: "baseline of the next row" });
 
     let mut cluster = Cluster::start_observed(1);
     register(&cluster, "there/", LARGE_COUNT, 64);
@@ -95,14 +89,12 @@ fn joining_node(report: ReportRow<'_>) {
     let all = cluster.run(1, &Await(Condition::Names(LARGE_COUNT))).ended - began;
     let sent = cluster.traffic() - sent;
     let work = "… the other node has 100k names, until ready";
-    report(Row { work, value: ready as f64 / 1e6, unit: "ms", target: "≤ 500", peers: "" });
+    report(Row { work, value: ready as f64 / 1e6, unit: "ms", target: "≤ 500" });
     let work = "… until it has all names";
-    let peers = "10k names: Horde 760, Syn 70; chitchat 600 within one process";
-    report(Row { work, value: all as f64 / 1e6, unit: "ms", target: "≤ 500", peers });
+    report(Row { work, value: all as f64 / 1e6, unit: "ms", target: "≤ 500" });
     let work = "… bytes on the wire, both nodes together";
     let value = sent as f64 / LARGE_COUNT as f64;
-    let peers = "Horde 1,015, Syn 44";
-    report(Row { work, value, unit: "bytes per name", target: "≤ 45 + name (12)", peers });
+    report(Row { work, value, unit: "bytes per name", target: "≤ 45 + name (12)" });
 }
 
 fn conflicts_after_split(report: ReportRow<'_>) {
@@ -119,8 +111,7 @@ fn conflicts_after_split(report: ReportRow<'_>) {
     let last_stopped = cluster.run(1, &Await(Condition::Stopped(SPLIT_COUNT))).ended;
     let work = "1,000 names on both sides of a split, heal, until the last loser is told to stop";
     let value = last_stopped.saturating_sub(met) as f64 / 1e6;
-    let peers = "Horde 85–342, Syn 31–69";
-    report(Row { work, value, unit: "ms after the sides meet", target: "≤ 50", peers });
+    report(Row { work, value, unit: "ms after the sides meet", target: "≤ 50" });
     report_reconnect_time(report, healed, met);
 }
 
@@ -137,10 +128,9 @@ fn recovery_after_split(report: ReportRow<'_>) {
     let sent = cluster.traffic() - sent;
     let work = "1,000 names behind a split, heal, until all are found again";
     let value = found.saturating_sub(met) as f64 / 1e6;
-    let peers = "Horde: never; Syn 10";
-    report(Row { work, value, unit: "ms after the sides meet", target: "≤ 10", peers });
+    report(Row { work, value, unit: "ms after the sides meet", target: "≤ 10" });
     let work = "… bytes on the wire, both nodes together";
-    report(Row { work, value: sent as f64, unit: "bytes", target: "no names are sent", peers: "" });
+    report(Row { work, value: sent as f64, unit: "bytes", target: "no names are sent" });
     report_reconnect_time(report, healed, met);
 }
 
@@ -149,7 +139,7 @@ fn recovery_after_split(report: ReportRow<'_>) {
 fn report_reconnect_time(report: ReportRow<'_>, healed: u64, met: u64) {
     let work = "… from the heal until the sides meet";
     let value = met.saturating_sub(healed) as f64 / 1e6;
-    report(Row { work, value, unit: "ms", target: "≤ 500, one greeting interval", peers: "" });
+    report(Row { work, value, unit: "ms", target: "≤ 500, one greeting interval" });
 }
 
 /// Measures how fast names of one node reach two others, and the cost in bytes and memory.
@@ -160,10 +150,9 @@ fn on_three_nodes(report: ReportRow<'_>) {
     let visible = "one name visible on both peers";
     let value = visible_us[visible_us.len() / 2];
     let target = "≤ 5 × a remote call of bare tokio";
-    let peers = "Horde 163,000–194,000, Syn 1,750, ractor 200–500, kameo 1,100–1,400";
-    report(Row { work: visible, value, unit: "µs median", target, peers });
+    report(Row { work: visible, value, unit: "µs median", target });
     let value = visible_us[visible_us.len() * 99 / 100];
-    report(Row { work: visible, value, unit: "µs p99", target: "≤ 5,000", peers: "" });
+    report(Row { work: visible, value, unit: "µs p99", target: "≤ 5,000" });
 
     let known = visible_us.len();
     let (resident, sent) = (cluster.nodes[2].process.memory("VmRSS"), cluster.traffic());
@@ -175,27 +164,22 @@ fn on_three_nodes(report: ReportRow<'_>) {
     let ended = arrival();
     let work = "10k names on one node, until two other nodes have all";
     let value = ended.saturating_sub(began) as f64 / 1e6;
-    let peers = "Horde 1,600–4,200, Syn 260–490, ractor 370–1,330";
-    report(Row { work, value, unit: "ms", target: "≤ 100", peers });
+    report(Row { work, value, unit: "ms", target: "≤ 100" });
     cluster.await_converged();
     let sent = cluster.traffic() - sent;
     let work = "… bytes on the wire, all nodes together";
     let value = sent as f64 / (2 * COUNT) as f64;
-    let target = "≤ 45 + name (11)";
-    report(Row { work, value, unit: "bytes per name and peer", target, peers: "Syn ~90" });
+    report(Row { work, value, unit: "bytes per name and peer", target: "≤ 45 + name (11)" });
     let resident = cluster.nodes[2].process.memory("VmRSS").saturating_sub(resident);
     let value = resident as f64 / COUNT as f64;
     let target = "≤ 600 + name (11), later 300";
-    let peers = "Horde 4,400–5,600, Syn 350";
-    report(Row { work: "… memory on a peer", value, unit: "bytes per name", target, peers });
+    report(Row { work: "… memory on a peer", value, unit: "bytes per name", target });
     let lookup = Request::Lookup { prefix, count: COUNT, rounds: 20, writes: false };
     let work = "lookup of a remote name, 10k names";
     let value = cluster.nodes[2].call(&lookup);
-    let peers = "Horde 97,000–149,000, Syn 850–1,600, kameo 1,161,000";
-    report(Row { work, value, unit: "ns", target: "the same as local", peers });
+    report(Row { work, value, unit: "ns", target: "the same as local" });
     let (work, value) = ("idle, three nodes, 10k names", cluster.idle_traffic() / 2.0);
-    let peers = "Horde 18,500, Syn 0";
-    report(Row { work, value, unit: "bytes/s per link", target: "≤ 500", peers });
+    report(Row { work, value, unit: "bytes/s per link", target: "≤ 500" });
 }
 
 /// Registers names one by one. Returns how long each took to become visible on both peers, in
