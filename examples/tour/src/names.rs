@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 
-/// The maximum length of a name in the cluster.
-const NAME_BYTES_MAX: usize = 512;
+use ordu::Name;
 
 /// The bundled names: 5,000 names of real packages.
 const BUNDLED: &str = include_str!("names.txt");
@@ -27,15 +26,7 @@ fn parse(bytes: &[u8]) -> Result<Vec<String>, String> {
     for (line, bytes) in (1..).zip(bytes.split(|&byte| byte == b'\n')) {
         let bytes = bytes.strip_suffix(b"\r").unwrap_or(bytes);
         let name = str::from_utf8(bytes).map_err(|_| format!("line {line} is not UTF-8"))?;
-        if name.is_empty() {
-            return Err(format!("line {line} is empty; add a name or delete the line"));
-        }
-        if name.len() > NAME_BYTES_MAX {
-            let bytes = name.len();
-            return Err(format!(
-                "the name in line {line} has {bytes} bytes; the maximum is {NAME_BYTES_MAX}"
-            ));
-        }
+        Name::new(name).map_err(|error| format!("line {line}: {error}"))?;
         if let Some(first) = lines.insert(name, line) {
             return Err(format!("the name {name:?} in line {line} is in line {first} already"));
         }
@@ -68,18 +59,10 @@ mod tests {
     fn errors_contain_the_line_number() {
         assert_eq!(refusal(b""), "the file is empty; add one name per line");
         assert_eq!(refusal(b"\n"), "the file is empty; add one name per line");
-        assert!(refusal(b"a\n\nb\n").starts_with("line 2 is empty"));
-        assert!(refusal(b"a\nb\n\n").starts_with("line 3 is empty"));
+        assert!(refusal(b"a\n\nb\n").starts_with("line 2: "));
+        assert!(refusal(b"a\nb\n\n").starts_with("line 3: "));
+        assert!(refusal(&[b'n'; 513]).contains("512"));
         assert_eq!(refusal(b"a\n\xff\n"), "line 2 is not UTF-8");
         assert_eq!(refusal(b"a\nb\na\n"), "the name \"a\" in line 3 is in line 1 already");
-    }
-
-    #[test]
-    fn name_length_is_limited() {
-        let longest = "n".repeat(NAME_BYTES_MAX);
-        assert_eq!(parse(longest.as_bytes()).unwrap(), [longest.as_str()]);
-        let longer = format!("a\n{longest}n\n");
-        let refusal = refusal(longer.as_bytes());
-        assert_eq!(refusal, "the name in line 2 has 513 bytes; the maximum is 512");
     }
 }
