@@ -6,29 +6,11 @@ use std::fs;
 use ordu_tests::{cargo, root};
 
 /// All dependencies of `ordu-core`. An addition to this list is a design decision.
-const CORE_TREE: &[&str] = &[
-    "async-trait",
-    "bincode",
-    "blake2",
-    "block-buffer",
-    "cmov",
-    "crypto-common",
-    "ctutils",
-    "digest",
-    "hashbrown",
-    "hybrid-array",
-    "serde",
-    "serde_core",
-    "siphasher",
-    "thiserror",
-    "typenum",
-    "unty",
-    "xxhash-rust",
-];
+const CORE_TREE: &str = "async-trait bincode blake2 block-buffer cmov crypto-common ctutils digest \
+    hashbrown hybrid-array serde serde_core siphasher thiserror typenum unty xxhash-rust";
 
 /// Procedural macros and their dependencies. They run in the compiler, not in a node.
-const COMPILE_TIME: &[&str] =
-    &["proc-macro2", "quote", "serde_derive", "syn", "thiserror-impl", "unicode-ident"];
+const COMPILE_TIME: &str = "proc-macro2 quote serde_derive syn thiserror-impl unicode-ident";
 
 /// Returns the names of the packages that `cargo tree` lists.
 fn tree(arguments: &str) -> BTreeSet<String> {
@@ -46,7 +28,7 @@ fn tree(arguments: &str) -> BTreeSet<String> {
 fn core_dependencies_are_allowed() {
     // The feature `proptest` is for tests.
     let mut names = tree("--package ordu-core --edges normal --prune proptest");
-    names.retain(|name| !CORE_TREE.contains(&&**name) && !COMPILE_TIME.contains(&&**name));
+    names.retain(|name| !CORE_TREE.split(' ').chain(COMPILE_TIME.split(' ')).any(|of| of == name));
     assert_eq!(Vec::from_iter(names), ["ordu-core"]);
     let face = fs::read_to_string(root().join("core/src/lib.rs")).unwrap();
     assert!(face.lines().any(|line| line == "#![no_std]"), "the core must not depend on std");
