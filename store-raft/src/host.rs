@@ -1,6 +1,7 @@
 //! The file of this node, and the replica on it. The host founds or joins a store, and opens the
 //! file again after a full disk.
 
+use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -51,6 +52,7 @@ struct HostState {
 struct Mounted {
     disk: Disk,
     log: Log,
+    segment_ends: VecDeque<u64>,
     machine: Machine,
     identity: Option<Identity>,
     /// The lineage that an empty file joins.
@@ -113,7 +115,8 @@ impl Host {
         machine
             .with_head(|head| head.manifest.iter().try_for_each(|of| of.admit(&self.proposed)))?;
         disk.transact(move |to| write(to, "owner", &own)).await?;
-        let file = Mounted { disk, log, machine, identity, invitation: SetOnce::new() };
+        let (segment_ends, invitation) = (log.segment_ends().await?, SetOnce::new());
+        let file = Mounted { disk, log, segment_ends, machine, identity, invitation };
         lock(&self.state).file = Some(Arc::new(file));
         Ok(())
     }
@@ -234,9 +237,8 @@ impl Host {
             let mut state = lock(&self.state);
             (state.replica, state.obstacle) = (Some(Arc::clone(&replica)), None);
         }
-        let upkeep =
-            join(shorten_log(&replica, &**runtime), tend_voters(&replica, wire, &**runtime));
-        scope.enter(upkeep).await;
+        let shorten = shorten_log(&replica, file.segment_ends.clone(), &**runtime);
+        scope.enter(join(shorten, tend_voters(&replica, wire, &**runtime))).await;
         Ok(())
     }
 

@@ -19,6 +19,9 @@ pub(crate) const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("lo
 
 const TAIL_BYTES: usize = 8 << 20;
 
+/// The log shrinks in segments of this size.
+pub(crate) const SEGMENT_BYTES: u64 = 4 << 20;
+
 /// A message takes no further entry above this size.
 const MESSAGE_BYTES: usize = 512 << 10;
 
@@ -43,6 +46,24 @@ impl Log {
         disk.transact(|to| Ok(to.open_table(ENTRIES).map(drop)?)).await?;
         let vote = disk.run(|database| read(database, "vote")).await?;
         Ok(Self { disk, memory: Arc::new(Mutex::new(Memory { vote, ..Memory::default() })) })
+    }
+
+    /// Returns the last index of each whole segment. Reads the whole log.
+    pub(crate) async fn segment_ends(&self) -> Result<VecDeque<u64>, StoreError> {
+        let find = |database: &Database| {
+            let (table, mut ends) = (database.begin_read()?.open_table(ENTRIES)?, VecDeque::new());
+            let mut sum = 0;
+            for row in table.iter()? {
+                let entry = parse(row?.1.value())?;
+                sum += weight(&entry) as u64;
+                if SEGMENT_BYTES <= sum {
+                    ends.push_back(entry.log_id.index);
+                    sum = 0;
+                }
+            }
+            Ok(ends)
+        };
+        self.disk.run(find).await
     }
 
     /// Returns the first entries from `start` to before `end`, until they exceed `bytes`.

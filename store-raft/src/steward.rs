@@ -8,6 +8,7 @@ use openraft::{BasicNode, ChangeMembers};
 use ordu::NodeId;
 use ordu::config::Runtime;
 
+use crate::log::SEGMENT_BYTES;
 use crate::protocol::{Answer, Command, Holding, Presence, Request};
 use crate::replica::Replica;
 use crate::roster::{Change, Roster};
@@ -18,18 +19,13 @@ const PERIOD: Duration = Duration::from_millis(100);
 const ENROLL_TIMEOUT: Duration = Duration::from_secs(1);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The log shrinks in segments of this size.
-const SEGMENT_BYTES: u64 = 4 << 20;
-
 /// So many segments stay for a replica that restarts, and so many for one that catches up.
 const SEGMENTS_MIN: usize = 16;
 const SEGMENTS_MAX: usize = 1_024;
 
-/// Runs in the scope of the replica.
-pub(crate) async fn shorten_log(replica: &Replica, runtime: &dyn Runtime) {
-    let (trigger, mut ends, mut bytes) = (replica.engine().trigger(), VecDeque::new(), 0);
-    // Earlier runs count as one segment, or frequent restarts would keep the whole log.
-    let mut earlier = replica.with_metrics(|of| of.snapshot).map(|last| last.index);
+/// Runs in the scope of the replica. `ends` are those of the segments that earlier runs have left.
+pub(crate) async fn shorten_log(replica: &Replica, mut ends: VecDeque<u64>, runtime: &dyn Runtime) {
+    let (trigger, mut bytes) = (replica.engine().trigger(), 0);
     loop {
         sleep(runtime, PERIOD).await;
         let (applied, snapshot, purged) =
@@ -46,9 +42,6 @@ pub(crate) async fn shorten_log(replica: &Replica, runtime: &dyn Runtime) {
             drop(trigger.snapshot().await);
         }
         let is_needed = |end| replica.roster().is_some_and(|roster| roster.needs(end));
-        if let Some(end) = earlier.take_if(|end| !ends.is_empty() && !is_needed(*end)) {
-            drop(trigger.purge_log(end).await);
-        }
         if let Some(&end) = ends.front()
             && (SEGMENTS_MAX < ends.len() || SEGMENTS_MIN < ends.len() && !is_needed(end))
         {

@@ -49,6 +49,11 @@ impl SimulatedDisk {
         lock(&self.0).is_full = is_full;
     }
 
+    /// Returns the length of the file in bytes.
+    pub fn size(&self) -> usize {
+        lock(&self.0).bytes.len()
+    }
+
     /// Loses what was not synced, and fails all further operations of the running node.
     pub fn crash(&self) {
         let device = &mut *lock(&self.0);

@@ -114,15 +114,20 @@ async fn empty_disk_does_not_vote_with_a_replica_that_is_behind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replica_catches_up_after_the_log_was_shortened() {
+async fn log_shrinks_in_spite_of_restarts_and_an_outdated_replica_catches_up() {
     let mut cluster = Cluster::formed().await;
     cluster.crash(2).await;
     add(cluster.node(0), 2).await;
-    for round in 0..50 {
+    for round in 0..80 {
+        if round % 20 == 19 {
+            cluster.crash(1).await;
+            cluster.start_ready(&[1]).await;
+        }
         let large = cluster.node(0).entity::<Counter>(format!("large {}", round % 3));
         large.grow(1_900_000 + round).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    assert!(cluster.disks[1].size() < 80 * 1_900_000, "the log has kept all entries");
     cluster.start_ready(&[2]).await;
 
     // Only the data of c remains.
