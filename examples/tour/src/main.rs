@@ -140,7 +140,7 @@ async fn tour(
 
     let report = Report::new(children, acts);
     progress.end();
-    println!("{}", if arguments.json { report.json() } else { report.summary() });
+    println!("{}", if arguments.json { serde_json::to_string(&report)? } else { report.summary() });
     Ok((report, cluster))
 }
 

@@ -53,10 +53,6 @@ impl Report {
         self.acts.iter().filter(|act| act.sum != act.calls || act.balance != act.deposits).count()
     }
 
-    pub(crate) fn json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and plain text are always JSON")
-    }
-
     /// Returns the last line of the text output.
     pub(crate) fn summary(&self) -> String {
         let Self { children, lost, double, .. } = self;
@@ -84,19 +80,6 @@ impl Act {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn json_is_one_line_with_the_documented_fields() {
-        let act = || Act { name: "kill", lost: 2, double: 1, detect_ms: 120, ..Act::default() };
-        let json = Report::new(5_000, vec![act(), act()]).json();
-        assert!(json.starts_with(r#"{"acts":[{"name":"kill","affected":0,"lost":2,"double":1,"#));
-        assert!(json.contains(r#""resolved":0,"#) && !json.contains('\n'));
-        assert!(
-            json.ends_with(
-                r#""detect_ms":120,"recover_ms":0}],"children":5000,"lost":4,"double":2}"#
-            )
-        );
-    }
 
     #[test]
     fn lost_or_duplicate_child_fails_the_tour() {
