@@ -26,7 +26,7 @@ fn parse(bytes: &[u8]) -> Result<Vec<String>, String> {
     for (line, bytes) in (1..).zip(bytes.split(|&byte| byte == b'\n')) {
         let bytes = bytes.strip_suffix(b"\r").unwrap_or(bytes);
         let name = str::from_utf8(bytes).map_err(|_| format!("line {line} is not UTF-8"))?;
-        Name::new(name).map_err(|error| format!("line {line}: {error}"))?;
+        Name::new(name).map_err(|error| format!("line {line}: {error}; edit or delete it"))?;
         if let Some(first) = lines.insert(name, line) {
             return Err(format!("the name {name:?} in line {line} is in line {first} already"));
         }
