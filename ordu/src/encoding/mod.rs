@@ -78,8 +78,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingErr
         .map_err(EncodingError::of::<T>)
 }
 
-/// Decodes a type of Ordu itself, which never has a `Some(None)` or a `Some(())`. This compiles to
-/// less than half of the code of [`decode`].
+/// Like [`decode`], but without the second attempt, which is slow to compile. It is for Ordu's own
+/// types. They must contain no `Some(None)` or `Some(())`, and an error names no field.
 pub(crate) fn decode_own<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     parts::check(bytes).map_err(EncodingError::of::<T>)?;
     let mut library = Deserializer::from_read_ref(bytes).with_human_readable();
