@@ -81,14 +81,16 @@ impl<R: Data> Call<R> {
 
     /// Gives a call to an entity an id of up to 512 bytes, such as an HTTP idempotency key. A later
     /// call with the same id has no effect and gets the same reply, from any node. So the caller
-    /// can repeat it after each error. With an id, a call to another kind of process fails.
+    /// can repeat it after each error, while the entity remembers the id. With an id, a call to
+    /// another kind of process fails.
     ///
     /// A call with the same id and another method or other arguments fails with
     /// [`CallError::IdReused`]. The encodings are compared, so avoid a `HashMap` in the arguments.
     ///
     /// An entity remembers its last 128 ids, each for 24 hours by the wall clock. It keeps
     /// the last 1,020 KiB of replies. Without the reply, a repetition fails with
-    /// [`CallError::InDoubt`].
+    /// [`CallError::InDoubt`]. **Without the id, it runs again.** A busy entity can forget an id
+    /// before the first attempt has timed out.
     pub fn id(mut self, id: impl TryInto<Name, Error: Into<NameError>>) -> Self {
         self.id = Some(Box::new(Name::new(id)));
         self
@@ -110,10 +112,11 @@ impl<R: Data> Call<R> {
     /// process ends before it arrives. Up to 768 messages to one process can be on their way.
     ///
     /// For a message *to* an entity, `Ok` means that its turn has committed. *Within* a turn, `Ok`
-    /// means that the message leaves after the commit, with a default timeout of 60 s. A crash in
-    /// between loses it, and [`Node::dropped_messages`](crate::Node::dropped_messages) counts a
-    /// failure. For a message that must arrive, make a call with an [id](Self::id) in a
-    /// [timer](crate::Context::set_timer).
+    /// means that the message leaves after the commit, with a default timeout of 60 s. A crash, a
+    /// move or a leave in between loses it, and
+    /// [`Node::dropped_messages`](crate::Node::dropped_messages) counts a failure. A turn has no
+    /// way to change another entity exactly once, so keep values that must change together in one
+    /// entity.
     pub fn send(self) -> BoxFuture<Result<(), CallError>> {
         self.untyped().send_until(None)
     }

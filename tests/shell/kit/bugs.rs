@@ -154,9 +154,6 @@ fn timer_that_is_not_durable() {
 #[derive(Default, Serialize, Deserialize)]
 struct Account {
     balance: i64,
-    /// The transfers that have left this account, and may not have arrived.
-    pending: BTreeMap<u64, (String, i64)>,
-    transfers: u64,
 }
 
 #[ordu::process(kind = "account")]
@@ -169,22 +166,6 @@ impl Account {
     async fn transfer_by_send(&mut self, to: String, amount: i64, cx: &mut Context<Self>) {
         self.balance -= amount;
         _ = cx.node().entity::<Self>(to).deposit(amount).send().await;
-    }
-
-    fn transfer(&mut self, to: String, amount: i64, cx: &mut Context<Self>) {
-        self.balance -= amount;
-        self.transfers += 1;
-        self.pending.insert(self.transfers, (to, amount));
-        cx.set_timer("settle", Duration::ZERO, cx.handle().settle());
-    }
-
-    async fn settle(&mut self, cx: &mut Context<Self>) {
-        let Some((number, (to, amount))) = self.pending.pop_first() else { return };
-        let id = format!("{}/{number}", cx.name().expect("an entity has a key"));
-        match cx.node().entity::<Self>(to).deposit(amount).id(id).await {
-            Ok(_) => cx.set_timer("settle", Duration::ZERO, cx.handle().settle()),
-            Err(error) => cx.fail(error.to_string()),
-        }
     }
 }
 
@@ -209,20 +190,36 @@ fn retry_without_an_id() {
 
 #[test]
 fn transfer_that_is_not_atomic() {
-    let simulation = |is_mended: bool| {
-        Simulation::new(3).entity::<Account>(|_| ()).client(SECOND, async move |client| {
-            let from = client.node().entity::<Account>(["ann", "bob"][client.below(2) as usize]);
-            let (to, amount) = (format!("shop/{}", client.below(2)), 1 + client.below(99) as i64);
-            let call =
-                if is_mended { AccountHandle::transfer } else { AccountHandle::transfer_by_send };
-            Ok(call(&from, to, amount).await?)
-        })
-    };
+    #[derive(Default, Serialize, Deserialize)]
+    struct Bank {
+        balances: BTreeMap<String, i64>,
+    }
+
+    #[ordu::process(kind = "bank")]
+    impl Bank {
+        fn transfer(&mut self, from: String, to: String, amount: i64) {
+            *self.balances.entry(from).or_default() -= amount;
+            *self.balances.entry(to).or_default() += amount;
+        }
+    }
+
+    let buggy = Simulation::new(3).entity::<Account>(|_| ()).client(SECOND, async |client| {
+        let from = client.node().entity::<Account>(["ann", "bob"][client.below(2) as usize]);
+        let to = format!("shop/{}", client.below(2));
+        Ok(from.transfer_by_send(to, 1 + client.below(99) as i64).await?)
+    });
+    let mended = Simulation::new(3).entity::<Bank>(|_| ()).client(SECOND, async |client| {
+        let bank = client.node().entity::<Bank>("town");
+        let from = ["ann", "bob"][client.below(2) as usize].to_owned();
+        let to = format!("shop/{}", client.below(2));
+        Ok(bank.transfer(from, to, 1 + client.below(99) as i64).await?)
+    });
     let no_money_is_lost = eventually("no money is lost", |moment| {
-        let sum: i64 = moment.entities::<Account>().values().map(|of| of.balance).sum();
+        let banks = moment.entities::<Bank>();
+        let sum: i64 = banks.values().flat_map(|bank| bank.balances.values()).sum();
         if sum == 0 { Ok(()) } else { Err(format!("the balances add up to {sum}")) }
     });
-    assert_mended(simulation(false), "its send is lost", simulation(true).expect(no_money_is_lost));
+    assert_mended(buggy, "its send is lost", mended.expect(no_money_is_lost));
 }
 
 #[test]

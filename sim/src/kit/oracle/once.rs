@@ -36,8 +36,8 @@ fn check_repetitions(
         if let Some((first, first_turn)) = first.filter(|_| has_changed) {
             let claim = format!("a repeated call has changed {} {} twice:", entity.0, entity.1);
             let lines = [first.describe(), first_turn.describe(), call.describe(), turn.describe()];
-            let advice = "Give both attempts the same `.id(..)`. A turn that has not committed \
-                          runs again, and so do its calls.";
+            let advice = "In a client, give both attempts the same `.id(..)`. A turn has no safe \
+                          way to change another entity.";
             return Err(Finding::new(turn.began.max(call.began), &claim, lines, advice));
         }
         twins.push((call, turn));
@@ -125,7 +125,7 @@ fn check_sends(
             let (kind, key) = sender.entity.as_ref().unwrap_or(entity);
             let claim = format!("a turn of {kind} {key} has committed, but its send is lost:");
             let advice = format!(
-                "{harm}\nA send leaves at most once. Set a timer that makes the call with an id."
+                "{harm}\nA send leaves at most once. Keep what must change together in one entity."
             );
             return Err(Finding::new(
                 call.began,
