@@ -1,4 +1,4 @@
-//! Bytes and hashes that must never change, because other versions of Ordu depend on them.
+//! Bytes and hashes that must not change once released, because other versions depend on them.
 //!
 //! The folder `golden` has the frames and the journal entries of each protocol version. A unit test
 //! of `wire::entry` checks the entries, because their types are private.

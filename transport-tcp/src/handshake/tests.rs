@@ -41,7 +41,7 @@ fn transcript(has_secret: bool) -> [Vec<u8>; 5] {
     [hello, welcome, statement, verdict, record]
 }
 
-/// Nodes of all releases must understand each other, so these bytes must never change.
+/// Nodes of all releases must understand each other, so released bytes must never change.
 #[test]
 fn handshake_and_first_record_keep_their_bytes() {
     let hashes = [true, false].map(|has_secret| hash64(&transcript(has_secret).concat()));
