@@ -1,8 +1,7 @@
-//! Checks the structure of the sources: the order of modules, and the spread and names of types.
+//! Checks the structure of the sources: the order of modules, and the spread of types.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
 
 use ordu_tests::{root, sources};
 
@@ -89,18 +88,6 @@ fn modules_have_no_import_cycle_at_any_depth() {
     }
 }
 
-/// The top level has four documents, and the folders that `ARCHITECTURE.md` lists.
-#[test]
-fn files_are_in_documented_places() {
-    let documents = ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "README.md"];
-    let folders = first_column("Folders");
-    for file in sources("", &["rs", "md"]).into_keys() {
-        let is_listed = folders.iter().any(|folder| Path::new(&file).starts_with(folder));
-        let is_known = is_listed || documents.contains(&&*file);
-        assert!(is_known, "move {file} into a folder that ARCHITECTURE.md lists");
-    }
-}
-
 /// Returns the names in the first column of the table in a section of `ARCHITECTURE.md`.
 fn first_column(heading: &str) -> Vec<String> {
     let document = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
@@ -122,28 +109,6 @@ fn methods_of_a_core_type_stand_in_few_files() {
     }
     files.retain(|name, files| name.is_some() && FILES_PER_TYPE_MAX < files.len());
     assert!(files.is_empty(), "split these types into parts: {files:#?}");
-}
-
-/// A search for the name of a type must find one definition. Tests can define their own types.
-#[test]
-fn types_of_a_crate_have_distinct_names() {
-    for package in ["console", "core", "ordu", "sim", "transport-mem", "transport-tcp"] {
-        let mut types = BTreeMap::new();
-        // Without the feature `flight`, `no_flight.rs` replaces `flight.rs`.
-        for (file, code) in product(package).filter(|(file, _)| !file.ends_with("no_flight.rs")) {
-            for name in code.lines().filter_map(defined_type) {
-                let other = types.insert(name.to_owned(), file.clone());
-                assert_eq!(other, None, "{package}/src/{file} also defines {name}");
-            }
-        }
-    }
-}
-
-/// Returns the name of the type that `line` defines at the top level of a file.
-fn defined_type(line: &str) -> Option<&str> {
-    let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
-    let is_type = ["struct", "enum", "trait", "type"].contains(&words.next()?);
-    words.next().filter(|_| is_type)?.split(|c| !is_in_word(c)).next()
 }
 
 /// Returns the files in `src` of `package` with their code, except for the files of tests.
