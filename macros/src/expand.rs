@@ -39,8 +39,11 @@ fn methods(process: &Process) -> impl Iterator<Item = &Function> {
 
 /// The attribute cannot see whether the type of the process is public. With a parameter in its
 /// place, a public handle is valid in both cases.
+///
+/// The handle must not implement `Deref`. Rust would skip a private method, such as a user's
+/// `delete`, and call the method of `Handle` with that name.
 fn handle_type(Process { ty, name, .. }: &Process, handle: &Ident) -> TokenStream {
-    let about = format!("A handle to a `{name}` on any node. It dereferences to `ordu::Handle`.");
+    let about = format!("A handle to a `{name}` on any node.");
     quote! {
         #[doc = #about]
         #[derive(::ordu::manual::serde::Serialize, ::ordu::manual::serde::Deserialize)]
@@ -48,10 +51,10 @@ fn handle_type(Process { ty, name, .. }: &Process, handle: &Ident) -> TokenStrea
         #[allow(private_interfaces, unreachable_pub)]
         pub struct #handle<P = #ty>(::ordu::Handle<P>);
 
-        impl<P> ::core::ops::Deref for #handle<P> {
-            type Target = ::ordu::Handle<P>;
-
-            fn deref(&self) -> &Self::Target {
+        #[allow(dead_code, unreachable_pub)]
+        impl<P> #handle<P> {
+            /// Returns the operations that all handles have, such as `terminate` and `delete`.
+            pub fn as_handle(&self) -> &::ordu::Handle<P> {
                 &self.0
             }
         }

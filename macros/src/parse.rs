@@ -85,6 +85,9 @@ pub(crate) fn process(arguments: TokenStream, block: &ItemImpl) -> Result<Proces
             let advice = format!("`{}` has the same hook or name; change one of them", first.name);
             return refuse(next.name, &advice);
         }
+        if matches!(next.role, Role::Method(_)) && next.name.unraw() == "as_handle" {
+            return refuse(next.name, "the handle has its own `as_handle`; rename this method");
+        }
         if next.role == Role::Merge && options.is_stateless {
             let advice = "there is no state to merge; remove `stateless` or this hook";
             return refuse(next.name, advice);

@@ -219,7 +219,8 @@ pub use ordu_core::{
 ///
 /// For a type `Cart`, the attribute adds the type `CartHandle`. It has the same methods with the
 /// same visibility, without the context. Each of them returns a [`Call`]. Helpers belong in another
-/// `impl` block.
+/// `impl` block. The only other method is `as_handle`, which returns the [`Handle`], as in
+/// `cart.as_handle().terminate()`. That name is reserved.
 ///
 /// ```
 /// use ordu::Context;

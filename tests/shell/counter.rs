@@ -75,7 +75,7 @@ pub(crate) async fn start_children(cluster: &Cluster, host: Host) -> Vec<ChildId
         let child =
             supervisor.ensure::<Counter>(counter_name(number), ()).await.expect("it starts");
         cluster.note(format_args!("{host} started {child:?}"));
-        children.push(child.child_id().expect("a counter is always a child"));
+        children.push(child.as_handle().child_id().expect("a counter is always a child"));
     }
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     for &child in &children {

@@ -57,7 +57,7 @@ async fn boot(log: &Log, medium: Medium) -> (Cluster, Host, Host) {
     let start = cluster.node(N1).supervisor("default").ensure::<Slow>("slow", ());
     let child = start.restart(Restart::Transient).await.expect("the child starts");
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-    let is_on_n1 = child.process_id().is_some_and(|of| *of.node() == N1.id());
+    let is_on_n1 = child.as_handle().process_id().is_some_and(|of| *of.node() == N1.id());
     if is_on_n1 { (cluster, N1, N2) } else { (cluster, N2, N1) }
 }
 

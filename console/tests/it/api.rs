@@ -240,7 +240,7 @@ async fn node_is_not_ready_while_it_joins_or_leaves() {
     assert_eq!(probes(&http).await, (200, 200, true));
     let blocker = a.supervisor("default").ensure::<Blocker>("blocker", ()).grace(PATIENCE);
     let blocker = start(blocker.needs_node(NodeId::new("a").unwrap())).await;
-    let id = blocker.child_id().unwrap().to_string();
+    let id = blocker.as_handle().child_id().unwrap().to_string();
     for _ in 0..3 {
         blocker.block().deliver().await.unwrap();
     }

@@ -125,7 +125,7 @@ pub(crate) async fn quarantine(node: &Node) -> ChildId {
         !node.supervisor("default").quarantined().await.is_empty()
     })
     .await;
-    child.child_id().expect("the handle is for a child")
+    child.as_handle().child_id().expect("the handle is for a child")
 }
 
 pub(crate) async fn converge(node: &Node) {

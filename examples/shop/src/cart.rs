@@ -65,7 +65,8 @@ mod tests {
             assert_eq!(cart.add("tea".into()).await, Ok(quantity));
             sleep(EXPIRY * 2 / 3).await;
         }
-        let mut changes = cart.node().groups("default").subscribe("test").await.unwrap();
+        let mut changes =
+            cart.as_handle().node().groups("default").subscribe("test").await.unwrap();
         assert_eq!(timeout(EXPIRY / 2, changes.next()).await, Ok(Some(Ok(()))));
         assert_eq!(cart.items().await, Ok(Items::new()));
     }

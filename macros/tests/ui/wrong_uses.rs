@@ -29,4 +29,9 @@ impl Cart {
 #[ordu::process(kind = "cart", stateless)]
 impl Cart {}
 
+#[ordu::process(kind = "cart")]
+impl Cart {
+    fn as_handle(&self) {}
+}
+
 fn main() {}

@@ -19,8 +19,8 @@ use crate::node::decoder::decoding_node;
 use crate::node::operation::{CHILD_TIMEOUT, Operation};
 
 /// A handle to a process of type `P` on any node. For a type `Cart`,
-/// [`process`](macro@crate::process) wraps it in a `CartHandle`, which adds the methods of the
-/// cart.
+/// [`process`](macro@crate::process) wraps it in a `CartHandle`, which has the methods of the
+/// cart. `cart.as_handle()` returns this type.
 ///
 /// A handle to a child stays valid through restarts, moves and failovers. A clone is cheap. A
 /// handle can be a part of arguments, replies and states. Dropping it does not affect the process.

@@ -65,17 +65,21 @@ async fn refused_start_leaves_no_child() {
 async fn ensure_returns_the_existing_child() {
     let [a, b, c] = nodes().await;
     let cart = a.supervisor("default").ensure::<Counter>("cart", ()).await.unwrap();
-    assert_eq!(cart.was_replicated(), Some(true), "this call started the child");
+    assert_eq!(cart.as_handle().was_replicated(), Some(true), "this call started the child");
     for (total, node) in (1..).zip([&a, &b, &c]) {
         let found = node.supervisor("default").ensure::<Counter>("cart", ()).await.unwrap();
-        assert_eq!((found.child_id(), found.process_id()), (cart.child_id(), cart.process_id()));
-        assert_eq!((found.was_replicated(), found.add(1).await), (None, Ok(total)));
+        assert_eq!(
+            (found.as_handle().child_id(), found.as_handle().process_id()),
+            (cart.as_handle().child_id(), cart.as_handle().process_id())
+        );
+        assert_eq!((found.as_handle().was_replicated(), found.add(1).await), (None, Ok(total)));
     }
     // The name is free in another supervisor.
     let other = c.supervisor("other").ensure::<Counter>("cart", ()).await.unwrap();
     assert_eq!(other.add(0).await, Ok(0));
 
-    let (child, kind, expected) = (cart.child_id().unwrap(), "counter".into(), "starter".into());
+    let (child, kind, expected) =
+        (cart.as_handle().child_id().unwrap(), "counter".into(), "starter".into());
     let found = b.supervisor("default").ensure::<Starter>("cart", Plan::Nest(0)).await;
     assert_eq!(found.unwrap_err(), StartChildError::OtherKind { child, kind, expected });
 }
@@ -87,7 +91,7 @@ async fn panicked_child_restarts_but_finished_child_does_not() {
     let [a] = nodes().await;
     let (supervisor, mut events) = (a.supervisor("default"), a.events());
     let child = supervisor.start::<Counter>(()).restart(Restart::Transient).await.unwrap();
-    let first = child.process_id().unwrap();
+    let first = child.as_handle().process_id().unwrap();
     assert_eq!(child.panic().await, Err(CallFailure::Ended.at(first.clone())));
     pass(2).await;
     assert_eq!(child.start_reason().await, Ok(StartReason::Restarted));
@@ -108,19 +112,22 @@ async fn handle_follows_its_child_until_it_ends() {
     let start = a.supervisor("default").start::<Counter>(());
     let child = start.grace(Duration::from_millis(200)).await.unwrap();
     for node in [&a, &b] {
-        let before = child.process_id().unwrap();
+        let before = child.as_handle().process_id().unwrap();
         assert_eq!(child.add(1).await, Ok(1));
-        let after = node.handle::<Counter>(&child).restart().await.unwrap();
+        let after = node.handle::<Counter>(&child).as_handle().restart().await.unwrap();
         a.wait_converged().await.unwrap();
         assert_ne!(after, before);
-        assert_eq!(child.process_id(), Some(after));
+        assert_eq!(child.as_handle().process_id(), Some(after));
     }
 
     let (timeout, began) = (Duration::from_millis(300), Instant::now());
     assert_eq!(child.hang().timeout(timeout).await, Err(CallError::TimedOut { timeout }));
     assert!(timeout <= began.elapsed());
-    child.terminate().await.unwrap();
-    assert_eq!((child.process_id(), child.add(1).await), (None, Err(CallError::NotFound)));
+    child.as_handle().terminate().await.unwrap();
+    assert_eq!(
+        (child.as_handle().process_id(), child.add(1).await),
+        (None, Err(CallError::NotFound))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,7 +140,7 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
     };
     let budget = Budget { failures: 2, within: Duration::from_secs(10), nodes: 2 };
     let id = match supervisor.ensure::<Starter>("poison", Plan::Crash).budget(budget).await {
-        Ok(child) => child.child_id().unwrap(),
+        Ok(child) => child.as_handle().child_id().unwrap(),
         Err(StartChildError::Quarantined { child, .. }) => child,
         Err(error) => panic!("{error}"),
     };
@@ -165,7 +172,7 @@ async fn nested_children_end_with_their_parent() {
     let [a, b] = nodes().await;
     let supervisor = a.supervisor("default");
     let team = supervisor.start::<Starter>(Plan::Nest(4)).await.unwrap();
-    let id = team.child_id().unwrap();
+    let id = team.as_handle().child_id().unwrap();
     let running = async || {
         pass(2).await;
         let nested = b.supervisor("default").children_of(id).into_iter();
@@ -175,7 +182,7 @@ async fn nested_children_end_with_their_parent() {
     assert_eq!(workers.len(), 4);
     a.handle::<Counter>(&supervisor.child(workers[0])).finish().await.unwrap();
     assert_eq!(running().await, workers);
-    team.restart().await.unwrap();
+    team.as_handle().restart().await.unwrap();
     assert_eq!(running().await, workers);
 
     b.supervisor("default").child(id).terminate().await.unwrap();

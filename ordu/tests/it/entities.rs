@@ -283,7 +283,7 @@ async fn two_sides_of_a_split_share_one_history_and_both_progress() {
     // The idle survivor finds the timer that the other side has set.
     world.set_fault(None);
     b.arm("once".into(), 5).await.unwrap();
-    b.node().abort().await;
+    b.as_handle().node().abort().await;
     pass(10).await;
     assert_eq!(world.outside().alarms, 1);
 }
@@ -328,7 +328,10 @@ async fn deleted_entity_is_unlisted_and_its_record_goes_later() {
     let (world, node, tally) = World::with_tally().await;
     tally.arm("once".into(), 9).await.unwrap();
     try_join_all(["x", "y", "z"].map(|key| node.entity::<Tally>(key).add(1).send())).await.unwrap();
-    assert_eq!((tally.delete().await, tally.delete().await), (Ok(true), Ok(false)));
+    assert_eq!(
+        (tally.as_handle().delete().await, tally.as_handle().delete().await),
+        (Ok(true), Ok(false))
+    );
     let first = node.entity_keys::<Tally>(None, 2).await.unwrap();
     let second = node.entity_keys::<Tally>(first.last().cloned(), 2).await.unwrap();
     let keys: BTreeSet<_> = first.iter().chain(&second).map(|key| key.as_bytes()[0]).collect();

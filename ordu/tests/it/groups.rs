@@ -39,7 +39,7 @@ impl Listener {
 }
 
 async fn listener(node: &Node, tell: mpsc::UnboundedSender<u64>) -> ProcessId {
-    node.spawn::<Listener>(tell, ()).await.unwrap().process_id().unwrap()
+    node.spawn::<Listener>(tell, ()).await.unwrap().as_handle().process_id().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,7 +128,10 @@ async fn groups_are_equal_on_every_node() {
     }
     pass(1).await;
     assert!(nodes.iter().all(|node| node.groups("rooms").count("lobby") == 4));
-    assert!(lobby(&c.groups("rooms")).contains(&member(&child.process_id().unwrap(), "a child")));
+    assert!(
+        lobby(&c.groups("rooms"))
+            .contains(&member(&child.as_handle().process_id().unwrap(), "a child"))
+    );
 
     let sent = c.groups("rooms").publish("lobby", &7).await.unwrap();
     assert_eq!((sent.nodes, sent.members, sent.unreachable), (3, 4, 0));

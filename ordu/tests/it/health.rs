@@ -250,7 +250,7 @@ async fn children_are_reported_while_they_cannot_run() {
     let child = start.budget(Budget { failures: 0, nodes: 1, ..Budget::default() }).await.unwrap();
     child.fail().send().await.unwrap();
     pass(2).await;
-    let (supervisor, children) = ("toys".to_owned(), vec![child.child_id().unwrap()]);
+    let (supervisor, children) = ("toys".to_owned(), vec![child.as_handle().child_id().unwrap()]);
     let quarantined = Problem::Quarantined {
         supervisor: supervisor.clone(),
         count: 1,
@@ -260,7 +260,7 @@ async fn children_are_reported_while_they_cannot_run() {
     assert_eq!(problems(&a).await, [quarantined]);
     let (machine, totals) = (a.fresh_stats().await.machine, b.stats().totals);
     assert_eq!((machine.quarantined, totals.quarantines, totals.failures), (1, 1, 1));
-    a.supervisor("toys").release(child.child_id().unwrap()).await.unwrap();
+    a.supervisor("toys").release(child.as_handle().child_id().unwrap()).await.unwrap();
     pass(2).await;
     assert_eq!(codes(&a).await, HEALTHY);
 
@@ -325,7 +325,7 @@ async fn crashing_child_is_reported_until_it_recovers() {
         supervisor: "toys".into(),
         kind: "puppet".into(),
         count: 1,
-        children: vec![child.child_id().unwrap()],
+        children: vec![child.as_handle().child_id().unwrap()],
         reason: "as ordered".into(),
     };
     assert_eq!(problems(&a).await, [failing]);

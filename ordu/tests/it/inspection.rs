@@ -10,7 +10,7 @@ use crate::harness::{Network, Puppet, idle, pass};
 #[tokio::test(start_paused = true)]
 async fn state_is_shown_only_within_its_rules() {
     let [a, b] = Network::new().pair(|node| node).await;
-    let puppet = a.spawn::<Puppet>((), ()).await.unwrap().process_id().unwrap();
+    let puppet = a.spawn::<Puppet>((), ()).await.unwrap().as_handle().process_id().unwrap();
     // A function never receives an inspection.
     let function = idle(&a).await;
     for (node, process) in [(&b, &puppet), (&b, &function), (&a, &function), (&b, &function)] {
@@ -40,7 +40,7 @@ async fn state_is_shown_only_within_its_rules() {
 #[tokio::test(start_paused = true)]
 async fn stuck_process_shows_its_mailbox() {
     let [a, b] = Network::new().pair(|node| node.messages_max(2)).await;
-    let puppet = a.spawn::<Puppet>((), ()).await.unwrap().process_id().unwrap();
+    let puppet = a.spawn::<Puppet>((), ()).await.unwrap().as_handle().process_id().unwrap();
     a.handle::<Puppet>(&puppet).show("7".into()).await.unwrap();
     for _ in 0..3 {
         b.handle::<Puppet>(&puppet).sleep(10).send().await.unwrap();

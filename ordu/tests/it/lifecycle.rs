@@ -64,18 +64,18 @@ async fn process_can_register_names_during_start_and_stop() {
     assert!(registry.lookup("lobby/a").is_some(), "the child is still starting");
     assert_eq!(registry.get::<Guest>("lobby/a").name().await, Ok("a".to_owned()));
     let a = start.await.unwrap().unwrap();
-    assert_eq!(registry.names_of(&a.process_id().unwrap()).len(), 1);
+    assert_eq!(registry.names_of(&a.as_handle().process_id().unwrap()).len(), 1);
 
     let temporary = guest("fails").restart(Restart::Temporary);
     let failed = temporary.await.unwrap_err();
     assert!(matches!(failed, StartChildError::Failed { .. }), "{failed}");
     assert_eq!((registry.lookup("lobby/fails"), groups.count("lobby")), (None, 1));
 
-    let next = a.restart().await.unwrap();
+    let next = a.as_handle().restart().await.unwrap();
     let members = groups.members("lobby").unwrap();
     assert!(members.iter().map(|member| &member.process).eq([&next]), "{members:?}");
 
-    a.terminate().await.unwrap();
+    a.as_handle().terminate().await.unwrap();
     assert_eq!((registry.count(), groups.names().unwrap().len()), (0, 0));
     guest("b").await.unwrap();
     node.leave().await.unwrap();

@@ -37,7 +37,7 @@ async fn two_nodes() -> [Node; 2] {
 async fn callers_on_all_nodes_learn_why_a_call_fails() {
     let [a, b] = two_nodes().await;
     for caller in [&b, &a] {
-        let process = b.spawn::<Counter>((), ()).await.unwrap().process_id().unwrap();
+        let process = b.spawn::<Counter>((), ()).await.unwrap().as_handle().process_id().unwrap();
         let counter = caller.handle::<Counter>(&process);
         let failed = |failure: CallFailure| failure.at(process.clone());
         assert_eq!(counter.host().await, Ok("b".to_owned()));
@@ -66,7 +66,7 @@ async fn callers_on_all_nodes_learn_why_a_call_fails() {
 async fn callers_on_all_nodes_notice_a_slow_process() {
     let [a, b] = two_nodes().await;
     for caller in [&b, &a] {
-        let slow = b.spawn::<Counter>((), ()).await.unwrap().process_id().unwrap();
+        let slow = b.spawn::<Counter>((), ()).await.unwrap().as_handle().process_id().unwrap();
         let timeout = Duration::from_millis(50);
         let late = caller.handle::<Counter>(&slow).hang().timeout(timeout).await;
         assert_eq!(late, Err(CallError::TimedOut { timeout }));
@@ -84,7 +84,7 @@ async fn callers_on_all_nodes_notice_a_slow_process() {
 async fn monitors_on_all_nodes_report_why_a_process_ends() {
     let [a, b] = two_nodes().await;
     for panics in [false, true] {
-        let process = b.spawn::<Counter>((), ()).await.unwrap().process_id().unwrap();
+        let process = b.spawn::<Counter>((), ()).await.unwrap().as_handle().process_id().unwrap();
         let counter = a.handle::<Counter>(&process);
         // The message leaves after the monitor, over the same session.
         let end = async { drop(if panics { counter.panic() } else { counter.finish() }.await) };
@@ -101,18 +101,18 @@ async fn monitors_on_all_nodes_report_why_a_process_ends() {
     }
 
     let child = a.supervisor("default").start::<Counter>(()).await.unwrap();
-    let process = child.process_id().unwrap();
+    let process = child.as_handle().process_id().unwrap();
     let end = async {
         // The replies prove that the monitors have arrived, because they left earlier.
         for node in [&a, &b] {
             node.handle::<Counter>(&process).host().await.unwrap();
         }
-        child.terminate().await.unwrap()
+        child.as_handle().terminate().await.unwrap()
     };
     let (there, here, _) = tokio::join!(a.monitor(&process), b.monitor(&process), end);
     assert_eq!((there.reason, here.reason), (EndReason::Stopped, EndReason::Stopped));
 
-    let process = b.spawn::<Counter>((), ()).await.unwrap().process_id().unwrap();
+    let process = b.spawn::<Counter>((), ()).await.unwrap().as_handle().process_id().unwrap();
     let (there, here, ()) = tokio::join!(a.monitor(&process), b.monitor(&process), b.abort());
     assert_eq!((there.reason, here.reason), (EndReason::NodeDown, EndReason::Stopped));
 }
@@ -138,7 +138,8 @@ async fn calls_in_a_circle_fail_at_once() {
     let [a, b] = two_nodes().await;
     let mut processes = Vec::new();
     for node in [&a, &b, &a] {
-        processes.push(node.spawn::<Relay>((), ()).await.unwrap().process_id().unwrap());
+        processes
+            .push(node.spawn::<Relay>((), ()).await.unwrap().as_handle().process_id().unwrap());
     }
     let [first, second, third] = &processes[..] else { unreachable!() };
     for (next, found) in [
@@ -161,7 +162,8 @@ async fn process_refuses_messages_for_another_kind() {
     let node = started(isolated_node().kind::<Relay>(())).await;
     let child = node.supervisor("default").ensure::<Relay>("relay", ()).await.unwrap();
     let (kind, expected) = ("relay".to_owned(), "counter".to_owned());
-    let error = CallFailure::OtherKind { kind, expected }.at(child.process_id().unwrap());
+    let error =
+        CallFailure::OtherKind { kind, expected }.at(child.as_handle().process_id().unwrap());
     for mistaken in
         [node.handle::<Counter>(&child), node.supervisor("default").get::<Counter>("relay")]
     {

@@ -22,7 +22,7 @@ pub(crate) async fn assert_name_is_refused(
     assert_eq!(counter.add(1).await, Err(error.clone().into()));
     assert_eq!(counter.add(1).send().await, Err(error.clone().into()));
     assert_eq!((registry.lookup(name), registry.meta(name)), (None, None));
-    assert_eq!(counter.process_id(), None);
+    assert_eq!(counter.as_handle().process_id(), None);
 }
 
 /// B3. A name can consist of any bytes. A name that is given as text must not contain control
@@ -92,11 +92,14 @@ async fn causal_token_makes_writes_visible_elsewhere() {
     network.hub.delay(a.id(), c.id(), std::time::Duration::from_millis(100));
     let cart = a.supervisor("default").ensure::<Counter>("cart", ()).await.unwrap();
     let mut token = a.registry("default").register("alias", &cart).await.unwrap();
-    token.join(&cart.causal_token());
+    token.join(&cart.as_handle().causal_token());
     for node in [c, b] {
         node.wait_for(&token).await.unwrap();
         let holder = node.registry("default").lookup("alias").map(|of| of.process);
-        assert_eq!(holder, cart.process_id());
-        assert_eq!(node.supervisor("default").lookup("cart").unwrap().process, cart.process_id());
+        assert_eq!(holder, cart.as_handle().process_id());
+        assert_eq!(
+            node.supervisor("default").lookup("cart").unwrap().process,
+            cart.as_handle().process_id()
+        );
     }
 }

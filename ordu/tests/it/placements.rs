@@ -88,7 +88,8 @@ async fn built_in_and_custom_strategies_place_children() {
     let idlest = start(Placement::User("idlest/1".into())).await.unwrap();
     assert_ne!(idlest.host().await.unwrap(), "c");
     a.wait_converged().await.unwrap();
-    let explained = a.supervisor("default").explain(idlest.child_id().unwrap()).await.unwrap();
+    let explained =
+        a.supervisor("default").explain(idlest.as_handle().child_id().unwrap()).await.unwrap();
     assert_eq!(explained.strategy, "idlest/1");
     let without = explained.candidates.iter().find(|by| by.exclusion.is_some()).unwrap();
     assert_eq!((without.node.as_str(), &without.exclusion), ("c", &Some(Exclusion::Strategy)));

@@ -156,7 +156,7 @@ async fn leave_answers_or_refuses_each_call_to_an_unsupervised_process() {
         let result = remote.count_after(if number == 0 { 3 } else { 0 }).await;
         assert!(result.as_ref().err().is_none_or(|error| error.is_safe_to_retry()), "{result:?}");
     }));
-    let process = local.process_id().unwrap();
+    let process = local.as_handle().process_id().unwrap();
     let (_, end, left) = tokio::join!(calls, b.monitor(&process), a.leave().into_future());
     assert_eq!((end.reason, left), (EndReason::NodeDown, Ok(())));
 }
@@ -175,7 +175,7 @@ async fn leave_reports_a_call_that_outlasts_it() {
 #[tokio::test(start_paused = true)]
 async fn leaving_nodes_do_not_wait_for_each_other() {
     let (a, b, _) = pair().await;
-    a.supervisor("default").get::<Tally>("tally").terminate().await.unwrap();
+    a.supervisor("default").get::<Tally>("tally").as_handle().terminate().await.unwrap();
     let began = Instant::now();
     assert_eq!(tokio::join!(a.leave().into_future(), b.leave().into_future()), (Ok(()), Ok(())));
     assert!(began.elapsed() < 10 * DELAY);
@@ -237,7 +237,7 @@ async fn end_report_follows_a_waiting_bundle() {
     let (a, b, slow) = pair().await;
     let ((local, remote), (ending, _)) = (spawn(&b, &a).await, spawn(&a, &b).await);
     send_into_full_queue(&slow, &remote, 3).await;
-    let process = ending.process_id().unwrap();
+    let process = ending.as_handle().process_id().unwrap();
     let (end, ()) = tokio::join!(b.monitor(&process), async {
         pass(1).await;
         ending.end().await.unwrap();

@@ -50,7 +50,7 @@ async fn guide_lists_all_metrics() {
 #[tokio::test(start_paused = true)]
 async fn calls_and_frames_are_counted() {
     let [a, b] = Network::new().pair(|node| node).await;
-    let puppet = b.spawn::<Puppet>((), ()).await.unwrap().process_id().unwrap();
+    let puppet = b.spawn::<Puppet>((), ()).await.unwrap().as_handle().process_id().unwrap();
     a.handle::<Puppet>(&puppet).sleep(2).await.unwrap();
     let before = value(&a, "peer_bytes_total b sent").await;
     a.handle::<Puppet>(&puppet).show("x".repeat(50_000)).await.unwrap();
@@ -113,7 +113,7 @@ async fn leases_are_counted() {
     let [a, b] = network.pair(configure).await;
     pass(10).await;
     let child = a.supervisor("pay").start::<Puppet>(()).await.unwrap();
-    let holder = if child.process_id().unwrap().node() == a.id() { &a } else { &b };
+    let holder = if child.as_handle().process_id().unwrap().node() == a.id() { &a } else { &b };
     check(holder, &[("leases held", 1), ("expired_leases_total", 0)]).await;
     network.hub.cut(a.id(), b.id());
     pass(10).await;
@@ -216,7 +216,7 @@ async fn facade_follows_the_node() {
     assert_eq!(gauge("ordu_children a puppet running"), 1.0);
     assert_eq!(cells.get("ordu_starts_total a first"), 1);
 
-    child.terminate().await.unwrap();
+    child.as_handle().terminate().await.unwrap();
     pass(2).await;
     assert_eq!((gauge("ordu_children a puppet running"), gauge("ordu_ready a")), (0.0, 1.0));
     node.abort().await;

@@ -32,7 +32,7 @@ async fn stream_continues_when_the_publisher_moves() {
     let [a, b] = Network::new().pair(|node| node.kind::<Ticker>(())).await;
     let ticker = a.supervisor("default").ensure::<Ticker>("ticker", ()).await.unwrap();
     let (host, reader) =
-        if ticker.process_id().unwrap().node() == a.id() { (a, b) } else { (b, a) };
+        if ticker.as_handle().process_id().unwrap().node() == a.id() { (a, b) } else { (b, a) };
     let ticker = reader.handle::<Ticker>(&ticker);
     let mut ticks = reader.groups("default").subscribe::<u64>("ticks").await.unwrap();
     ticker.tick().await.unwrap();
@@ -70,7 +70,7 @@ async fn value_that_is_overtaken_in_a_move_follows_a_gap() {
     let reader = started(network.node("c").seeds(["a"])).await;
     reader.wait_converged().await.unwrap();
     let ticker = a.supervisor("default").ensure::<Ticker>("ticker", ()).await.unwrap();
-    let host = if ticker.process_id().unwrap().node() == a.id() { &a } else { &b };
+    let host = if ticker.as_handle().process_id().unwrap().node() == a.id() { &a } else { &b };
     let mut ticks = reader.groups("default").subscribe::<u64>("ticks").await.unwrap();
     network.hub.delay(host.id(), reader.id(), Duration::from_secs(1));
     ticker.tick().await.unwrap();

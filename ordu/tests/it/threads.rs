@@ -43,7 +43,8 @@ async fn blocked_threads_delay_only_calls_to_processes() {
         let child = b.supervisor("default").ensure::<Counter>(format!("n/{number}"), ());
         children.push(child.await.unwrap());
     }
-    let before: Vec<_> = children.iter().map(|child| child.process_id().unwrap()).collect();
+    let before: Vec<_> =
+        children.iter().map(|child| child.as_handle().process_id().unwrap()).collect();
     let on_a = before.iter().find(|process| process.node() == a.id()).expect("a runs a child");
     assert_eq!(b.handle::<Counter>(on_a).add(0).await, Ok(0));
 
@@ -67,7 +68,8 @@ async fn blocked_threads_delay_only_calls_to_processes() {
     let register = a.registry("default").register("alias", on_a);
     register.replicated(Replicas::All).await.unwrap();
     assert!(b.registry("default").lookup("alias").is_some());
-    let after: Vec<_> = children.iter().map(|child| child.process_id().unwrap()).collect();
+    let after: Vec<_> =
+        children.iter().map(|child| child.as_handle().process_id().unwrap()).collect();
     assert_eq!(after, before);
 
     blocked.store(0, Ordering::SeqCst);

@@ -216,7 +216,7 @@ async fn messages_of_an_unreadable_state_are_counted_when_it_is_dropped() {
     }
     releases.stop(new).await;
     assert_eq!(old.dropped_messages(), 0);
-    by_old.terminate().await.unwrap();
+    by_old.as_handle().terminate().await.unwrap();
     pass(30).await;
     assert_eq!(old.dropped_messages(), 3);
 }

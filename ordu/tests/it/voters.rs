@@ -116,11 +116,14 @@ async fn children_run_while_enough_nodes_are_up() {
     let cart = ensure().await.unwrap();
     b.abort().await;
     pass(10).await;
-    assert_eq!((carts.quorum().await.unwrap().may_run, cart.process_id()), (false, None));
+    assert_eq!(
+        (carts.quorum().await.unwrap().may_run, cart.as_handle().process_id()),
+        (false, None)
+    );
     assert!(matches!(ensure().await, Err(StartChildError::NoQuorum { up: 1, of: 2, .. })));
 
     started(node("b").seeds(["a"])).await;
-    wait_until("the child to run again", async || cart.process_id().is_some()).await;
+    wait_until("the child to run again", async || cart.as_handle().process_id().is_some()).await;
     assert_eq!(carts.children().len(), 1, "the same child");
     a.abort().await;
     assert_eq!(carts.quorum().await, None, "a stopped node reports nothing");

@@ -63,7 +63,7 @@ async fn entities_move_to_postgres_with_more_shards_and_back_with_fewer() {
 #[tokio::test]
 async fn each_new_shard_gets_the_floor_of_removed_records() {
     let ((from, node), to) = (filled().await, MemoryStore::new());
-    node.entity::<Tally>("gone").delete().await.unwrap();
+    node.entity::<Tally>("gone").as_handle().delete().await.unwrap();
     node.leave().await.unwrap();
     let floors = async |store: &MemoryStore| {
         let records = store.export(None, 99).await.unwrap().into_iter();

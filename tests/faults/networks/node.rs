@@ -111,7 +111,7 @@ async fn status(node: &Node) -> Status {
     let alive = alive.map(|member| (member.node.to_string(), member.address.map(String::from)));
     Status {
         alive: alive.collect(),
-        cart: cart(node).process_id().map(|process| process.node().to_string()),
+        cart: cart(node).as_handle().process_id().map(|process| process.node().to_string()),
         carts_running: CARTS_RUNNING.load(Ordering::SeqCst),
         carts_started: CARTS_STARTED.load(Ordering::SeqCst),
         has_broken_link: links.iter().any(|link| link.broken),

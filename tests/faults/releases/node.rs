@@ -136,9 +136,11 @@ impl Upgrade for Breaking {
 async fn add(cart: &CartHandle, item: u64) {
     report(&Report::Adding(item));
     report(&match cart.add(item).await {
-        Ok(has_code) => {
-            Report::Added(item, has_code, cart.process_id().map(|of| of.node().to_string()))
-        }
+        Ok(has_code) => Report::Added(
+            item,
+            has_code,
+            cart.as_handle().process_id().map(|of| of.node().to_string()),
+        ),
         Err(error) => {
             let host = if let CallError::Failed { process, .. } = &error {
                 (!error.is_safe_to_retry()).then(|| process.node().to_string())
@@ -155,7 +157,7 @@ async fn items(carts: &[CartHandle], release: Release) -> Vec<(u64, Option<u64>)
     let mut all = Vec::new();
     for cart in carts {
         if release == Release::Extended {
-            all.extend(cart.node().handle::<Extended>(cart).codes().await.unwrap());
+            all.extend(cart.as_handle().node().handle::<Extended>(cart).codes().await.unwrap());
         } else {
             all.extend(cart.ids().await.unwrap().into_iter().map(|id| (id, None)));
         }

@@ -36,7 +36,7 @@ impl Recorder {
 async fn spawn_recorder(node: &Node) -> (ProcessId, RecordedReason) {
     let reason = RecordedReason::default();
     let recorder = node.spawn::<Recorder>(Arc::clone(&reason), ()).await.unwrap();
-    (recorder.process_id().unwrap(), reason)
+    (recorder.as_handle().process_id().unwrap(), reason)
 }
 
 /// Partitions two nodes and registers a process on each as `throne`, and under a second name.

@@ -86,7 +86,10 @@ fn sender_can_wait_for_room_in_a_full_mailbox() {
                 sent += 1;
             }
             let refused = counter.count().timeout(Duration::from_millis(100)).deliver().await;
-            assert_eq!(refused, Err(CallFailure::Overloaded.at(counter.process_id().unwrap())));
+            assert_eq!(
+                refused,
+                Err(CallFailure::Overloaded.at(counter.as_handle().process_id().unwrap()))
+            );
 
             let counter = node.handle::<Counter>(&counter);
             let open = async {

@@ -124,15 +124,18 @@ fn children_are_reachable_by_address() {
         for unused in [&by_name, &by_alias] {
             assert_eq!(unused.add(1).await, Err(CallError::NotFound));
             assert_eq!(unused.add(1).send().await, Err(CallError::NotFound));
-            assert_eq!(unused.process_id(), None);
+            assert_eq!(unused.as_handle().process_id(), None);
             assert_eq!(carts.register("other", unused).await, Err(WriteError::NotFound));
         }
 
         let cart = a.supervisor("default").ensure::<Clerk>("cart/7", 40).await.unwrap();
         harness.wait_converged().await;
-        let process = cart.process_id().unwrap();
+        let process = cart.as_handle().process_id().unwrap();
         let again = b.supervisor("default").ensure::<Clerk>("cart/7", 0).await.unwrap();
-        assert_eq!((again.process_id(), again.was_replicated()), (Some(process.clone()), None));
+        assert_eq!(
+            (again.as_handle().process_id(), again.as_handle().was_replicated()),
+            (Some(process.clone()), None)
+        );
 
         // An alias belongs to the process that the address resolves to at that time.
         for alias in ["alias", "other"] {
@@ -140,7 +143,7 @@ fn children_are_reachable_by_address() {
             assert_eq!(carts.lookup(alias).unwrap().process, process);
         }
 
-        let by_id = a.supervisor("default").child(cart.child_id().unwrap());
+        let by_id = a.supervisor("default").child(cart.as_handle().child_id().unwrap());
         let mut total = 40;
         for to in
             [Recipient::from(&by_name), (&by_alias).into(), (&by_id).into(), (&process).into()]
@@ -150,7 +153,7 @@ fn children_are_reachable_by_address() {
             assert_eq!(ordu_core::wire::decode::<Recipient>(&encoded), Ok(to.clone()));
             for node in [&a, &b, &c] {
                 let clerk = node.handle::<Clerk>(&to);
-                assert_eq!(clerk.process_id(), Some(process.clone()), "{to:?}");
+                assert_eq!(clerk.as_handle().process_id(), Some(process.clone()), "{to:?}");
                 assert_eq!(clerk.add(1).await, Ok(total + 1), "{to:?}");
                 assert_eq!(clerk.add(7).send().await, Ok(()), "{to:?}");
                 total += 8;
@@ -167,7 +170,7 @@ fn children_are_reachable_by_address() {
         assert_eq!(format!("{freed:?}"), r#"["alias"]"#);
         for node in [&a, &b, &c] {
             let found = node.supervisor("default").lookup("cart/7").unwrap();
-            assert_eq!(Some(found.id), cart.child_id());
+            assert_eq!(Some(found.id), cart.as_handle().child_id());
         }
 
         let unknown = b.registry("crats").get::<Clerk>("cart/7");
@@ -185,7 +188,7 @@ fn names_are_freed_when_their_process_ends() {
     on_all_transports(async |harness, [a, b, c]| {
         let listeners = [&a, &b].map(|node| node.registry("carts").subscribe().unwrap());
         let clerk = a.spawn::<Clerk>((), 0).await.unwrap();
-        let process = clerk.process_id().unwrap();
+        let process = clerk.as_handle().process_id().unwrap();
         c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
         assert_eq!(clerk.finish().await, Ok(0), "the reply before it ends");
         for node in [&a, &b, &c] {

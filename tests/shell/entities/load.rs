@@ -234,7 +234,9 @@ impl Load {
             (Action::Read, 1) => list.read_later().timeout(timeout).await,
             (Action::Read, _) => list.read().timeout(timeout).await,
             (Action::Delete, 0..4) => list.clear().timeout(timeout).await.map(Outcome::Deleted),
-            (Action::Delete, _) => list.delete().timeout(timeout).await.map(Outcome::Deleted),
+            (Action::Delete, _) => {
+                list.as_handle().delete().timeout(timeout).await.map(Outcome::Deleted)
+            }
             (Action::AppendWithId, _) => {
                 list.append(request).id(request.number.to_string()).timeout(timeout).await
             }
