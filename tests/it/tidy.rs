@@ -16,7 +16,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("store-raft", &["ordu", "ordu-store-postgres"]),
     ("macros", &[]),
     ("launcher", &[]),
-    ("ordu", &["ordu-core", "ordu-macros", "ordu-transport-tcp"]),
+    ("ordu", &["ordu-core", "ordu-macros", "ordu-transport-mem", "ordu-transport-tcp"]),
     ("console", &["ordu", "ordu-core"]),
     ("sim", &["ordu", "ordu-console", "ordu-core", "ordu-transport-mem", "ordu-transport-tcp"]),
 ];
@@ -26,7 +26,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 /// of the machine.
 const RUNTIME_FILES: &[&str] = &[
     "transport-tcp/src/runtime.rs",
-    "ordu/src/builder/test/mod.rs",
+    "ordu/src/builder/test/clock.rs",
     "sim/src/search/soak.rs",
     "sim/src/page/game.rs",
 ];

@@ -31,6 +31,8 @@ mod documents {
         Consistency: "../../docs/src/consistency.md",
         ConflictRules: "../../docs/src/conflict-rules.md",
         HostileMembers: "../../docs/src/hostile-members.md",
+        InMemory: "../../docs/src/in-memory.md",
+        TransportMem: "../../transport-mem/README.md",
         Simulation: "../../docs/src/simulation.md",
         Embedding: "../../docs/src/embedding.md",
         FromHorde: "../../docs/src/from-horde.md",

@@ -42,7 +42,8 @@ pub struct Mem {
 }
 
 impl Mem {
-    /// Binds a node to `hub`. Dials no peers.
+    /// Binds a node to `hub`. Dials no peers. The node must use the same `runtime`, such as that of
+    /// `ordu::test::Network::runtime`.
     ///
     /// # Errors
     ///

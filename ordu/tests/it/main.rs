@@ -15,6 +15,7 @@ mod flight;
 mod groups;
 mod harness;
 mod health;
+mod in_memory;
 mod inspection;
 mod invalid_config;
 mod leases;

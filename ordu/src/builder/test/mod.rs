@@ -1,4 +1,4 @@
-//! Unit tests of processes, without a cluster, a socket or a thread.
+//! Tests of processes, without a socket or a thread. A [`Network`] runs several nodes.
 //!
 //! ```
 //! # #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -15,28 +15,26 @@
 //! The node uses tokio's clock, so timers take no time under `#[tokio::test(start_paused = true)]`.
 //! Its wall clock begins at 2030-01-01 00:00 UTC.
 
+mod clock;
 #[cfg(feature = "proptest")]
 mod laws;
+mod network;
 mod samples;
 
 use std::sync::Arc;
 
-use ordu_core::transport::{BoxFuture, Runtime};
-use ordu_core::{Time, WallTime};
-use tokio::time::{Instant, sleep};
-
 use crate::builder::NodeBuilder;
 use crate::builder::sandbox::NoNetwork;
+use crate::builder::test::clock::TokioClock;
 #[cfg(feature = "proptest")]
 pub use crate::builder::test::laws::{
     BrokenLaw, check_conflict_rule, check_merge, check_merge_of_changes,
 };
+pub use crate::builder::test::network::Network;
 pub use crate::builder::test::samples::{SampleError, Samples};
 use crate::node::Node;
 use crate::process::Process;
 use crate::store::MemoryStore;
-
-const WALL_ORIGIN_MS: u64 = 1_893_456_000_000;
 
 /// Starts a `P` as the child `test`, on a node of its own. The node ends with the tokio runtime.
 ///
@@ -57,36 +55,6 @@ pub async fn entity<P: Process<Args = ()> + Default>(env: P::Env) -> P::Handle {
 
 /// Returns the builder of a node without a network, for tests with several kinds.
 pub fn node() -> NodeBuilder {
-    let runtime = Arc::new(TokioClock(Instant::now()));
+    let runtime = Arc::new(TokioClock::new());
     Node::builder("test").runtime(runtime).transport(Arc::new(NoNetwork))
-}
-
-struct TokioClock(Instant);
-
-#[allow(clippy::disallowed_methods, reason = "this is a runtime")]
-impl Runtime for TokioClock {
-    fn spawn(&self, task: BoxFuture<()>) {
-        tokio::spawn(task);
-    }
-
-    fn now(&self) -> Time {
-        Time::ZERO + self.0.elapsed()
-    }
-
-    fn wall(&self) -> WallTime {
-        WallTime::from_millis(WALL_ORIGIN_MS + self.now().as_micros() / 1_000)
-    }
-
-    fn sleep_until(&self, at: Time) -> BoxFuture<()> {
-        Box::pin(sleep(at.since(self.now())))
-    }
-
-    /// Each run of a test gets the same ids.
-    fn fill_random(&self, bytes: &mut [u8]) {
-        bytes.fill(7);
-    }
-
-    fn is_simulated(&self) -> bool {
-        true
-    }
 }
