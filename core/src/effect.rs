@@ -66,9 +66,9 @@ impl Effect {
         Self::Delete { key: key.encode(), reason }
     }
 
-    /// Records the end of a life of the child `key`.
+    /// Records the end of a life of the child `key`, and names no process.
     pub(crate) fn end(key: ChildKey, life: Life, stamp: Stamp, outcome: Outcome) -> Self {
-        Self::put(&Key::Ended(key.0, key.1, life), &EndedEntry { stamp, outcome })
+        Self::put(&Key::Ended(key.0, key.1, life), &EndedEntry { stamp, outcome, process: None })
     }
 
     pub(crate) fn event(event: Event) -> Self {

@@ -88,7 +88,7 @@ pub enum Input {
 #[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Command {
     /// Start a child, and keep it running on some member of the cluster. The node replies when the
-    /// child runs.
+    /// child has started. The start succeeds however soon the process then finishes or fails.
     ///
     /// The command is idempotent for a child with a [name](ChildSpec::name). If the child exists,
     /// the reply returns it, and only the kind of `spec` matters. If the child has ended, the

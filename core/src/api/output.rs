@@ -196,14 +196,14 @@ pub struct Published {
     pub unreachable: usize,
 }
 
-/// A running child.
+/// A child that has started. A short process may already have exited.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct StartedChild {
     /// Id of the child, which never changes.
     pub child: ChildId,
     /// The life of the child that `process` runs.
     pub life: Life,
-    /// The process that runs the child.
+    /// The process that has started.
     pub process: ProcessId,
     /// Whether another live member also had a copy of the child's specification at the time of the
     /// reply. Without a second copy, the child can be lost if this node fails.

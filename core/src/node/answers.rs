@@ -8,7 +8,7 @@ use crate::node::cluster::Cluster;
 use crate::spec::Outcome;
 use crate::supervisor::{Child, Creation};
 use crate::types::{ChildKey, Life, MemberId, ProcessId};
-use crate::wire::entry::Key;
+use crate::wire::entry::{EndedEntry, Key};
 
 type StartResult = Result<StartedChild, StartChildError>;
 
@@ -40,8 +40,8 @@ impl Answers<'_> {
     }
 
     /// Returns the reply to the request that has created `life`, or `None` if the request must
-    /// wait. A start is complete when the child runs and at least two members store the child's
-    /// specification. If no other member is up, one copy of the specification is sufficient.
+    /// wait. A start is complete when a process has started and at least two members store the
+    /// child's specification. One copy suffices if no other member is up, or the child has ended.
     pub(super) fn creation_reply(
         &self,
         key: ChildKey,
@@ -50,18 +50,24 @@ impl Answers<'_> {
         has_spread: bool,
     ) -> Option<StartResult> {
         let reply = self.start_reply(key, kind, Some(life), has_spread);
-        if let Some(end) = self.0.children.child(&key)?.lives.end_of(life) {
-            let outcome = end.entry().outcome.clone();
-            let error = if let Outcome::StartFailed { reason } = outcome {
-                StartChildError::Failed { reason }
-            } else if outcome == Outcome::Ignored {
-                StartChildError::Ignored
-            } else {
-                StartChildError::Ended { outcome }
-            };
-            return reply.or(Some(Err(error)));
+        let Some(end) = self.0.children.child(&key)?.lives.end_of(life) else { return reply };
+        let EndedEntry { outcome, process, .. } = end.entry().clone();
+        if let Some(process) = process {
+            let entries = [Key::Ended(key.0, key.1, end.life())];
+            let token = self.token_of(key, entries.into_iter(), end.journals().iter());
+            let replicated = !self.0.is_own(&process);
+            let started =
+                StartedChild { child: key.1, life, process, replicated, found: false, token };
+            return reply.filter(Result::is_ok).or(Some(Ok(started)));
         }
-        reply
+        let error = if let Outcome::StartFailed { reason } = outcome {
+            StartChildError::Failed { reason }
+        } else if outcome == Outcome::Ignored {
+            StartChildError::Ignored
+        } else {
+            StartChildError::Ended { outcome }
+        };
+        reply.or(Some(Err(error)))
     }
 
     /// Returns an error if `child` has failed too often to restart, or if no member supports the
@@ -96,7 +102,10 @@ impl Answers<'_> {
             let (kind, expected) = (current.settings().kind.clone(), expected.into());
             return Some(Err(StartChildError::OtherKind { child: key.1, kind, expected }));
         }
-        let Some((process, life)) = child.run(&self.0.config.rule) else {
+        // A process that has exited may be older than a request that has only found the child.
+        let rule = &self.0.config.rule;
+        let started = if own.is_some() { child.last_start(rule) } else { child.run(rule) };
+        let Some((process, life)) = started else {
             return self.permanent_start_error(key, child).map(Err);
         };
         if !child.lives.get(life).is_some_and(is_expected) {
@@ -123,8 +132,8 @@ impl Answers<'_> {
         Some(Ok(StartedChild { child: key.1, life, process, replicated, found, token }))
     }
 
-    /// Returns the reply to a restart request for the child `key`, or `None` if the child does not
-    /// run in a new process yet. `at` is the member that ran the child before the restart. A
+    /// Returns the reply to a restart request for the child `key`, or `None` if no new process
+    /// has started yet. `at` is the member that ran the child before the restart. A
     /// process on any other member counts as new. A process on `at` counts as new if its claim was
     /// written after the journal version `after`.
     pub(super) fn restart_reply(
@@ -134,9 +143,12 @@ impl Answers<'_> {
         after: Option<Version>,
     ) -> Option<Result<ProcessId, ChildError>> {
         let Some(child) = self.0.active_child(key) else {
-            return Some(Err(ChildError::Unknown { child: key.1 }));
+            // After `at` has accepted the restart, the old process cannot end the child.
+            let is_new = |process: &ProcessId| after.is_some() || at != Some(&process.member_id);
+            let process = self.final_process(key).filter(is_new);
+            return Some(process.ok_or(ChildError::Unknown { child: key.1 }));
         };
-        let process = child.process(&self.0.config.rule)?;
+        let (process, _) = child.last_start(&self.0.config.rule)?;
         let claimed = || self.0.version_of(&process.member_id, &Key::Claim(key.0, key.1));
         let is_elsewhere = at != Some(&process.member_id);
         // During a backlog, `process` can come from an older claim than that in the journal.
@@ -146,6 +158,14 @@ impl Answers<'_> {
         };
         let is_new = || after.is_some_and(|after| claimed().is_some_and(|at| after < at));
         (is_elsewhere || is_new() && is_applied()).then_some(Ok(process))
+    }
+
+    /// Returns the process that has ended the child `key` by its exit.
+    fn final_process(&self, key: ChildKey) -> Option<ProcessId> {
+        let ends = self.0.children.child(&key)?.lives.ends();
+        let last = ends.iter().map(|end| end.entry()).max_by_key(|entry| entry.stamp)?;
+        let has_exited = matches!(last.outcome, Outcome::Finished | Outcome::Failed { .. });
+        last.process.clone().filter(|_| has_exited)
     }
 
     /// Returns whether the end of the child `key` survives the failure of one node. It does if two

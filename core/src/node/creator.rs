@@ -117,8 +117,15 @@ mod tests {
         let (mut node, peer, name) = (founder(), member(1, 1), Name::new("boom").unwrap());
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
         let (epoch, running, creator, failure) = (u64::MAX, false, peer.key(), None);
-        let claim =
-            ClaimEntry { rank_inputs, epoch, running, creator, failure, includes: <_>::default() };
+        let claim = ClaimEntry {
+            rank_inputs,
+            epoch,
+            running,
+            has_exited: false,
+            creator,
+            failure,
+            includes: <_>::default(),
+        };
         let (key, reason) = ((scope(), ChildId::of_name(&name)), DeletionReason::Ended);
         node.update_child(key, |child| child.set_claim(&peer, Some(claim), false, reason));
 

@@ -463,6 +463,13 @@ impl Child {
         running.map(|claim| (claim.rank().process, claim.entry.life()))
     }
 
+    /// Like `run`, but also returns a process that has exited, until its child restarts.
+    pub(crate) fn last_start(&self, rule: &Rule) -> Option<(ProcessId, Life)> {
+        let claim = self.best_claim(rule)?;
+        let has_started = claim.entry.running || claim.entry.has_exited;
+        has_started.then(|| (claim.rank().process, claim.entry.life()))
+    }
+
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
         let current = self.lives.current()?;
         let ChildSpec { kind, parent, .. } = current.settings();

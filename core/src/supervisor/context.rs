@@ -13,6 +13,7 @@ use crate::replication::shared_entries::SharedEntries;
 use crate::spec::Outcome;
 use crate::supervisor::{Children, Creation};
 use crate::types::{ChildKey, HybridClock, Life, MemberId, Random, Set, Time};
+use crate::wire::entry::{EndedEntry, Key};
 
 /// The state of the node that the supervisor uses while it handles an input. The other parts are
 /// read-only.
@@ -44,9 +45,18 @@ impl Context<'_> {
 
     /// Ends all lives of the child `key` that this node knows.
     pub(crate) fn end(&mut self, key: ChildKey, outcome: &Outcome) {
-        let active = self.children.child(&key).into_iter().flat_map(|child| child.lives.active());
-        for life in active.map(Creation::life).collect::<Set<Life>>() {
-            self.end_life(key, life, outcome.clone());
+        let Some(child) = self.children.child(&key) else { return };
+        let started = child.last_start(&self.config.rule);
+        let kind_of = |life| child.lives.get(life).map(|creation| &creation.settings().kind);
+        for life in child.lives.active().map(Creation::life).collect::<Set<Life>>() {
+            // Concurrent lives of one kind share their process.
+            let started = started.clone().filter(|(_, other)| kind_of(*other) == kind_of(life));
+            let entry = EndedEntry {
+                stamp: self.clock.stamp(),
+                outcome: outcome.clone(),
+                process: started.map(|(process, _)| process),
+            };
+            self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1, life), &entry));
         }
     }
 

@@ -296,6 +296,8 @@ pub(crate) struct ClaimEntry {
     /// Whether the process is running. The value is `false` while the process starts, or waits for
     /// a lease or a restart.
     pub(crate) running: bool,
+    /// Whether the process has started and then ended by itself. The child waits for its restart.
+    pub(crate) has_exited: bool,
     /// The member that created the life that the process runs. `rank_inputs.origin` has the time.
     pub(crate) creator: MemberKey,
     /// Why the last start of the child failed. A successful start resets the field to `None`.
@@ -368,6 +370,9 @@ impl SpecEntry {
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
     pub(crate) outcome: Outcome,
+    /// The process that had started when the life ended, as far as the writer knew. Deltas omit
+    /// overwritten entries, so a peer may never see the claim of a short process.
+    pub(crate) process: Option<ProcessId>,
 }
 
 /// A record of a merge: the process that won a conflict has merged the state of the losing process.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ordu::inspect::Quarantined;
 use ordu::{
-    Budget, CallError, CallFailure, ChildError, Context, Event, Node, Restart, StartChildError,
-    StartError, StartReason,
+    Budget, CallError, CallFailure, ChildError, Context, Event, Node, NodeBuilder, Restart,
+    StartChildError, StartError, StartReason,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -139,11 +140,8 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
         <[Quarantined; 1]>::try_from(supervisor.quarantined().await).unwrap()
     };
     let budget = Budget { failures: 2, within: Duration::from_secs(10), nodes: 2 };
-    let id = match supervisor.ensure::<Starter>("poison", Plan::Crash).budget(budget).await {
-        Ok(child) => child.as_handle().child_id().unwrap(),
-        Err(StartChildError::Quarantined { child, .. }) => child,
-        Err(error) => panic!("{error}"),
-    };
+    let poison = supervisor.ensure::<Starter>("poison", Plan::Crash).budget(budget).await.unwrap();
+    let id = poison.as_handle().child_id().unwrap();
     let [quarantined] = only_quarantined().await;
     assert_eq!((quarantined.child, quarantined.given_up.len()), (id, 2));
     let reason = "a task of the process panicked: on purpose";
@@ -189,4 +187,64 @@ async fn nested_children_end_with_their_parent() {
     assert_eq!(running().await, []);
     let late = supervisor.start::<Counter>(()).restart(Restart::Transient).parent(id).await;
     assert_eq!(late.unwrap_err(), StartChildError::NoParent { parent: id });
+}
+
+/// Starts two nodes with functions that end at once. `second-run` waits in its first run.
+async fn nodes_with_short_tasks() -> [Node; 2] {
+    let second_run = async |cx: Context| {
+        if cx.start_reason() == StartReason::Fresh {
+            cx.stopped().await;
+        }
+    };
+    let configure = |_: &str, node: NodeBuilder| {
+        node.kind_fn("finishes", async |_: Context| ())
+            .kind_fn("fails", async |_: Context| Err::<(), _>("no luck"))
+            .kind_fn("second-run", second_run)
+    };
+    Network::new().nodes(configure).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_hundred_short_tasks_start() {
+    let [a, _b] = nodes_with_short_tasks().await;
+    let supervisor = a.supervisor("default");
+    let start = |_| supervisor.start_fn("finishes", ()).restart(Restart::Transient).into_future();
+    let results = join_all((0..200).map(start)).await;
+    assert_eq!(results.iter().filter(|result| result.is_err()).count(), 0);
+    a.wait_converged().await.unwrap();
+    assert_eq!(supervisor.count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_succeeds_however_soon_the_process_ends() {
+    let [a, b] = nodes_with_short_tasks().await;
+    let supervisor = a.supervisor("default");
+    let mut errors = Vec::new();
+    for restart in [Restart::Temporary, Restart::Transient, Restart::Permanent] {
+        for kind in ["finishes", "fails"] {
+            for host in [a.id(), b.id()] {
+                let case = format!("{restart:?}/{kind}/{host}");
+                let named = supervisor.ensure_fn(case.as_str(), kind, ());
+                for start in [named, supervisor.start_fn(kind, ())] {
+                    if let Err(error) = start.restart(restart).needs_node(host.clone()).await {
+                        errors.push(format!("{case}: {error}"));
+                    }
+                }
+            }
+        }
+    }
+    assert!(errors.is_empty(), "{errors:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_succeeds_however_soon_the_new_process_ends() {
+    let [a, b] = nodes_with_short_tasks().await;
+    for restart in [Restart::Transient, Restart::Permanent] {
+        for host in [a.id(), b.id()] {
+            let start = a.supervisor("default").start_fn("second-run", ());
+            let child = start.restart(restart).needs_node(host.clone()).await.unwrap();
+            let first = child.process_id().unwrap();
+            assert_ne!(child.restart().await.unwrap(), first);
+        }
+    }
 }

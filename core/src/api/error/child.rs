@@ -26,8 +26,9 @@ pub enum StartChildError {
     /// The child's start function returned no process to run. The child has ended.
     #[error("the start function of the child returned nothing to run")]
     Ignored,
-    /// The child ended before this node learned that the child was running.
-    #[error("the child ended at once: {outcome:?}")]
+    /// The child ended before a start of its process was known. For example, its parent ended, or
+    /// another request terminated it.
+    #[error("the child ended during its start: {outcome:?}")]
     Ended { outcome: Outcome },
     /// The deadline passed. The child stays pending, and starts once a member can run it. Wait for
     /// the child, or terminate it by its id.

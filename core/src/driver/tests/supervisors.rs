@@ -67,7 +67,15 @@ const CHILDREN: &[Row] = &[
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
         let (epoch, includes) = (u64::MAX, vec![].into());
         let (running, creator, failure) = (false, MemberKey(0), None);
-        let claim = ClaimEntry { rank_inputs, epoch, running, creator, failure, includes };
+        let claim = ClaimEntry {
+            rank_inputs,
+            epoch,
+            running,
+            has_exited: false,
+            creator,
+            failure,
+            includes,
+        };
         let key = Key::Claim(scope(), child("job"));
         c.write(&key, claim.encode());
         let budget = Some(Budget { failures: u16::MAX, within: Duration::MAX, nodes: u16::MAX });

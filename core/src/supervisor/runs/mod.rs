@@ -85,7 +85,15 @@ impl Runs {
             RankInputs { number, stamp, origin, takeovers, ballot, moves, precedence };
         let (epoch, running, failure) = (child.epoch().saturating_add(1), false, None);
         let (creator, includes) = (life.creator(), ThinList::default());
-        let claim = ClaimEntry { rank_inputs, epoch, running, creator, failure, includes };
+        let claim = ClaimEntry {
+            rank_inputs,
+            epoch,
+            running,
+            has_exited: false,
+            creator,
+            failure,
+            includes,
+        };
 
         let instance = Instance {
             key,
@@ -112,6 +120,7 @@ impl Runs {
         let key = instance.key;
         let needs_lease = context.config.is_exclusive(key.0);
         instance.phase = RunPhase::Starting;
+        instance.claim.has_exited = false;
         if needs_lease {
             // Each lease request for a child needs a higher ballot than all earlier requests.
             let known = context.children.child(&key).map_or(0, |child| child.ballot);
@@ -264,6 +273,7 @@ impl Runs {
     fn back_off(&mut self, context: &mut Context<'_>, number: u64, end: Outcome) {
         let config = context.config;
         let instance = self.instances.edit(number);
+        instance.claim.has_exited = instance.phase == RunPhase::Running;
         if let Outcome::StartFailed { reason } = &end {
             // Store the failure reason in the claim, which is replicated to the node that received
             // the user's start request. If the request is still pending, that node ends the child.

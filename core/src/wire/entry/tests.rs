@@ -76,6 +76,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         rank_inputs: rank_inputs.clone(),
         epoch: 5,
         running: true,
+        has_exited: false,
         creator: LIFE.creator(),
         failure: Some("x".into()),
         includes: includes.clone(),
@@ -110,6 +111,8 @@ fn shared_entries() -> Vec<(Key, Blob)> {
         precedence: Precedence::new("p").unwrap(),
         ..ChildSpec::new("cart", "40")
     };
+    let member_id = MemberId::new(node(), Incarnation { counter: 2, nonce: 3 });
+    let process = Some(ProcessId { member_id, number: 4 });
     let outcome = Outcome::ParentEnded { parent: CHILD };
     let write = |key, value| {
         let write = Write { value: Some(value), seen: vec![(MemberKey(8), STAMP)] };
@@ -125,7 +128,7 @@ fn shared_entries() -> Vec<(Key, Blob)> {
     };
     vec![
         sample(Key::Spec(scope(), CHILD, LIFE), SpecEntry { spec, parent_life: Some(LIFE) }),
-        sample(Key::Ended(scope(), CHILD, LIFE), EndedEntry { stamp: STAMP, outcome }),
+        sample(Key::Ended(scope(), CHILD, LIFE), EndedEntry { stamp: STAMP, outcome, process }),
         write(SharedKey::Meta(scope(), name()), Blob::from("xyz")),
         write(SharedKey::Members, BTreeSet::from([node()]).encode()),
         write(SharedKey::Evicted(node()), eviction.encode()),

@@ -34,7 +34,8 @@ impl Supervisor {
     }
 
     /// Returns a handle to the child `name`, and creates that child from `args` unless it exists.
-    /// Waits until it runs, on some node of the cluster. Default timeout: 10 s.
+    /// Waits until it runs, on some node of the cluster. Default timeout: 10 s. The start of a new
+    /// child succeeds however soon its process then finishes or fails.
     ///
     /// The name is the child. Any number of nodes can do this at the same moment, or repeat it
     /// after an error. An existing child keeps its arguments and settings. If it is of another

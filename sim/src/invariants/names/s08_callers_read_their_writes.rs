@@ -1,9 +1,9 @@
 //! S8. After a successful reply the caller can read the name or the child at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::{Command, Input, MemberStatus, Output, ProcessId, Reply, ViewChange};
-use ordu_core::{Name, Scope, WriteError};
+use ordu_core::{Name, ProcessEvent, Scope, WriteError};
 
 use crate::base::host::Host;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
@@ -15,6 +15,8 @@ pub(crate) struct CallersReadTheirWrites {
     starts: BTreeMap<(Host, u64), Scope>,
     /// Removals without a final reply. A removal that was forwarded may take effect late.
     removals: BTreeMap<(Host, u64), Removal>,
+    /// The processes that have ended by themselves.
+    exited: BTreeSet<ProcessId>,
 }
 
 /// A name, and the process that loses it.
@@ -72,6 +74,11 @@ impl Invariant for CallersReadTheirWrites {
         if let Input::Process { number, .. } = input {
             self.mark_removed(|registration| context.is_local(*number, &registration.process));
         }
+        if let Input::Process { number, event: ProcessEvent::Exited { .. } } = *input
+            && let Some(member_id) = context.node.member_id().cloned()
+        {
+            self.exited.insert(ProcessId { member_id, number });
+        }
         let Input::Request { request_id, command, .. } = input else { return Ok(()) };
         let request = (context.host, *request_id);
         if let Command::Register { scope, name, process, .. } = command {
@@ -126,7 +133,9 @@ impl Invariant for CallersReadTheirWrites {
         let process = view.and_then(|view| view.process.as_ref());
         // The input that reported the start may also have ended the child.
         let has_ended = || context.node.has_ended(scope, started.child, started.life);
-        if process == Some(&started.process) || has_ended() {
+        // A short process may have exited. The child must still be visible.
+        let has_exited = view.is_some() && self.exited.contains(&started.process);
+        if process == Some(&started.process) || has_exited || has_ended() {
             return Ok(());
         }
         let (child, by) = (started.child, &started.process);
