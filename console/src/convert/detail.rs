@@ -128,6 +128,7 @@ fn delay_text(delay: Delay) -> &'static str {
     match delay {
         Delay::TooFewMembers => "too few members are up",
         Delay::MaybePartitioned => "failovers are paused, because the network may be split",
+        Delay::StrategyFailed => "the strategy failed",
         Delay::NoMemberChosen => "the strategy chose no member",
         Delay::NoQuorum => "there is no quorum",
         Delay::AwaitsState => "its state is still on the way",

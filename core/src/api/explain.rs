@@ -149,4 +149,6 @@ pub enum Delay {
     NoQuorum,
     /// The child and its state are moving to another node. The child has not yet started there.
     AwaitsState,
+    /// The placement strategy of the child has failed, for example by a panic.
+    StrategyFailed,
 }

@@ -70,13 +70,16 @@ impl Answers<'_> {
         reply.or(Some(Err(error)))
     }
 
-    /// Returns an error if `child` has failed too often to restart, or if no member supports the
-    /// child's process kind.
+    /// Returns an error if `child` has failed too often to restart, if its placement strategy
+    /// has failed, or if no member supports the child's process kind.
     fn permanent_start_error(&self, key: ChildKey, child: &Child) -> Option<StartChildError> {
         let candidates = self.0.candidates;
         if child.is_in_quarantine(key.1, candidates) {
             let given_up = child.given_up().cloned().collect();
             return Some(StartChildError::Quarantined { child: key.1, given_up });
+        }
+        if let Some(error) = self.0.reports().strategy_error(key) {
+            return Some(error);
         }
         let has_code = |kind| candidates.has_code_for(kind);
         let has_code = child.settings().is_none_or(|spec| has_code(&spec.kind));

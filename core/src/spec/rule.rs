@@ -105,7 +105,7 @@ impl<'a> Contender<'a> {
 /// conflict can stay unresolved.
 ///
 /// A panic of the rule unwinds out of [`Node::handle`](crate::Node::handle). The crate `ordu`
-/// catches and logs the panic, and treats the two contenders as equal.
+/// catches the panic, reports it in its log and its health, and treats the contenders as equal.
 ///
 /// # Example
 ///

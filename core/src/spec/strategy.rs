@@ -108,8 +108,8 @@ impl Placement {
 /// choose the same member for a child.
 ///
 /// A panic of the strategy unwinds out of [`Node::handle`](crate::Node::handle). The crate `ordu`
-/// catches and logs the panic. A running child then stays on its member. A child that is not
-/// running waits, as if the strategy had returned `None`.
+/// catches the panic, and reports it in its log and its health. A running child then stays on its
+/// member. For any other child, the panic is an error of [`try_choose`](Self::try_choose).
 ///
 /// # Example
 ///
@@ -144,6 +144,17 @@ pub trait PlacementStrategy: Send + Sync {
     /// members then take turns to call the strategy. In these calls, `Choice::able` contains only
     /// the calling member.
     fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>>;
+
+    /// Like [`choose`](Self::choose), but can fail. The node calls this method for a child that
+    /// does not run. A shell overrides it to turn a panic into an error. Default: calls `choose`.
+    ///
+    /// # Errors
+    ///
+    /// After an error, the child waits as after `None`. Its start requests on all nodes fail at
+    /// once with [`StrategyFailed`](crate::StartChildError::StrategyFailed).
+    fn try_choose<'a>(&self, choice: &Choice<'a>) -> Result<Option<&'a Candidate<'a>>, String> {
+        Ok(self.choose(choice))
+    }
 
     /// Returns whether a child that runs on `candidate` may stay there after a membership change.
     /// The node calls this method only if it [rebalances](crate::placement::Rebalance) children.
@@ -235,6 +246,17 @@ impl UserStrategies {
     /// [`Config::check`](crate::Config::check) validates the names of strategies.
     pub fn insert(&mut self, strategy: impl PlacementStrategy + 'static) {
         self.0.insert(Arc::from(strategy.name()), Some(Arc::new(strategy)));
+    }
+
+    /// Replaces the implementation of each strategy with the result of `wrap`.
+    pub fn wrapped<S: PlacementStrategy + 'static>(
+        mut self,
+        wrap: impl Fn(Arc<dyn PlacementStrategy>) -> S,
+    ) -> Self {
+        for code in self.0.values_mut().flatten() {
+            *code = Arc::new(wrap(Arc::clone(code)));
+        }
+        self
     }
 
     /// Iterates over the names of the strategies, in ascending order.

@@ -268,8 +268,19 @@ impl Child {
     /// that is now down.
     fn latest_choice(&self, is_able: impl Fn(&NodeId) -> bool) -> Option<&NodeId> {
         let visible = self.assigned.iter().filter(|assigned| assigned.visible);
-        let choices = visible.map(|assigned| &assigned.entry).filter(|choice| is_able(&choice.to));
-        choices.max_by_key(|&choice| (choice.stamp, &choice.to)).map(|choice| &choice.to)
+        let entries = visible.map(|assigned| &assigned.entry);
+        let choices = entries.filter_map(|entry| Some((entry.stamp, entry.to.as_ref().ok()?)));
+        choices.filter(|(_, node)| is_able(node)).max().map(|(_, node)| node)
+    }
+
+    /// Iterates over the members that are up, and on which the placement strategy has failed for
+    /// the current life. Each comes with the error.
+    pub(super) fn strategy_failures(&self) -> impl Iterator<Item = (&MemberId, &str)> {
+        self.assigned.iter().filter(|assigned| assigned.visible).filter_map(|assigned| {
+            let failure = assigned.entry.to.as_ref().err()?;
+            let is_current = failure.life == self.lives.current()?.life();
+            is_current.then_some((&assigned.member_id, failure.reason.as_str()))
+        })
     }
 
     /// Returns the member that the placement strategy has chosen most recently for the child.

@@ -76,7 +76,8 @@ impl<'a> Reports<'a> {
 
     pub(crate) fn stranded(self, scope: Scope) -> Vec<ChildId> {
         let stranded = self.unclaimed(scope).filter(|(key, child)| {
-            (child.owner(key.1, self.candidates).is_none() || self.declined.contains(key))
+            let is_declined = self.declined.contains(key) && self.strategy_error(*key).is_none();
+            (child.owner(key.1, self.candidates).is_none() || is_declined)
                 && !child.is_in_quarantine(key.1, self.candidates)
         });
         stranded.map(|(key, _)| key.1).collect()
@@ -120,6 +121,21 @@ impl<'a> Reports<'a> {
         self.unclaimed(scope).filter_map(move |(key, child)| {
             child.owner(key.1, self.candidates)?;
             Some((key.1, self.delay(key, child)?))
+        })
+    }
+
+    /// Returns an error if the child `key` waits because its placement strategy has failed.
+    pub(crate) fn strategy_error(self, key: ChildKey) -> Option<StartChildError> {
+        let child = self.children.child(&key)?;
+        let (member_id, reason) = child.strategy_failures().next()?;
+        if child.is_claimed() || child.chosen(self.candidates, |_| true).is_some() {
+            return None;
+        }
+        Some(StartChildError::StrategyFailed {
+            child: key.1,
+            strategy: child.settings()?.placement.name().to_owned(),
+            node: member_id.node().clone(),
+            reason: reason.to_owned(),
         })
     }
 
@@ -192,6 +208,9 @@ impl<'a> Reports<'a> {
         }
         if child.is_lost() && !cluster_health.may_take_over {
             return Some(Delay::MaybePartitioned);
+        }
+        if self.strategy_error(key).is_some() {
+            return Some(Delay::StrategyFailed);
         }
         self.declined.contains(&key).then_some(Delay::NoMemberChosen)
     }

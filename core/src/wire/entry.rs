@@ -419,7 +419,17 @@ pub(crate) struct AssignedEntry {
     /// The time at which the member `to` was chosen to run the child. If a child has more than one
     /// `AssignedEntry`, the latest one wins.
     pub(crate) stamp: Stamp,
-    pub(crate) to: NodeId,
+    /// The chosen member, or why the strategy could not choose.
+    pub(crate) to: Result<NodeId, StrategyFailure>,
+}
+
+/// The error of a placement strategy. It stands in a journal, because the start request can wait
+/// on another node.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct StrategyFailure {
+    /// The life that the strategy had to place. The next one can have another strategy.
+    pub(crate) life: Life,
+    pub(crate) reason: String,
 }
 
 /// Why a node no longer restarts a child.

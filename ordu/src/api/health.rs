@@ -48,6 +48,7 @@ impl Health {
         problems.extend(node.lifecycle().abstains(now).then_some(Problem::Abstaining));
         let wall = node.runtime().wall();
         problems.extend(node.reporter().symptoms().problems(now, wall, &connected_members(node)));
+        problems.extend(node.callback_panics().problems(now));
         problems.extend(found);
         problems.extend(node.entity_store().problems(now));
         let down = node.members().into_iter().filter(|member| member.status == MemberStatus::Down);

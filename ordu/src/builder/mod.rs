@@ -37,11 +37,11 @@ use crate::process::context::Context;
 use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::process::{Process, Termination, kind_of};
 use crate::store::Store;
+use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::flight::Flight;
 #[cfg(feature = "flight")]
 use crate::telemetry::flight::FlightRecorder;
 use crate::telemetry::observer::Observer;
-use crate::util::panics::Contained;
 
 /// Configures and starts a node. [`Node::builder`] creates a builder.
 ///
@@ -336,8 +336,7 @@ impl NodeBuilder {
     /// In this example, each game is started with `.precedence(players.to_be_bytes())`; see
     /// [`StartChild::precedence`](crate::StartChild::precedence).
     pub fn conflict_rule(self, rule: impl Into<Rule>) -> Self {
-        let rule = rule.into().wrapped(Contained::new);
-        self.configure(|config| config.rule = rule)
+        self.configure(|config| config.rule = rule.into())
     }
 
     /// Sets the maximum number of children on this node. Default: no limit. If the node on which a
@@ -363,7 +362,7 @@ impl NodeBuilder {
     /// [`Placement::User`](crate::placement::Placement::User) runs only on nodes that have this
     /// strategy.
     pub fn placement_strategy(self, strategy: impl PlacementStrategy + 'static) -> Self {
-        self.configure(|config| config.strategies.insert(Contained::new(strategy)))
+        self.configure(|config| config.strategies.insert(strategy))
     }
 
     /// Sets how many messages can wait in the mailbox of a process. Default: 1,024.
@@ -456,6 +455,7 @@ impl NodeBuilder {
             .map_err(|source| StartNodeError::Watchdog { source })?;
         let (mut config, address) = (self.config, transport.local_address());
         config.address = address.clone();
+        let callback_panics = CallbackPanics::catch_in(&mut config, &runtime);
 
         let mut seed = [0; 8];
         runtime.fill_random(&mut seed);
@@ -478,6 +478,7 @@ impl NodeBuilder {
             messages_max: self.messages_max,
             always_encodes: cfg!(debug_assertions) || runtime.is_simulated(),
             observer: self.observer,
+            callback_panics,
         };
         let node = Node::new(&config, [&runtime, &own_runtime], links, setup);
         let core = ordu_core::Node::new(config, seed, created_at);

@@ -30,6 +30,7 @@ use crate::links::publications::Publications;
 use crate::node::call_ids::CallIds;
 use crate::node::entity_store::EntityStore;
 use crate::node::identity::Identity;
+use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
 use crate::telemetry::observer::{Activity, Fact, Observer, Watch};
 use crate::telemetry::problem::Problem;
@@ -82,6 +83,7 @@ pub(crate) struct NodeSetup {
     /// Whether the values of local calls pass through their encoding.
     pub(crate) always_encodes: bool,
     pub(crate) observer: Option<Arc<dyn Observer>>,
+    pub(crate) callback_panics: CallbackPanics,
 }
 
 impl Node {
@@ -263,6 +265,10 @@ impl Node {
     #[inline]
     pub(crate) fn observer(&self) -> Option<&Arc<dyn Observer>> {
         self.parts.setup.observer.as_ref()
+    }
+
+    pub(crate) fn callback_panics(&self) -> &CallbackPanics {
+        &self.parts.setup.callback_panics
     }
 
     /// Tells the observer of a simulation that an activity begins.

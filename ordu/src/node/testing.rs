@@ -20,6 +20,7 @@ use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::node::entity_store::EntityStore;
 use crate::node::{Node, NodeSetup};
+use crate::telemetry::callbacks::CallbackPanics;
 use crate::util::locks::lock;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -163,6 +164,7 @@ pub(crate) fn test_node() -> (Node, Arc<TestTransport>) {
         messages_max: 8,
         always_encodes: false,
         observer: None,
+        callback_panics: CallbackPanics::default(),
     };
     let links = Links::new(config.id.clone(), Arc::clone(&runtime), transport.clone(), false);
     (Node::new(&config, [&runtime, &runtime], links, setup), transport)

@@ -1,5 +1,6 @@
 //! What a node records about itself: events, logs, spans, counters, symptoms and inputs.
 
+pub(crate) mod callbacks;
 pub(crate) mod counters;
 pub(crate) mod entity_gauges;
 pub(crate) mod events;

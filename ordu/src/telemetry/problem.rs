@@ -171,6 +171,17 @@ pub enum Problem {
         /// The kind, the child and the field of the last change, and what became of the field.
         reason: String,
     },
+    /// A conflict rule or a placement strategy has panicked on this node within the last minute.
+    /// The default order then decides the conflict, or the child neither starts nor moves.
+    #[error("the {callback} panicked: {reason} ({count} in all); correct its code")]
+    Panicked {
+        /// The role and the name of the code, such as `placement strategy "idlest/1"`.
+        callback: String,
+        /// The number of panics since the problem began.
+        count: u64,
+        /// The message of the last panic.
+        reason: String,
+    },
     /// An operation of the store fails or hangs. The node repeats it, and shows the last error.
     #[error("entities wait for their store: {reason}; they continue when the store does")]
     StoreUnavailable { reason: String },
@@ -241,6 +252,7 @@ impl Problem {
             Self::StateTooLarge { .. } => "state-too-large",
             Self::Undecodable { .. } => "undecodable",
             Self::UnknownFields { .. } => "unknown-fields",
+            Self::Panicked { .. } => "panicked",
             Self::StoreUnavailable { .. } => "store-unavailable",
             Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
@@ -296,7 +308,8 @@ pub(crate) fn exit_text(reason: &Option<ExitReason>) -> String {
 }
 
 /// The delays that can last, and that no other problem reports, with their texts.
-pub(crate) const LASTING_DELAYS: [(Delay, &str); 2] = [
+pub(crate) const LASTING_DELAYS: [(Delay, &str); 3] = [
+    (Delay::StrategyFailed, "their placement strategy fails; `explain` shows its name"),
     (Delay::TooFewMembers, "too few members are up; start more nodes"),
     (Delay::MaybePartitioned, "they may still run on members that are down; evict these members"),
 ];

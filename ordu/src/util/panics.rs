@@ -1,14 +1,10 @@
 //! Catches panics of user code, so that a panic ends only the process that caused it.
 
 use std::any::Any;
-use std::cmp::Ordering;
 use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 
 use futures_util::FutureExt;
-use ordu_core::placement::{Candidate, Choice, PlacementStrategy};
-use ordu_core::{ConflictRule, Contender};
 
 /// Returns the message of a panic as the error.
 pub(crate) fn catch<T>(code: impl FnOnce() -> T) -> Result<T, String> {
@@ -74,64 +70,9 @@ impl<T> Drop for Contained<T> {
     }
 }
 
-impl ConflictRule for Contained<Arc<dyn ConflictRule>> {
-    fn name(&self) -> &str {
-        (**self).name()
-    }
-
-    fn compare(&self, a: &Contender<'_>, b: &Contender<'_>) -> Ordering {
-        catch(|| (**self).compare(a, b)).unwrap_or_else(|text| {
-            tracing::error!(text, ?a, ?b, "the conflict rule panicked; treating both as equal");
-            Ordering::Equal
-        })
-    }
-}
-
-impl<S: PlacementStrategy> PlacementStrategy for Contained<S> {
-    fn name(&self) -> &str {
-        (**self).name()
-    }
-
-    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
-        catch(|| (**self).choose(choice)).unwrap_or_else(|text| {
-            tracing::error!(text, child = %choice.child, "a placement strategy panicked");
-            None
-        })
-    }
-
-    fn keeps(&self, choice: &Choice<'_>, candidate: &Candidate<'_>) -> bool {
-        catch(|| (**self).keeps(choice, candidate)).unwrap_or_else(|text| {
-            tracing::error!(text, child = %choice.child, "a placement strategy panicked");
-            true
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use ordu_core::{ChildId, Origin, Stamp};
-
     use super::*;
-
-    struct PanickingRule;
-
-    impl ConflictRule for PanickingRule {
-        fn name(&self) -> &'static str {
-            "undecided/1"
-        }
-
-        fn compare(&self, _: &Contender<'_>, _: &Contender<'_>) -> Ordering {
-            panic!("no idea")
-        }
-    }
-
-    #[test]
-    fn panicking_conflict_rule_compares_as_equal() {
-        let rule: Arc<dyn ConflictRule> = Arc::new(PanickingRule);
-        let origin = Origin { stamp: Stamp::default(), id: ChildId::from_bytes([1; 16]) };
-        let [a, b] = [1, 2].map(|takeovers| Contender::new(origin, takeovers, b""));
-        assert_eq!(Contained::new(rule).compare(&a, &b), Ordering::Equal);
-    }
 
     /// Panics when dropped, with another `PanicsOnDrop` as the payload.
     struct PanicsOnDrop;

@@ -1,17 +1,21 @@
 //! Placement and moves of children.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use ordu::config::{ConflictRule, Contender};
 use ordu::inspect::DeletionReason;
 use ordu::placement::{
     Candidate, Choice, Exclusion, MovePlan, Placement, PlacementStrategy, Rebalance, Requirement,
     Weight,
 };
-use ordu::{NodeBuilder, StartChildError};
+use ordu::{Node, NodeBuilder, StartChildError};
+use tokio::time::Instant;
 
-use crate::harness::{Counter, CounterHandle, Network, node_id, pass, started};
+use crate::harness::{Counter, CounterHandle, Network, codes, node_id, pass, problems, started};
 
 /// Chooses the node with the fewest children.
 struct Idlest;
@@ -123,4 +127,94 @@ async fn children_move_to_a_new_node_as_planned() {
     let [passage] = explained.history.as_slice() else { panic!("{explained:?}") };
     assert_eq!((passage.from.as_str(), passage.to.as_str()), ("a", "b"));
     assert_eq!((passage.cause, explained.preferred_node), (DeletionReason::Moved, None));
+}
+
+/// Panics while its flag is set.
+struct Fragile(Arc<AtomicBool>);
+
+impl PlacementStrategy for Fragile {
+    fn name(&self) -> &'static str {
+        "fragile/1"
+    }
+
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
+        assert!(!self.0.load(Ordering::Relaxed), "no zone");
+        choice.able().next()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_of_a_strategy_fails_the_start_at_once_and_shows_in_health() {
+    let panics = Arc::new(AtomicBool::new(true));
+    let configure = |_: &str, node: NodeBuilder| node.placement_strategy(Fragile(panics.clone()));
+    let [a, b] = Network::new().nodes(configure).await;
+    // Only `b` calls the strategy. The last request finds the child of the first one.
+    for (node, name) in [(&a, "remote"), (&b, "local"), (&a, "remote")] {
+        let began = Instant::now();
+        let start = node.supervisor("default").ensure::<Counter>(name, ()).needs_node(node_id("b"));
+        let error = start.placement(Placement::User("fragile/1".into())).await.unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains("fragile/1") && text.contains("no zone"), "{text}");
+        assert!(began.elapsed() < Duration::from_millis(100));
+    }
+    pass(90).await;
+    assert_eq!(codes(&a).await, ["delayed"]);
+    assert_eq!(codes(&b).await, ["panicked", "delayed"]);
+    let text = problems(&b).await[0].to_string();
+    assert!(text.contains("fragile/1") && text.contains("no zone"), "{text}");
+
+    panics.store(false, Ordering::Relaxed);
+    pass(61).await;
+    assert_eq!(a.supervisor("default").get::<Counter>("remote").add(1).await, Ok(1));
+    assert_eq!([problems(&a).await, problems(&b).await], [[], []]);
+}
+
+/// Panics as a conflict rule, and when a child may have to move.
+struct Undecided;
+
+impl PlacementStrategy for Undecided {
+    fn name(&self) -> &'static str {
+        "undecided/1"
+    }
+
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
+        choice.able().next()
+    }
+
+    fn keeps(&self, _: &Choice<'_>, _: &Candidate<'_>) -> bool {
+        panic!("no idea")
+    }
+}
+
+impl ConflictRule for Undecided {
+    fn name(&self) -> &'static str {
+        "undecided/1"
+    }
+
+    fn compare(&self, _: &Contender<'_>, _: &Contender<'_>) -> std::cmp::Ordering {
+        panic!("no idea")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_of_a_strategy_moves_no_child_and_shows_in_health() {
+    let [a, _b] = Network::new().nodes(|_, node| node.placement_strategy(Undecided)).await;
+    let supervisor = a.supervisor("default");
+    supervisor.start::<Counter>(()).placement(Placement::User("undecided/1".into())).await.unwrap();
+    assert_eq!(supervisor.plan_moves().await.moves, []);
+    assert_eq!(codes(&a).await, ["panicked"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_of_a_conflict_rule_leaves_one_process_and_shows_in_health() {
+    let [a, b] = Network::new().nodes(|_, node| node.conflict_rule(Undecided)).await;
+    let ensure = |node: &Node, precedence: &str| {
+        let start = node.supervisor("default").ensure::<Counter>("cart", ());
+        start.needs_node(node.id().clone()).precedence(precedence).into_future()
+    };
+    let handles = try_join_all([ensure(&a, "a"), ensure(&b, "b")]).await.unwrap();
+    a.wait_converged().await.unwrap();
+    assert_eq!(handles[0].as_handle().process_id(), handles[1].as_handle().process_id());
+    assert_eq!(codes(&a).await, ["panicked"]);
+    assert!(problems(&a).await[0].to_string().contains("conflict rule \"undecided/1\""));
 }

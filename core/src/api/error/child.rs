@@ -53,6 +53,22 @@ pub enum StartChildError {
         /// For each member that is up, the reason why that member cannot run the child.
         members: Vec<(NodeId, Exclusion)>,
     },
+    /// The placement strategy has failed, for example by a panic. The child stays pending, and the
+    /// strategy is called again at each heartbeat. Correct the strategy, or terminate the child.
+    #[error(
+        "child {child} is kept, but its placement strategy {strategy:?} failed on node {node} \
+         ({reason}); correct the strategy, or end the child"
+    )]
+    StrategyFailed {
+        /// The pending child.
+        child: ChildId,
+        /// The name of the strategy.
+        strategy: String,
+        /// The node that has called the strategy.
+        node: NodeId,
+        /// The first error of the strategy on that node.
+        reason: String,
+    },
     /// The child failed repeatedly on several nodes, and no node starts it any more. Fix the cause
     /// and send `Command::Release`, or terminate the child.
     #[error(

@@ -22,12 +22,13 @@
 
 mod contention;
 
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Config, Event};
+use crate::api::{Config, Event, shorten_failure};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateSet;
 use crate::spec::{Candidate, Choice, Exclusion, Outcome, Restart};
@@ -39,7 +40,7 @@ use crate::supervisor::loads::Loads;
 use crate::supervisor::placer::contention::{ClaimTurn, Contention, can_claim};
 use crate::supervisor::runs::Runs;
 use crate::types::{ChildKey, NodeId, Set};
-use crate::wire::entry::{AssignedEntry, Key};
+use crate::wire::entry::{AssignedEntry, DeletionReason, Key, StrategyFailure};
 
 pub(super) use crate::supervisor::placer::contention::place_of;
 
@@ -52,7 +53,7 @@ pub(super) struct Placer {
     /// is in progress.
     next_recheck: Option<ChildKey>,
     /// Unclaimed children that this node tries to place again at the next heartbeat, because the
-    /// placement strategy chose no member.
+    /// placement strategy chose no member, or failed.
     declined: Set<ChildKey>,
     /// Unclaimed children that no member could run when this node last checked.
     stranded: Set<ChildKey>,
@@ -238,23 +239,38 @@ impl Placer {
         let is_able = |node: &NodeId| can_claim(context, key.0, node);
         let is_chosen = || child.chosen(context.candidate_set, is_able) == Some(context.me.node());
         let verdict = if spec.placement.is_ring() || is_chosen() {
-            Some(context.me.node().clone())
+            Ok(Some(context.me.node().clone()))
         } else {
             self.choose(context, key, turn)
         };
+        let entry_key = Key::Assigned(key.0, key.1);
+        let has_failed_here = child.strategy_failures().any(|(member, _)| member == context.me);
         match verdict {
-            Some(to) if to == *context.me.node() => return true,
-            Some(to) => {
-                let choice = AssignedEntry { stamp: context.clock.stamp(), to };
-                context.effects.push_back(Effect::put(&Key::Assigned(key.0, key.1), &choice));
+            Ok(Some(to)) if to == *context.me.node() => return true,
+            Ok(Some(to)) => {
+                let choice = AssignedEntry { stamp: context.clock.stamp(), to: Ok(to) };
+                context.effects.push_back(Effect::put(&entry_key, &choice));
             }
             // Another member should have claimed the child by now, so this node offered itself to
             // the placement strategy as the only choice. The strategy rejected this node, but may
             // still accept another member.
-            None if turn == ClaimTurn::StandsIn => (),
-            None => {
+            Ok(None) | Err(_) if turn == ClaimTurn::StandsIn => (),
+            Ok(None) => {
                 self.declined.insert(key);
                 self.mark_stranded(context, key);
+                if has_failed_here {
+                    context.effects.push_back(Effect::delete(&entry_key, DeletionReason::Ended));
+                }
+            }
+            Err(reason) => {
+                self.declined.insert(key);
+                // Each write causes another call of the strategy, so only the first error counts.
+                if !has_failed_here {
+                    let reason = shorten_failure(&reason);
+                    let to = Err(StrategyFailure { life: creation.life(), reason });
+                    let entry = AssignedEntry { stamp: context.clock.stamp(), to };
+                    context.effects.push_back(Effect::put(&entry_key, &entry));
+                }
             }
         }
         false
@@ -279,11 +295,16 @@ impl Placer {
     /// Calls the placement strategy of the child `key`, and returns the chosen member, if any.
     /// [`ClaimTurn::StandsIn`] means that the preferred member has not claimed the child in time.
     /// This node is then the only choice. Returns this node if the strategy is not registered here.
-    fn choose(&self, context: &mut Context<'_>, key: ChildKey, turn: ClaimTurn) -> Option<NodeId> {
+    fn choose(
+        &self,
+        context: &mut Context<'_>,
+        key: ChildKey,
+        turn: ClaimTurn,
+    ) -> Result<Option<NodeId>, String> {
         let (child, creation) = context.children.unclaimed_child(&key);
         let (spec, me) = (&creation.spec(), context.me.node());
         let Some(strategy) = spec.placement.strategy(&context.config.strategies) else {
-            return Some(me.clone());
+            return Ok(Some(me.clone()));
         };
         let is_able = |node: &NodeId, exclusion: Option<Exclusion>| {
             exclusion.is_none()
@@ -294,7 +315,7 @@ impl Placer {
         let candidates = describe_candidates(key, child, context.candidate_set, loads, is_able);
         let chance = context.random.draw();
         let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
-        strategy.choose(&choice).filter(|to| to.able).map(|to| to.node.clone())
+        Ok(strategy.try_choose(&choice)?.filter(|to| to.able).map(|to| to.node.clone()))
     }
 }
 

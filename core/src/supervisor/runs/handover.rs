@@ -206,7 +206,7 @@ impl Runs {
                     let event = Event::MoveAborted { child, source, next };
                     context.effects.push_back(Effect::event(event));
                     self.withdraw_request(context, number);
-                    let choice = AssignedEntry { stamp: context.clock.stamp(), to };
+                    let choice = AssignedEntry { stamp: context.clock.stamp(), to: Ok(to) };
                     context.effects.push_back(Effect::put(&Key::Assigned(key.0, key.1), &choice));
                 }
             }

@@ -81,6 +81,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         failure: Some("x".into()),
         includes: includes.clone(),
     };
+    let failure = StrategyFailure { life: LIFE, reason: "x".into() };
     let (ballot, taken_over) = (Some(1), Some(((MemberKey(8), 5), 2)));
     let handover =
         HandoverEntry { life: LIFE, stamp: STAMP, ballot, bytes: 6, includes, taken_over };
@@ -90,7 +91,8 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         sample(Key::Name(scope(), name()), NameEntry { rank_inputs, value }),
         sample(Key::Claim(scope(), CHILD), claim),
         sample(Key::Merged(MemberKey(9), 4), MergedEntry { winner: 1, round: 2 }),
-        sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: node() }),
+        sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: Ok(node()) }),
+        sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: Err(failure) }),
         sample(Key::Handover(scope(), CHILD, 4), handover),
         sample(Key::LostStates, 3_usize),
     ]

@@ -93,6 +93,7 @@ impl ChildOracle {
                 StartChildError::TimedOut { child }
                 | StartChildError::NoEligibleMember { child, .. }
                 | StartChildError::NoQuorum { child: Some(child), .. }
+                | StartChildError::StrategyFailed { child, .. }
                 | StartChildError::Quarantined { child, .. },
             ) => {
                 // The request may have found a life that an earlier event ends.
